@@ -392,7 +392,7 @@ fn a_past_that_is_gone_is_refused_unless_the_step_may_begin_now() {
 }
 
 #[test]
-fn a_new_ranking_of_changes_under_flinks_time_to_live_takes_the_rows_that_are_not_forgotten() {
+fn a_new_ranking_of_changes_under_flinks_time_to_live_gets_its_past() {
     let mut world = World::new();
     world.settings = "SET 'table.exec.state.ttl' = '1 h';".to_owned();
     world.change_users(&[(1, Some((1, 5))), (2, Some((1, 6)))]);
@@ -402,9 +402,7 @@ fn a_new_ranking_of_changes_under_flinks_time_to_live_takes_the_rows_that_are_no
     run.stop();
     let oldest = "SELECT 1, id FROM (SELECT id FROM users ORDER BY age DESC LIMIT 1)";
     let added = format!("{old}{}", keyed("t", oldest));
-    let error = world.start(&added, StartOptions::default()).error().to_string();
-    assert!(error.contains("forgets rows") && !error.contains("keeps no results"), "{error}");
-    world.start(&added, with(|options| options.from_now = true)).stop();
+    world.start(&added, StartOptions::default()).stop();
     assert_eq!(world.tables["t"].rows(), ["1 2"]);
 }
 

@@ -40,6 +40,20 @@ SELECT no, CAST(extract(second FROM now()) AS INT) FROM users, pages, clicks WHE
 CREATE MATERIALIZED VIEW names AS SELECT name, CAST(extract(second FROM now()) AS INT) FROM (SELECT DISTINCT name FROM users);
 CREATE MATERIALIZED VIEW items AS SELECT item, second FROM stock;
 CREATE MATERIALIZED VIEW sums AS SELECT CAST(sum AS INT) FROM stock;
+-- where the time orders rows it is that of the left one
+CREATE MATERIALIZED VIEW first_pages AS
+SELECT page FROM clicks JOIN users ON id = uid QUALIFY row_number() OVER (ORDER BY now()) = 1;
+
+TEST 'the partner of the first row comes last';
+
+ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:10';
+INSERT INTO clicks VALUES (1, 7, NULL);
+ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:20';
+INSERT INTO clicks VALUES (2, 8, NULL);
+INSERT INTO users VALUES (2, 'bob', NULL);
+ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:30';
+INSERT INTO users VALUES (1, 'ann', NULL);
+ASSERT VIEW first_pages IS VALUES (7);
 
 TEST 'the left row waits for its partner';
 

@@ -10,11 +10,11 @@ use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::rows_of_frame;
 use highwater_functions::numeric::floats::normalize;
 use highwater_plan::expr::from_datafusion;
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type Encoded = Box<[u8]>;
+/// An encoded row in its normal form, and as it was given.
+type Forms = (Box<[u8]>, Box<[u8]>);
 
 /// A multiset of rows. They are compared in their normal form, which has one zero, one NaN, and maps in the order of their keys.
 pub struct PresentRows {
@@ -23,8 +23,8 @@ pub struct PresentRows {
     /// Those that are compared, all nullable: a frame may leave out the ones that no query reads.
     columns: SchemaRef,
     coder: Coder,
-    /// By normal form: the forms in which rows were fed, each with their number, since a retraction has to have their very bits.
-    rows: HashMap<Encoded, Vec<(Encoded, usize)>>,
+    /// The number of rows for each normal form and form as fed. A retraction has to have the very bits of the latter.
+    counts: BTreeMap<Forms, usize>,
 }
 
 impl PresentRows {
@@ -35,53 +35,52 @@ impl PresentRows {
         let nullable: Fields = compared.map(|(_, field)| Field::clone(field).with_nullable(true)).collect();
         let columns = Arc::new(Schema::new(nullable));
         let coder = Coder::new(&columns, (0..columns.fields().len()).collect())?;
-        Ok(PresentRows { table: Arc::clone(&table.schema), columns, coder, rows: HashMap::new() })
+        Ok(PresentRows { table: Arc::clone(&table.schema), columns, coder, counts: BTreeMap::new() })
     }
 
     /// Adds the rows of `frame`.
     pub fn add(&mut self, frame: &Batch) -> Result<()> {
-        for (normal, as_fed) in self.encoded(frame)? {
-            let forms = self.rows.entry(normal).or_default();
-            match forms.iter_mut().find(|(form, _)| *form == as_fed) {
-                Some((_, count)) => *count += 1,
-                None => forms.push((as_fed, 1)),
-            }
-        }
+        self.insert(self.encoded(frame)?);
         Ok(())
     }
 
     /// Removes the rows of `frame`, and returns them as they were fed. After an error nothing has changed.
     pub fn remove(&mut self, frame: &Batch) -> Result<Batch> {
-        let given = self.encoded(frame)?;
-        let mut counts: HashMap<&Encoded, usize> = HashMap::new();
-        for (number, (normal, _)) in given.iter().enumerate() {
-            let count = counts.entry(normal).or_default();
-            *count += 1;
-            if self.rows.get(normal).is_none_or(|forms| forms.iter().map(|(_, fed)| fed).sum::<usize>() < *count) {
+        let mut removed = Vec::new();
+        for (number, row) in self.encoded(frame)?.into_iter().enumerate() {
+            let Some(fed) = self.take_equal(row) else {
+                self.insert(removed);
                 return Err(Error::data(format!(
                     "row {number} of the frame cannot be deleted: the table has no such row"
                 ))
                 .help("give all columns as they were fed, or declare a PRIMARY KEY and delete by that"));
-            }
+            };
+            removed.push(fed);
         }
-        let mut removed = Vec::new();
-        for (normal, as_given) in given {
-            let Entry::Occupied(mut entry) = self.rows.entry(normal) else { continue };
-            let forms = entry.get_mut();
-            let place = forms.iter().position(|(form, _)| *form == as_given).unwrap_or(0);
-            removed.push(forms[place].0.clone());
-            forms[place].1 -= 1;
-            forms.retain(|(_, count)| *count > 0);
-            if forms.is_empty() {
-                entry.remove();
-            }
-        }
-        let columns = self.coder.decode(removed.iter().map(|row| &**row))?;
+        let columns = self.coder.decode(removed.iter().map(|(_, as_fed)| &**as_fed))?;
         batch_of(Arc::clone(&self.columns), with_types(&columns, &self.columns)?, removed.len())
     }
 
-    /// Each row of `frame` in its normal form, and as it is.
-    fn encoded(&self, frame: &Batch) -> Result<Vec<(Encoded, Encoded)>> {
+    fn insert(&mut self, rows: Vec<Forms>) {
+        rows.into_iter().for_each(|row| *self.counts.entry(row).or_default() += 1);
+    }
+
+    /// Removes `row`, or else one with its normal form.
+    fn take_equal(&mut self, row: Forms) -> Option<Forms> {
+        let fed = match self.counts.contains_key(&row) {
+            true => row,
+            false => {
+                let (next, _) = self.counts.range((row.0.clone(), Box::default())..).next()?;
+                (next.0 == row.0).then(|| next.clone())?
+            }
+        };
+        if let Some(count @ 2..) = self.counts.remove(&fed) {
+            self.counts.insert(fed.clone(), count - 1);
+        }
+        Some(fed)
+    }
+
+    fn encoded(&self, frame: &Batch) -> Result<Vec<Forms>> {
         let rows = rows_of_frame(frame, &self.table, &self.columns)?;
         let normal =
             rows.columns().iter().map(|column| with_sorted_maps(&normalize(column, 1.0).map_err(from_datafusion)?));

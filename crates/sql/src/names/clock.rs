@@ -4,6 +4,8 @@
 //! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of hidden ones, until that column
 //! takes their place. Rows that no single source row stands behind, such as those of a DISTINCT or a keyed function, get it from a step.
 
+mod attributes;
+mod calls;
 mod columns;
 mod later;
 mod subqueries;
@@ -26,7 +28,8 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-pub(crate) use columns::{is_available, read_clock, view_with_clock};
+pub(crate) use calls::read_clock;
+pub(crate) use columns::{is_available, view_with_clock};
 pub(crate) use later::left_time;
 
 /// The extra column, after those of a table, that holds the processing time.
@@ -166,6 +169,8 @@ enum Origin {
     Source,
     /// `now()`: behind a join, the side that came last.
     LatestSource,
+    /// Either of them as a time attribute: always the source of the left row.
+    Attribute,
     /// A `ProcessingTime` step, which the planner inserts below the projection that has the call.
     Step,
 }

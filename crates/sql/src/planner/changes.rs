@@ -62,19 +62,26 @@ impl Planner<'_> {
     }
 
     /// In a change stream without a key, the source gives a retraction another position and other times than its row. So a scan of one
-    /// that reads any of these passes a step that matches them.
+    /// either drops these, or passes a step that matches them.
     pub(super) fn match_scanned_retractions(&mut self, stream: &mut Stream) -> Result<()> {
-        let Action::Source(source) = &self.steps[stream.base].action else { return Ok(()) };
+        let (Action::Source(source), Emit::Updating) = (&self.steps[stream.base].action, stream.emit) else {
+            return Ok(());
+        };
         let (table, of_source) = (source.table.clone(), source.value_columns());
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
         let (mut values, times): (Vec<usize>, Vec<usize>) =
             read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
-        let needs_positions = self.window_options.carry != Carry::Nothing;
-        if stream.emit != Emit::Updating || (times.is_empty() && !needs_positions) {
+        if !source.positions {
+            // positions order the changes of an epoch
+            if !times.is_empty() {
+                self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
+            }
             return Ok(());
         }
-        if !source.positions {
-            self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
+        let needs_positions = self.window_options.carry != Carry::Nothing;
+        if times.is_empty() && !needs_positions {
+            stream.keep_only(Carry::Nothing);
+            stream.compact();
             return Ok(());
         }
         if times.is_empty() {

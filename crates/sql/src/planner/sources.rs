@@ -271,8 +271,8 @@ fn with_event_time(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeSe
     Ok(needed)
 }
 
-/// The columns of `table` from which those of the `needed` ones are computed that also read the clock. A retraction
-/// gets such a column from its row, and so has to find that by these.
+/// The other inputs of the `needed` computed columns that read the clock. A retraction gets such a column from its row, so it has to
+/// find that row by them.
 fn inputs_of_times(table: &TableDef, needed: &BTreeSet<usize>) -> Vec<usize> {
     let inputs = needed.iter().filter_map(|column| match &table.columns[*column] {
         ColumnDef::Computed(value) => {

@@ -7,6 +7,7 @@ mod aggregate_query;
 pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
+mod correlated_conditions;
 mod correlated_sets;
 mod deferred_columns;
 pub(crate) mod external_calls;
@@ -30,8 +31,10 @@ use crate::names::{
 };
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
+use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
+use highwater_functions::volatile::has_expression;
 use highwater_plan::Revision;
 
 pub(super) use optimizer::coerce_types;
@@ -112,6 +115,8 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = quantified::rewrite_quantifiers(plan)?;
     // The LIMIT of a correlated subquery becomes a filter on row numbers, so that the subquery can become a join.
     let plan = limited_queries::replace_correlated_limits(plan)?;
+    // Correlated conditions move above window functions, joins and derived tables. After the pass before, which looks for them below a LIMIT.
+    let plan = correlated_conditions::pull_up_correlated_conditions(plan, catalog.revision)?;
     // Scalar subqueries in aggregates, OVER, ORDER BY and ON become columns of the input, where the rules find them.
     let plan = subqueries::lift_scalar_subqueries(plan)?;
     // Divisions in views move above the joins, and into the conditional expressions, that read them. Before the passes that guard conditions, which may now have them.
@@ -122,7 +127,9 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = subqueries::mark_subqueries(plan, &settings)?;
     // DataFusion's rules simplify, turn the remaining subqueries into joins, and push filters and projections down.
     let apply_rules = |plan| optimizer::apply_rules(plan, lifted.transformed, &settings);
-    let plan = if catalog.revision.is_first() { apply_rules(plan)? } else { with_guards(plan, catalog, &apply_rules)? };
+    let has_correlation = has_expression(&plan, Expr::contains_outer);
+    let plan = if catalog.revision.is_first() { apply_rules(plan) } else { with_guards(plan, catalog, &apply_rules) };
+    let plan = plan.map_err(|error| correlated_conditions::explained(error, has_correlation))?;
     // The wrappers from `guard_expressions` are removed.
     let plan = simplifier::unguard_expressions(plan)?;
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.

@@ -1,28 +1,19 @@
-//! Replaces the calls of the clock by columns, and passes these up from the sources and steps that add them.
+//! Passes the columns with processing times up a plan, from the sources and steps that add them.
 
 use super::later::later;
-use super::subqueries::{has_scalar_subquery, include_subqueries, map_conjuncts};
-use super::{
-    CLOCK, Origin, WRITTEN, has_written_call, is_clock, is_written_call, reads_step_clock, replaced, step_clock,
-    with_clock, with_clock_column, with_written_calls_replaced,
-};
+use super::{CLOCK, reads_step_clock, step_clock, with_clock, with_clock_column};
 use crate::names::errors::to_datafusion;
 use crate::names::keyed::KeyedCall;
 use crate::names::match_recognize::MatchRows;
-use crate::names::processing_time;
 use crate::names::tables::{TableRead, ViewDef, ViewRead, WorkTable};
-use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Column, DataFusionError, JoinType, NullEquality, Result, TableReference};
 use datafusion_expr::Expr;
-use datafusion_expr::expr::Sort;
-use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Join, LogicalPlan, LogicalPlanBuilder, Unnest};
-use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_functions_aggregate::expr_fn::max;
 use highwater_core::error::Error;
 use highwater_functions::volatile::{has_expression, has_part};
-use highwater_plan::Revision;
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::Tree;
 use std::any::Any;
 use std::sync::Arc;
 
@@ -51,83 +42,6 @@ impl JoinTime {
 
 /// The column with the time of [`JoinTime::Later`], where that differs from the left row's.
 const JOINED: &str = "wall clock of a join";
-
-/// `plan` with columns in place of the calls of the clock. The copies of each CTE in `shared` all get them, so that they stay equal.
-pub(crate) fn read_clock(plan: LogicalPlan, shared: &[TableReference], revision: Revision) -> Result<LogicalPlan> {
-    if !has_expression(&plan, has_written_call) {
-        return Ok(plan);
-    }
-    let plan = if revision < Revision::Third { plan } else { include_subqueries(plan)? };
-    let read = rewrite_plan(plan, |node| {
-        if matches!(&node, LogicalPlan::SubqueryAlias(cte) if shared.contains(&cte.alias))
-            && let Ok((wider, _)) = widened(&node, JoinTime::Later).and_then(|(rows, _)| widened(&rows, JoinTime::Left))
-        {
-            return projected(wider, own_columns(&node)).map(Transformed::yes);
-        }
-        match node.expressions().iter().any(has_written_call) {
-            true => with_columns_for_calls(&node, revision).map(Transformed::yes),
-            false => Ok(Transformed::no(node)),
-        }
-    });
-    read.map(|read| read.data)
-}
-
-fn with_columns_for_calls(node: &LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
-    let (names, mut exprs, mut inputs) = (NamePreserver::new(node), node.expressions(), inputs_of(node));
-    let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
-    let bounds = if is_condition { interval_bounds(node) } else { Vec::new() };
-    if bounds.iter().any(has_written_call) {
-        let time = widen_first(&mut inputs, JoinTime::Left)?;
-        for expr in &mut exprs {
-            let with_time = |bound| with_written_calls_replaced(bound, &time);
-            *expr = map_conjuncts(expr.clone(), |part| bounds.contains(part), with_time)?.data;
-        }
-    }
-    for origin in WRITTEN {
-        if !exprs.iter().any(|expr| has_part(expr, |part| is_clock(part, origin))) {
-            continue;
-        }
-        let time = match node {
-            _ if revision < Revision::Third => widen_first(&mut inputs, JoinTime::Left)?,
-            LogicalPlan::Join(_) => widen_both(&mut inputs)?,
-            _ if is_condition || (origin == Origin::LatestSource && !orders_by_clock(node)) => {
-                widen_first(&mut inputs, JoinTime::Later)?
-            }
-            _ => widen_first(&mut inputs, JoinTime::LeftIfPresent)?,
-        };
-        for expr in &mut exprs {
-            *expr = names.save(expr).restore(replaced(expr.clone(), origin, &time)?);
-        }
-    }
-    rebuilt(node, exprs, inputs)
-}
-
-/// The conditions of `node` that may bound an interval join by processing time from both sides. They need the time that a watermark covers.
-fn interval_bounds(node: &LogicalPlan) -> Vec<Expr> {
-    let is_read_time = |column: &&Column| {
-        node.inputs().into_iter().any(|input| {
-            input.schema().maybe_index_of_column(column).is_some_and(|place| processing_time::is_clock(input, place))
-        })
-    };
-    let compares_times = |part: &Expr| {
-        part.column_refs().into_iter().filter(is_read_time).count() + usize::from(has_written_call(part)) > 1
-    };
-    let bounds: Vec<Expr> =
-        node.expressions().into_iter().flat_map(split_conjunction_owned).filter(compares_times).collect();
-    if bounds.len() > 1 || matches!(bounds[..], [Expr::Between(_)]) { bounds } else { Vec::new() }
-}
-
-/// True if the clock itself is in an ORDER BY of `node`, and so stands for the order of arrival.
-fn orders_by_clock(node: &LogicalPlan) -> bool {
-    let has_clock = |order: &[Sort]| order.iter().any(|sort| is_written_call(&sort.expr.clone().unalias()));
-    let is_ordered = |part: &Expr| match part {
-        Expr::WindowFunction(call) => has_clock(&call.params.order_by),
-        Expr::AggregateFunction(call) => has_clock(&call.params.order_by),
-        _ => false,
-    };
-    matches!(node, LogicalPlan::Sort(sort) if has_clock(&sort.expr))
-        || node.expressions().iter().any(|expr| has_part(expr, is_ordered))
-}
 
 /// True if the sources of `plan` can provide the processing time of its rows.
 pub(crate) fn is_available(plan: &LogicalPlan) -> bool {
@@ -229,7 +143,7 @@ fn with_wider_inputs(
 }
 
 /// Widens the first of `inputs`, and returns the time of its rows.
-fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
+pub(super) fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
     let first = inputs.first_mut().ok_or_else(no_source)?;
     let time;
     (*first, time) = widened(first, in_joins)?;
@@ -238,7 +152,7 @@ fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
 
 /// Widens the `inputs` of a join, and returns the time of a pair. The right rows get theirs from a step: a column from the source would
 /// make each of them change whenever it is read again, and each group with every row.
-fn widen_both(inputs: &mut [LogicalPlan]) -> Result<Expr> {
+pub(super) fn widen_both(inputs: &mut [LogicalPlan]) -> Result<Expr> {
     let left = widen_first(inputs, JoinTime::Later)?;
     let right = &mut inputs[1];
     if !can_have_step(right) {
@@ -288,6 +202,10 @@ fn with_column(
 /// True for the nodes whose results lack the columns of their input.
 fn makes_new_rows(node: &dyn Any) -> bool {
     node.is::<KeyedCall>() || node.is::<MatchRows>()
+}
+
+pub(super) fn has_scalar_subquery(expr: &Expr) -> bool {
+    has_part(expr, |part| matches!(part, Expr::ScalarSubquery(_)))
 }
 
 /// True if `side` of a join is a LATERAL subquery.

@@ -1,7 +1,8 @@
 //! The clock where a query meets its subqueries. These become joins, so what compares the two needs the later of their times.
 
 use super::columns::{
-    JoinTime, can_have_step, inputs_of, is_lateral, own_columns, projected, rebuilt, widened, with_step_clock,
+    JoinTime, can_have_step, has_scalar_subquery, inputs_of, is_lateral, own_columns, projected, rebuilt, widened,
+    with_step_clock,
 };
 use super::later::later;
 use super::{has_written_call, is_written_call, with_written_calls_replaced};
@@ -62,16 +63,12 @@ fn with_outer_time(node: LogicalPlan, name: &str) -> Result<Transformed<LogicalP
 
 /// `subquery`, in whose correlated conditions the clock is at least the `outer` time.
 fn correlated_with(subquery: LogicalPlan, outer: &Expr) -> Result<Transformed<LogicalPlan>> {
-    let at_least_outer = |part: Expr| match is_written_call(&part) {
-        true => Ok(Transformed::yes(later(part, outer.clone()))),
-        false => Ok(Transformed::no(part)),
-    };
     let is_meant = |part: &Expr| part.contains_outer() && has_written_call(part);
     let in_filter = |node: LogicalPlan| match node {
         // it is correlated with rows of its own
         LogicalPlan::Subquery(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
         LogicalPlan::Filter(Filter { predicate, input, .. }) => {
-            let predicate = map_conjuncts(predicate, is_meant, |part| Ok(part.transform_up(at_least_outer)?.data))?;
+            let predicate = map_conjuncts(predicate, is_meant, |part| with_calls_at_least(part, outer))?;
             predicate.map_data(|predicate| Filter::try_new(predicate, input).map(LogicalPlan::Filter))
         }
         _ => Ok(Transformed::no(node)),
@@ -88,10 +85,16 @@ fn correlated_with(subquery: LogicalPlan, outer: &Expr) -> Result<Transformed<Lo
 /// Lets those expressions of `node` that have both a scalar subquery and the clock read it in a step behind the subquery's join.
 fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_meant = |expr: &Expr| has_written_call(expr) && has_scalar_subquery(expr);
-    let applies = matches!(
-        node,
-        LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)
-    );
+    let applies = match &node {
+        LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => {
+            true
+        }
+        // the subqueries move to the left side
+        LogicalPlan::Join(join) => {
+            !join.filter.iter().any(|on| has_part(on, |part| is_correlated_with(part, &join.right)))
+        }
+        _ => false,
+    };
     if !applies || !node.expressions().iter().any(is_meant) || !can_have_step(&node) {
         return Ok(Transformed::no(node));
     }
@@ -106,7 +109,10 @@ fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>
             values.push(part.alias(&name));
             Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
         });
-        with_written_calls_replaced(with_columns?.data, &Expr::Column(time.clone()))
+        match node {
+            LogicalPlan::Join(_) => with_calls_at_least(with_columns?.data, &Expr::Column(time.clone())),
+            _ => with_written_calls_replaced(with_columns?.data, &Expr::Column(time.clone())),
+        }
     };
     let rewritten = |expr: Expr| Ok(names.save(&expr).restore(map_conjuncts(expr, is_meant, &mut lifted)?.data));
     let exprs = node.expressions().into_iter().map(rewritten).collect::<Result<Vec<_>>>()?;
@@ -114,11 +120,25 @@ fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>
         return Ok(Transformed::no(node));
     }
     let (rows, _) = with_step_clock(&projected(input.clone(), own_columns(input).chain(values))?, &time.name)?;
-    rebuilt(&node, exprs, vec![rows]).map(Transformed::yes)
+    let mut inputs = inputs_of(&node);
+    inputs[0] = rows;
+    rebuilt(&node, exprs, inputs).map(Transformed::yes)
 }
 
-pub(super) fn has_scalar_subquery(expr: &Expr) -> bool {
-    has_part(expr, |part| matches!(part, Expr::ScalarSubquery(_)))
+/// True if `expr` is a scalar subquery that reads a column of `rows`.
+fn is_correlated_with(expr: &Expr, rows: &LogicalPlan) -> bool {
+    let is_of_rows =
+        |outer: &Expr| matches!(outer, Expr::OuterReferenceColumn(_, column) if rows.schema().has_column(column));
+    matches!(expr, Expr::ScalarSubquery(subquery) if subquery.outer_ref_columns.iter().any(is_of_rows))
+}
+
+/// `expr`, in which the clock is no earlier than `time`.
+fn with_calls_at_least(expr: Expr, time: &Expr) -> Result<Expr> {
+    let rewritten = expr.transform_up(|part| match is_written_call(&part) {
+        true => Ok(Transformed::yes(later(part, time.clone()))),
+        false => Ok(Transformed::no(part)),
+    });
+    rewritten.map(|rewritten| rewritten.data)
 }
 
 /// `condition` with `rewrite` applied to those of its conjuncts that are `chosen`.

@@ -1,0 +1,323 @@
+//! Moves the correlated conditions of subqueries to where the optimiser makes a right join of them, or refuses them.
+//!
+//! The optimiser pulls such a condition above any node, also above window functions and outer joins, whose results that changes. It
+//! groups by the condition's columns rather than by the value that is compared, and finds these by their bare names. So where one of these
+//! matters, the inner values become columns with names of their own, and the condition is pulled up here.
+
+use super::aggregate_query::is_correlated;
+use super::limited_queries::own_side;
+use crate::names::errors::to_datafusion;
+use crate::queries::{columns_of, project};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{Column, DataFusionError, JoinType, NullEquality, Result};
+use datafusion_expr::logical_plan::{Distinct, Filter, Join, LogicalPlan, LogicalPlanBuilder, Unnest};
+use datafusion_expr::utils::{conjunction, split_conjunction};
+use datafusion_expr::{Expr, ExprSchemable};
+use highwater_core::error::Error;
+use highwater_plan::Revision;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Rewrites the subqueries of `plan`. Earlier revisions keep their plans.
+pub(super) fn pull_up_correlated_conditions(plan: LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
+    plan.apply_with_subqueries(|node| refuse_unsupported(node, revision).map(|()| TreeNodeRecursion::Continue))?;
+    let pulled = rewrite_plan(plan, |node| match &node {
+        LogicalPlan::Subquery(subquery) if revision >= Revision::Third && is_correlated(&subquery.subquery) => {
+            let mut puller = Puller { ambiguous: ambiguous_columns(&subquery.subquery)?, copies: 0 };
+            let rows = puller.settle(&subquery.subquery, false)?;
+            Ok(Transformed::yes(LogicalPlan::Subquery(subquery.with_plan(Arc::new(rows)))))
+        }
+        _ => Ok(Transformed::no(node)),
+    });
+    Ok(pulled?.data)
+}
+
+/// `error` of the optimiser, for a plan that `has_correlation`. Names are resolved by then: the optimiser loses a column only where it
+/// has given up on such a subquery halfway.
+pub(super) fn explained(error: DataFusionError, has_correlation: bool) -> DataFusionError {
+    match error.find_root() {
+        DataFusionError::SchemaError(..) if has_correlation => unsupported("a form that cannot become a join"),
+        _ => error,
+    }
+}
+
+fn refuse_unsupported(node: &LogicalPlan, revision: Revision) -> Result<()> {
+    match node {
+        // the optimiser may panic at it
+        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull && is_correlated(&join.right) => {
+            Err(unsupported("the outer query's columns on the right of EXCEPT or INTERSECT"))
+        }
+        _ if revision < Revision::Third => Ok(()),
+        LogicalPlan::Subquery(subquery) => refuse_inexact_distinct(&subquery.subquery, false),
+        LogicalPlan::Join(join) => {
+            let side = if let LogicalPlan::SubqueryAlias(named) = &*join.right { &named.input } else { &join.right };
+            let LogicalPlan::Subquery(lateral) = side.as_ref() else { return Ok(()) };
+            refuse_inexact_distinct(&lateral.subquery, true)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rows without their correlated conditions, and with further columns for these.
+struct Pulled {
+    rows: LogicalPlan,
+    conditions: Vec<Condition>,
+}
+
+struct Condition {
+    /// It reads the further columns by their bare names.
+    expr: Expr,
+    /// See [`is_key`].
+    is_key: bool,
+}
+
+impl Pulled {
+    /// The further columns.
+    fn copies(&self) -> Result<Vec<Expr>> {
+        let mut names: Vec<&Column> = self.conditions.iter().flat_map(|part| part.expr.column_refs()).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.into_iter().map(|name| self.qualified(name)).collect()
+    }
+
+    fn qualified(&self, copy: &Column) -> Result<Expr> {
+        Ok(Expr::Column(self.rows.schema().qualified_field_with_unqualified_name(&copy.name)?.into()))
+    }
+
+    fn has_only_keys(&self) -> bool {
+        self.conditions.iter().all(|condition| condition.is_key)
+    }
+
+    /// The rows that meet the conditions, with the columns of `plan`.
+    fn filtered(self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+        let Some(condition) = conjunction(self.conditions.iter().map(|part| part.expr.clone())) else {
+            return Ok(self.rows);
+        };
+        let condition = condition.transform_up(|part| match &part {
+            Expr::Column(copy) => self.qualified(copy).map(Transformed::yes),
+            _ => Ok(Transformed::no(part)),
+        })?;
+        let rows = LogicalPlan::Filter(Filter::try_new(condition.data, Arc::new(self.rows))?);
+        project(rows, columns_of(plan).map(Expr::Column).collect())
+    }
+}
+
+/// Rewrites one subquery.
+struct Puller {
+    ambiguous: HashSet<Column>,
+    /// The number of further columns so far.
+    copies: usize,
+}
+
+impl Puller {
+    /// `plan` with its conditions where the optimiser can take them. `is_grouped` says that an aggregate reads it.
+    fn settle(&mut self, plan: &LogicalPlan, is_grouped: bool) -> Result<LogicalPlan> {
+        let needs_pulling = match plan {
+            _ if !is_correlated(plan) => return Ok(plan.clone()),
+            LogicalPlan::Window(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Join(_) | LogicalPlan::Unnest(_) => {
+                true
+            }
+            LogicalPlan::Filter(filter) => correlated_parts(filter).any(|part| {
+                part.column_refs().into_iter().any(|column| self.ambiguous.contains(column))
+                    || (is_grouped && own_side(part).is_some_and(|key| !has_value_of_column(&key, &filter.input)))
+            }),
+            _ => false,
+        };
+        if needs_pulling { self.pull(plan)?.filtered(plan) } else { self.settle_inputs(plan, is_grouped) }
+    }
+
+    fn settle_inputs(&mut self, plan: &LogicalPlan, is_grouped: bool) -> Result<LogicalPlan> {
+        let is_grouped = is_grouped || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
+        Ok(plan.clone().map_children(|input| self.settle(&input, is_grouped).map(Transformed::yes))?.data)
+    }
+
+    /// Takes the conditions out of `plan`, but for those below a node that the optimiser has to handle or refuse.
+    fn pull(&mut self, plan: &LogicalPlan) -> Result<Pulled> {
+        let input = match plan {
+            _ if !is_correlated(plan) => return Ok(Pulled { rows: plan.clone(), conditions: Vec::new() }),
+            LogicalPlan::Filter(filter) => {
+                let input = self.pull(&filter.input)?;
+                return self.with_conditions(input, &filter.predicate);
+            }
+            LogicalPlan::Join(join) => return self.pull_from_join(join),
+            _ if !passes_conditions(plan) => {
+                return Ok(Pulled { rows: self.settle_inputs(plan, false)?, conditions: Vec::new() });
+            }
+            _ => self.pull(plan.inputs()[0])?,
+        };
+        let (copies, is_exact) = (input.copies()?, input.has_only_keys());
+        let (is_left_to_optimizer, builder) = (is_correlated(&input.rows), LogicalPlanBuilder::from(input.rows));
+        let rows = match plan {
+            LogicalPlan::Projection(projection) => {
+                builder.project([projection.expr.clone(), copies].concat())?.build()?
+            }
+            LogicalPlan::SubqueryAlias(derived) => builder.alias(derived.alias.clone())?.build()?,
+            _ if is_left_to_optimizer => return Err(unsupported("further steps above an aggregate without GROUP BY")),
+            LogicalPlan::Unnest(unnest) => LogicalPlan::Unnest(Unnest::try_new(
+                Arc::new(builder.build()?),
+                unnest.exec_columns.clone(),
+                unnest.options.clone(),
+            )?),
+            LogicalPlan::Distinct(_) => builder.distinct()?.build()?,
+            LogicalPlan::Aggregate(groups) if is_exact || groups.aggr_expr.is_empty() => {
+                builder.aggregate([groups.group_expr.clone(), copies].concat(), groups.aggr_expr.clone())?.build()?
+            }
+            LogicalPlan::Window(window) if is_exact => {
+                let calls = window.window_expr.iter().map(|call| partitioned(call, &copies));
+                builder.window(calls.collect::<Result<Vec<_>>>()?)?.build()?
+            }
+            _ => {
+                return Err(unsupported("an aggregate or a window function above a correlated condition other than ="));
+            }
+        };
+        Ok(Pulled { rows, conditions: input.conditions })
+    }
+
+    fn pull_from_join(&mut self, join: &Join) -> Result<Pulled> {
+        let (left, right) = (self.pull(&join.left)?, self.pull(&join.right)?);
+        // a condition on these sides does the same before and after the join
+        let (passes_left, passes_right) = match join.join_type {
+            JoinType::Inner => (true, true),
+            JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => (true, false),
+            JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => (false, true),
+            JoinType::Full => (false, false),
+        };
+        let is_stuck =
+            |side: &Pulled, passes: bool| is_correlated(&side.rows) || !(passes || side.conditions.is_empty());
+        let (outer, own): (Vec<Expr>, Vec<Expr>) =
+            join.filter.iter().flat_map(split_conjunction).cloned().partition(Expr::contains_outer);
+        if is_stuck(&left, passes_left)
+            || is_stuck(&right, passes_right)
+            || !(outer.is_empty() || join.join_type == JoinType::Inner)
+        {
+            return Err(unsupported(
+                "the outer query's columns on the optional side or in the ON of an outer join, or in an aggregate that is joined",
+            ));
+        }
+        let sides =
+            Join { left: Arc::new(left.rows), right: Arc::new(right.rows), filter: conjunction(own), ..join.clone() };
+        let conditions = left.conditions.into_iter().chain(right.conditions).collect();
+        let joined = Pulled { rows: LogicalPlan::Join(sides).recompute_schema()?, conditions };
+        match conjunction(outer) {
+            Some(condition) => self.with_conditions(joined, &condition),
+            None => Ok(joined),
+        }
+    }
+
+    /// Filters `input` by the uncorrelated parts of `predicate`, and adds the others to its conditions.
+    fn with_conditions(&mut self, input: Pulled, predicate: &Expr) -> Result<Pulled> {
+        let Pulled { mut rows, mut conditions } = input;
+        let (outer, own): (Vec<Expr>, Vec<Expr>) =
+            split_conjunction(predicate).into_iter().cloned().partition(Expr::contains_outer);
+        if let Some(own) = conjunction(own) {
+            rows = LogicalPlan::Filter(Filter::try_new(own, Arc::new(rows))?);
+        }
+        let mut copies = Vec::new();
+        for part in outer {
+            let (is_key, key) = (is_key(&part), own_side(&part).filter(Expr::any_column_refs));
+            let copied = part.transform_down(|value| {
+                if key.as_ref() != Some(&value) && value.try_as_col().is_none() {
+                    return Ok(Transformed::no(value));
+                }
+                self.copies += 1;
+                let name = format!("correlated value {}", self.copies);
+                copies.push(value.alias(&name));
+                Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
+            });
+            conditions.push(Condition { expr: copied?.data, is_key });
+        }
+        if !copies.is_empty() {
+            let columns = columns_of(&rows).map(Expr::Column).chain(copies).collect();
+            rows = project(rows, columns)?;
+        }
+        Ok(Pulled { rows, conditions })
+    }
+}
+
+/// True for the nodes with one input above which [`Puller::pull`] may move conditions.
+fn passes_conditions(plan: &LogicalPlan) -> bool {
+    match plan {
+        _ if plan.contains_outer_reference() => false,
+        // it would lose its result for no rows
+        LogicalPlan::Aggregate(groups) => !matches!(groups.group_expr[..], [] | [Expr::GroupingSet(_)]),
+        LogicalPlan::Projection(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Unnest(_)
+        | LogicalPlan::Window(_)
+        | LogicalPlan::Distinct(Distinct::All(_)) => true,
+        _ => false,
+    }
+}
+
+/// The window function `call` for each value of `keys`, under the name that it had.
+fn partitioned(call: &Expr, keys: &[Expr]) -> Result<Expr> {
+    let rewritten = call.clone().unalias().transform_up(|mut part| {
+        let Expr::WindowFunction(function) = &mut part else { return Ok(Transformed::no(part)) };
+        function.params.partition_by.extend_from_slice(keys);
+        Ok(Transformed::yes(part))
+    });
+    Ok(rewritten?.data.alias(call.schema_name().to_string()))
+}
+
+/// True if the inner rows that meet `condition` for one outer row all have the same value in what it compares.
+fn is_key(condition: &Expr) -> bool {
+    own_side(condition).is_some() || !condition.any_column_refs()
+}
+
+/// True if `key` is a column of `rows`, or an integer column as a wider integer.
+fn has_value_of_column(key: &Expr, rows: &LogicalPlan) -> bool {
+    let width = |value: &Expr| value.get_type(rows.schema()).ok().filter(|of| of.is_integer())?.primitive_width();
+    match key {
+        Expr::Cast(cast) => {
+            cast.expr.try_as_col().is_some() && width(&cast.expr).is_some_and(|from| Some(from) <= width(key))
+        }
+        _ => key.try_as_col().is_some(),
+    }
+}
+
+fn correlated_parts(filter: &Filter) -> impl Iterator<Item = &Expr> {
+    split_conjunction(&filter.predicate).into_iter().filter(|part| part.contains_outer())
+}
+
+/// The correlated conditions in the filters of `plan`. Those of nested subqueries are on rows of their own.
+fn conditions_in(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
+    let mut conditions = Vec::new();
+    plan.apply(|node| {
+        if let LogicalPlan::Filter(filter) = node {
+            conditions.extend(correlated_parts(filter));
+        }
+        Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(conditions)
+}
+
+/// The inner columns of the correlated conditions in `subquery` that are named like another of these, or like another of its results.
+fn ambiguous_columns(subquery: &LogicalPlan) -> Result<HashSet<Column>> {
+    let compared: Vec<Column> = conditions_in(subquery)?.into_iter().flat_map(Expr::column_refs).cloned().collect();
+    let all: Vec<Column> = columns_of(subquery).chain(compared.clone()).collect();
+    let is_ambiguous = |column: &Column| all.iter().any(|other| other.name == column.name && other != column);
+    Ok(compared.into_iter().filter(is_ambiguous).collect())
+}
+
+/// Refuses a DISTINCT above a condition that is no [key](is_key), if its rows `are_counted`: they would be distinct only for each value that
+/// the condition reads.
+fn refuse_inexact_distinct(plan: &LogicalPlan, are_counted: bool) -> Result<()> {
+    let is_distinct = match plan {
+        LogicalPlan::Subquery(_) => return Ok(()),
+        LogicalPlan::Aggregate(groups) => groups.aggr_expr.is_empty(),
+        _ => matches!(plan, LogicalPlan::Distinct(_)),
+    };
+    if is_distinct && are_counted && !conditions_in(plan)?.into_iter().all(is_key) {
+        return Err(unsupported("DISTINCT or GROUP BY above a correlated condition other than ="));
+    }
+    let counts = !is_distinct && (are_counted || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)));
+    plan.inputs().into_iter().try_for_each(|input| refuse_inexact_distinct(input, counts))
+}
+
+fn unsupported(what: &str) -> DataFusionError {
+    let error = Error::invalid(format!("this correlated subquery is not supported: it has {what}"));
+    to_datafusion(error.help(
+        "use the outer query's columns only in equalities in the subquery's outermost WHERE, or write it as a JOIN",
+    ))
+}
