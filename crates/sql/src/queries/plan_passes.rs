@@ -8,6 +8,7 @@ pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
 mod correlated_conditions;
+mod correlated_forms;
 mod correlated_sets;
 mod deferred_columns;
 pub(crate) mod external_calls;
@@ -109,7 +110,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
         if catalog.revision < Revision::Third { plan } else { lateral_aggregates::lift_lateral_aggregates(plan)? };
     // Correlated grouping sets become plain aggregates, for the next pass.
     let plan = if catalog.revision < Revision::Third { plan } else { correlated_sets::split_correlated_sets(plan)? };
-    // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries.
+    // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries, and these lose their HAVING.
     let plan = if catalog.revision < Revision::Third { plan } else { single_rows::compare_with_single_rows(plan)? };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.
     let plan = quantified::rewrite_quantifiers(plan)?;
@@ -129,7 +130,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let apply_rules = |plan| optimizer::apply_rules(plan, lifted.transformed, &settings);
     let has_correlation = has_expression(&plan, Expr::contains_outer);
     let plan = if catalog.revision.is_first() { apply_rules(plan) } else { with_guards(plan, catalog, &apply_rules) };
-    let plan = plan.map_err(|error| correlated_conditions::explained(error, has_correlation))?;
+    let plan = if has_correlation { correlated_forms::refuse_lost_columns(plan)? } else { plan? };
     // The wrappers from `guard_expressions` are removed.
     let plan = simplifier::unguard_expressions(plan)?;
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.

@@ -1,19 +1,20 @@
-//! Moves the correlated conditions of subqueries to where the optimiser makes a right join of them, or refuses them.
+//! Moves the correlated conditions of subqueries to where the optimiser turns them into a join with the same results.
 //!
 //! The optimiser pulls such a condition above any node, also above window functions and outer joins, whose results that changes. It
 //! groups by the condition's columns rather than by the value that is compared, and finds these by their bare names. So where one of these
 //! matters, the inner values become columns with names of their own, and the condition is pulled up here.
 
 use super::aggregate_query::is_correlated;
+use super::correlated_forms::{conditions_in, correlated_parts, is_key, refuse_unsupported, unsupported};
 use super::limited_queries::own_side;
-use crate::names::errors::to_datafusion;
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_common::{Column, DataFusionError, JoinType, NullEquality, Result};
+use datafusion_common::{Column, JoinType, Result};
 use datafusion_expr::logical_plan::{Distinct, Filter, Join, LogicalPlan, LogicalPlanBuilder, Unnest};
+use datafusion_expr::simplify::SimplifyContext;
 use datafusion_expr::utils::{conjunction, split_conjunction};
-use datafusion_expr::{Expr, ExprSchemable};
-use highwater_core::error::Error;
+use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, Operator};
+use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use highwater_plan::Revision;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::collections::HashSet;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 /// Rewrites the subqueries of `plan`. Earlier revisions keep their plans.
 pub(super) fn pull_up_correlated_conditions(plan: LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
+    let plan = if revision < Revision::Third { plan } else { rewrite_plan(plan, with_common_equalities)?.data };
     plan.apply_with_subqueries(|node| refuse_unsupported(node, revision).map(|()| TreeNodeRecursion::Continue))?;
     let pulled = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Subquery(subquery) if revision >= Revision::Third && is_correlated(&subquery.subquery) => {
@@ -33,30 +35,21 @@ pub(super) fn pull_up_correlated_conditions(plan: LogicalPlan, revision: Revisio
     Ok(pulled?.data)
 }
 
-/// `error` of the optimiser, for a plan that `has_correlation`. Names are resolved by then: the optimiser loses a column only where it
-/// has given up on such a subquery halfway.
-pub(super) fn explained(error: DataFusionError, has_correlation: bool) -> DataFusionError {
-    match error.find_root() {
-        DataFusionError::SchemaError(..) if has_correlation => unsupported("a form that cannot become a join"),
-        _ => error,
+/// Takes the equalities out of a correlated OR that all its branches have, and makes one of an IN with one value.
+fn with_common_equalities(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let may_hide_key = |part: &Expr| {
+        part.contains_outer() && matches!(part, Expr::InList(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }))
+    };
+    let LogicalPlan::Filter(filter) = &node else { return Ok(Transformed::no(node)) };
+    if !split_conjunction(&filter.predicate).into_iter().any(may_hide_key) {
+        return Ok(Transformed::no(node));
     }
-}
-
-fn refuse_unsupported(node: &LogicalPlan, revision: Revision) -> Result<()> {
-    match node {
-        // the optimiser may panic at it
-        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull && is_correlated(&join.right) => {
-            Err(unsupported("the outer query's columns on the right of EXCEPT or INTERSECT"))
-        }
-        _ if revision < Revision::Third => Ok(()),
-        LogicalPlan::Subquery(subquery) => refuse_inexact_distinct(&subquery.subquery, false),
-        LogicalPlan::Join(join) => {
-            let side = if let LogicalPlan::SubqueryAlias(named) = &*join.right { &named.input } else { &join.right };
-            let LogicalPlan::Subquery(lateral) = side.as_ref() else { return Ok(()) };
-            refuse_inexact_distinct(&lateral.subquery, true)
-        }
-        _ => Ok(()),
-    }
+    let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_schema(Arc::clone(node.schema())).build());
+    let parts = split_conjunction(&filter.predicate).into_iter().map(|part| {
+        may_hide_key(part).then(|| simplifier.simplify(part.clone()).ok()).flatten().unwrap_or_else(|| part.clone())
+    });
+    let predicate = conjunction(parts).expect("a filter has a condition");
+    Filter::try_new(predicate, Arc::clone(&filter.input)).map(LogicalPlan::Filter).map(Transformed::yes)
 }
 
 /// Rows without their correlated conditions, and with further columns for these.
@@ -260,11 +253,6 @@ fn partitioned(call: &Expr, keys: &[Expr]) -> Result<Expr> {
     Ok(rewritten?.data.alias(call.schema_name().to_string()))
 }
 
-/// True if the inner rows that meet `condition` for one outer row all have the same value in what it compares.
-fn is_key(condition: &Expr) -> bool {
-    own_side(condition).is_some() || !condition.any_column_refs()
-}
-
 /// True if `key` is a column of `rows`, or an integer column as a wider integer.
 fn has_value_of_column(key: &Expr, rows: &LogicalPlan) -> bool {
     let width = |value: &Expr| value.get_type(rows.schema()).ok().filter(|of| of.is_integer())?.primitive_width();
@@ -276,48 +264,10 @@ fn has_value_of_column(key: &Expr, rows: &LogicalPlan) -> bool {
     }
 }
 
-fn correlated_parts(filter: &Filter) -> impl Iterator<Item = &Expr> {
-    split_conjunction(&filter.predicate).into_iter().filter(|part| part.contains_outer())
-}
-
-/// The correlated conditions in the filters of `plan`. Those of nested subqueries are on rows of their own.
-fn conditions_in(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
-    let mut conditions = Vec::new();
-    plan.apply(|node| {
-        if let LogicalPlan::Filter(filter) = node {
-            conditions.extend(correlated_parts(filter));
-        }
-        Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
-    })?;
-    Ok(conditions)
-}
-
 /// The inner columns of the correlated conditions in `subquery` that are named like another of these, or like another of its results.
 fn ambiguous_columns(subquery: &LogicalPlan) -> Result<HashSet<Column>> {
     let compared: Vec<Column> = conditions_in(subquery)?.into_iter().flat_map(Expr::column_refs).cloned().collect();
     let all: Vec<Column> = columns_of(subquery).chain(compared.clone()).collect();
     let is_ambiguous = |column: &Column| all.iter().any(|other| other.name == column.name && other != column);
     Ok(compared.into_iter().filter(is_ambiguous).collect())
-}
-
-/// Refuses a DISTINCT above a condition that is no [key](is_key), if its rows `are_counted`: they would be distinct only for each value that
-/// the condition reads.
-fn refuse_inexact_distinct(plan: &LogicalPlan, are_counted: bool) -> Result<()> {
-    let is_distinct = match plan {
-        LogicalPlan::Subquery(_) => return Ok(()),
-        LogicalPlan::Aggregate(groups) => groups.aggr_expr.is_empty(),
-        _ => matches!(plan, LogicalPlan::Distinct(_)),
-    };
-    if is_distinct && are_counted && !conditions_in(plan)?.into_iter().all(is_key) {
-        return Err(unsupported("DISTINCT or GROUP BY above a correlated condition other than ="));
-    }
-    let counts = !is_distinct && (are_counted || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)));
-    plan.inputs().into_iter().try_for_each(|input| refuse_inexact_distinct(input, counts))
-}
-
-fn unsupported(what: &str) -> DataFusionError {
-    let error = Error::invalid(format!("this correlated subquery is not supported: it has {what}"));
-    to_datafusion(error.help(
-        "use the outer query's columns only in equalities in the subquery's outermost WHERE, or write it as a JOIN",
-    ))
 }

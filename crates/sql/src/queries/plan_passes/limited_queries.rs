@@ -72,7 +72,9 @@ fn projections(mut plan: &LogicalPlan) -> (Vec<&Projection>, &LogicalPlan) {
 
 /// The side of an equality that has no outer references. None if `part` is no such equality.
 pub(super) fn own_side(part: &Expr) -> Option<Expr> {
-    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = part else { return None };
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::IsNotDistinctFrom, right }) = part else {
+        return None;
+    };
     match (left.contains_outer(), right.contains_outer()) {
         (true, false) if left.column_refs().is_empty() => Some(right.as_ref().clone()),
         (false, true) if right.column_refs().is_empty() => Some(left.as_ref().clone()),

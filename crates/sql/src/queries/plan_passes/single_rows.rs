@@ -2,6 +2,7 @@
 //!
 //! An aggregate without GROUP BY has a row for each outer row, also where no row of its input matches. The optimiser supplies that row
 //! only for scalar subqueries, so `IN`, `EXISTS`, `ANY` and `ALL` over such an aggregate become comparisons with scalar subqueries.
+//! Of those it gets only the aggregates right, so HAVING moves to the outer query.
 
 use super::aggregate_query::AggregateQuery;
 use super::subqueries::rows_of;
@@ -13,6 +14,7 @@ use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
+use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
@@ -55,14 +57,15 @@ impl<'a> SingleRow<'a> {
     }
 }
 
-/// Replaces `IN`, `EXISTS`, `ANY` and `ALL` over correlated aggregates without GROUP BY. Types must be coerced.
+/// Replaces `IN`, `EXISTS`, `ANY` and `ALL` over correlated aggregates without GROUP BY, and scalar subqueries that do more than the
+/// optimiser can. Types must be coerced.
 pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
     let compare = |expr: Expr, outer: &DFSchema| {
         expr.transform_up(|part| {
             Ok(comparison_for(&part, outer)?.map_or_else(|| Transformed::no(part), Transformed::yes))
         })
     };
-    let has_subquery = |expr: &Expr| expr.exists(|part| Ok(rows_of(part).is_some())).unwrap_or_default();
+    let has_subquery = |expr: &Expr| has_part(expr, is_subquery);
     let rewrite = |node: LogicalPlan| match node.expressions().iter().any(has_subquery) {
         true => changed(node, compare),
         false => Ok(Transformed::no(node)),
@@ -70,7 +73,25 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
     Ok(rewrite_plan(plan, rewrite)?.data)
 }
 
+fn is_subquery(expr: &Expr) -> bool {
+    rows_of(expr).is_some() || matches!(expr, Expr::ScalarSubquery(_))
+}
+
+/// The value of the scalar `subquery` from its plain aggregates, if it has conditions, subqueries or outer columns above them.
+fn value_for(subquery: &Subquery, outer: &DFSchema) -> Result<Option<Expr>> {
+    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
+    let AggregateQuery { values, conditions, .. } = &row.query;
+    let needs_lifting =
+        |value: &&Expr| !conditions.is_empty() || value.contains_outer() || has_part(value, is_subquery);
+    let Some(value) = values.first().filter(needs_lifting) else { return Ok(None) };
+    let guard = |result: Expr, condition: &Expr| when(row.lift(condition, subquery, outer)?, result).end();
+    conditions.iter().rev().try_fold(row.lift(value, subquery, outer)?, guard).map(Some)
+}
+
 fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
+    if let Expr::ScalarSubquery(subquery) = expr {
+        return value_for(subquery, outer);
+    }
     let Some(subquery) = rows_of(expr) else { return Ok(None) };
     let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
     let lift = |expr: &Expr| row.lift(expr, subquery, outer);
