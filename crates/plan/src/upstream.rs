@@ -52,7 +52,7 @@ pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
         {
             &[]
         }
-        // whatever bounds the collections before it bounds its rows, too
+        // its input comes from collections, whose state has already been checked for a bound
         Action::ProcessingTime if is_fully_recomputed(steps, step.inputs[0].from) => &[],
         Action::OfTouchedKeys => &step.inputs[..1],
         _ => &step.inputs,

@@ -28,7 +28,7 @@ type Change = (Bytes, Bytes, i64);
 pub struct MatchRetractions {
     changelog: ChangelogState,
     values: Coder,
-    /// Encodes the stamp backwards, so that older ones are less.
+    /// Encodes the stamp with its last column first, so that byte order is arrival order.
     stamps: Coder,
     matching: RetractionMatching,
     order: ChangeOrder,
@@ -40,8 +40,8 @@ pub struct MatchRetractions {
 }
 
 impl MatchRetractions {
-    /// Makes the operator for changes with the columns of `schema`, followed by the weight. So many are `values`. Changes without
-    /// positions are applied in `order`.
+    /// Makes the operator for changes with the columns of `schema`, followed by the weight. Rows are matched by their first `values`
+    /// columns. Changes without positions are applied in `order`.
     pub fn new(schema: &SchemaRef, values: usize, matching: RetractionMatching, order: ChangeOrder) -> Result<Self> {
         Ok(MatchRetractions {
             changelog: ChangelogState::new(with_weight(schema), (0..values).collect()),
@@ -55,7 +55,7 @@ impl MatchRetractions {
         })
     }
 
-    /// Applies `changes` in the order of their stamps. Adds those that had an effect to `applied`, and the others to `unknown`.
+    /// Applies `changes` in arrival order. Insertions and matched retractions go to `applied`, unmatched retractions to `unknown`.
     fn apply(&mut self, changes: &Batch, applied: &mut Vec<Change>, unknown: &mut Vec<Change>) -> Result<()> {
         let (values, stamps, weights) = (self.values.encode(changes)?, self.stamps.encode(changes)?, weights(changes));
         let mut order: Vec<usize> = (0..changes.num_rows()).collect();

@@ -415,8 +415,8 @@ impl Decider<'_> {
         self.filled.contains(&id) || !kept.any(|later| back_to_state(self.plan, later).any(|before| before == id))
     }
 
-    /// A snapshot that fills in columns takes the place of the changes since the checkpoint, and has neither their order nor their times.
-    /// Refuses it if a sink or view that keeps its rows depends on these.
+    /// Refuses a re-snapshot for new columns if an existing sink or view depends on the order, times or versions of the table's changes:
+    /// the snapshot skips the log since the checkpoint.
     fn refuse_skipped_changes(&mut self) {
         for &id in self.completed.iter().filter(|_| !self.options.accept_gap) {
             let Some(step @ SourceStep { table, .. }) = source_of(self.plan, id) else { continue };

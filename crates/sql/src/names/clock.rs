@@ -35,7 +35,7 @@ pub(crate) use later::left_time;
 /// The extra column, after those of a table, that holds the processing time.
 pub(crate) const CLOCK: &str = "wall clock";
 
-/// The names of the hidden functions, after the prefix that hides them. They are in the names of columns, and so in stored state.
+/// The internal names of `now()` and `PROCTIME()`, without their prefix. Checkpoints have them in column names, so they must not change.
 const NOW: &str = "CLOCK";
 const PROCTIME: &str = "PROCTIME";
 
@@ -175,7 +175,7 @@ enum Origin {
     Step,
 }
 
-/// The origins of the calls that a query has as it is written.
+/// The origins of user-written calls, as opposed to those that passes insert.
 const WRITTEN: [Origin; 2] = [Origin::LatestSource, Origin::Source];
 
 impl Clock {

@@ -72,7 +72,7 @@ impl Planner<'_> {
         let (mut values, times): (Vec<usize>, Vec<usize>) =
             read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
         if !source.positions {
-            // positions order the changes of an epoch
+            // matching retractions needs the arrival order within an epoch
             if !times.is_empty() {
                 self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
             }
@@ -100,7 +100,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds an [`Action::MatchRetractions`] for `stream`, which has no pending stages and so many columns with `values`.
+    /// Adds an [`Action::MatchRetractions`] for `stream`, which must be materialised. Rows are matched by their first `values` columns.
     pub(super) fn match_retractions(
         &mut self,
         stream: &mut Stream,

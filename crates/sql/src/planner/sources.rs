@@ -271,8 +271,8 @@ fn with_event_time(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeSe
     Ok(needed)
 }
 
-/// The other inputs of the `needed` computed columns that read the clock. A retraction gets such a column from its row, so it has to
-/// find that row by them.
+/// The physical inputs of the `needed` computed columns that read the clock. Retractions are matched by these, since the computed value
+/// differs between a row and its retraction.
 fn inputs_of_times(table: &TableDef, needed: &BTreeSet<usize>) -> Vec<usize> {
     let inputs = needed.iter().filter_map(|column| match &table.columns[*column] {
         ColumnDef::Computed(value) => {

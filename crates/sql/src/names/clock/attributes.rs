@@ -55,7 +55,7 @@ fn with_marked_order(mut call: Expr) -> Result<Transformed<Expr>> {
     Ok(Transformed::new_transformed(call, is_marked))
 }
 
-/// Marks the keys of `order` that are the clock itself. False if there are none.
+/// Marks the sort keys that are bare clock calls as time attributes. True if there were any.
 fn mark_order(order: &mut [Sort]) -> bool {
     let clocks = order.iter_mut().filter(|sort| is_written_call(&sort.expr.clone().unalias()));
     clocks.map(|sort| sort.expr = attribute()).count() > 0
@@ -67,7 +67,7 @@ fn with_marked_bounds(node: LogicalPlan, bounds: &[Expr]) -> Result<Transformed<
 }
 
 /// The conditions of `join`, and of the WHERE `above` it, that compare the processing time of a joined table with the clock or with
-/// that of another. None unless they are enough for an interval.
+/// that of another. Empty unless there are two, or one BETWEEN.
 fn interval_bounds(join: &Join, above: Option<&Expr>) -> Vec<Expr> {
     let is_read_time = |column: &&Column| {
         [&join.left, &join.right].into_iter().any(|side| {

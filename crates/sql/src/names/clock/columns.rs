@@ -142,7 +142,7 @@ fn with_wider_inputs(
     Ok((plan.with_new_exprs(plan.expressions(), inputs)?.recompute_schema()?, time))
 }
 
-/// Widens the first of `inputs`, and returns the time of its rows.
+/// Adds the processing-time columns to the first of `inputs`, and returns the expression for the time of its rows.
 pub(super) fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
     let first = inputs.first_mut().ok_or_else(no_source)?;
     let time;
@@ -150,8 +150,8 @@ pub(super) fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Res
     Ok(time)
 }
 
-/// Widens the `inputs` of a join, and returns the time of a pair. The right rows get theirs from a step: a column from the source would
-/// make each of them change whenever it is read again, and each group with every row.
+/// Adds processing-time columns to both `inputs` of a join, and returns the expression for the time of a joined row. The right side is
+/// stamped by a step: with a source column, no-op upserts and unchanged aggregates would become updates.
 pub(super) fn widen_both(inputs: &mut [LogicalPlan]) -> Result<Expr> {
     let left = widen_first(inputs, JoinTime::Later)?;
     let right = &mut inputs[1];
@@ -216,7 +216,7 @@ pub(super) fn is_lateral(side: &LogicalPlan) -> bool {
     }
 }
 
-/// False if the rows of `plan` depend on those of an outer query, or on the rounds of a recursion around it.
+/// False if `plan` is correlated, or reads the work table of an enclosing recursive query.
 pub(super) fn can_have_step(plan: &LogicalPlan) -> bool {
     let is_dependent = |node: &LogicalPlan| {
         Ok(match node {
@@ -235,7 +235,7 @@ pub(super) fn with_step_clock(plan: &LogicalPlan, name: &str) -> Result<(Logical
     Ok((rows, Expr::Column(Column::from_name(name))))
 }
 
-/// `node` with other `exprs` and `inputs`, and without the columns that it would get from these.
+/// Rebuilds `node` with new `exprs` and `inputs`, and projects it back to its original schema.
 pub(super) fn rebuilt(node: &LogicalPlan, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
     let rows = node.with_new_exprs(exprs, inputs)?.recompute_schema()?;
     if rows.schema().fields().len() == node.schema().fields().len() {

@@ -9,7 +9,7 @@ use datafusion_expr::{
 };
 use std::sync::Arc;
 
-/// The later of two processing times. A NULL, as of a missing row, does not count.
+/// GREATEST of two processing times. It ignores NULL, which the null-padded side of an outer join has.
 pub(super) fn later(left: Expr, right: Expr) -> Expr {
     ScalarUDF::new_from_impl(Later(Signature::any(2, Volatility::Immutable))).call(vec![left, right])
 }

@@ -42,7 +42,7 @@ fn with_filter_above_join(node: LogicalPlan) -> Result<Transformed<LogicalPlan>>
     Filter::try_new(predicate, Arc::new(rows)).map(LogicalPlan::Filter).map(Transformed::yes)
 }
 
-/// Passes the time of the rows of `node`, as the column `name`, to those conditions of its subqueries that read both these rows and the clock.
+/// Gives correlated predicates that call the clock the processing time of the outer row, as the outer reference `name`.
 fn with_outer_time(node: LogicalPlan, name: &str) -> Result<Transformed<LogicalPlan>> {
     let field = Arc::new(Field::new(name, timestamp_ltz_type(), true));
     let outer = Expr::OuterReferenceColumn(field, Column::from_name(name));
@@ -82,7 +82,7 @@ fn correlated_with(subquery: LogicalPlan, outer: &Expr) -> Result<Transformed<Lo
     Ok(Transformed::new_transformed(LogicalPlan::Subquery(subquery), rows.transformed))
 }
 
-/// Lets those expressions of `node` that have both a scalar subquery and the clock read it in a step behind the subquery's join.
+/// Evaluates the clock above the join of a scalar subquery, in the expressions of `node` that contain both.
 fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_meant = |expr: &Expr| has_written_call(expr) && has_scalar_subquery(expr);
     let applies = match &node {
@@ -132,7 +132,7 @@ fn is_correlated_with(expr: &Expr, rows: &LogicalPlan) -> bool {
     matches!(expr, Expr::ScalarSubquery(subquery) if subquery.outer_ref_columns.iter().any(is_of_rows))
 }
 
-/// `expr`, in which the clock is no earlier than `time`.
+/// Replaces each clock call in `expr` by the later of it and `time`.
 fn with_calls_at_least(expr: Expr, time: &Expr) -> Result<Expr> {
     let rewritten = expr.transform_up(|part| match is_written_call(&part) {
         true => Ok(Transformed::yes(later(part, time.clone()))),

@@ -1,8 +1,8 @@
-//! Moves the correlated conditions of subqueries to where the optimiser turns them into a join with the same results.
+//! Correlated predicate pull-up, for the cases in which DataFusion's decorrelation is unsound.
 //!
-//! The optimiser pulls such a condition above any node, also above window functions and outer joins, whose results that changes. It
-//! groups by the condition's columns rather than by the value that is compared, and finds these by their bare names. So where one of these
-//! matters, the inner values become columns with names of their own, and the condition is pulled up here.
+//! DataFusion pulls a correlated predicate above any node, including window functions and outer joins. It groups by the predicate's
+//! columns rather than by the compared expression, and resolves them by unqualified name. Where any of this matters, the inner operands are
+//! projected as uniquely named *correlation columns*, and the predicate is pulled up here.
 
 use super::aggregate_query::is_correlated;
 use super::correlated_forms::{conditions_in, correlated_parts, is_key, refuse_unsupported, unsupported};
@@ -35,7 +35,7 @@ pub(super) fn pull_up_correlated_conditions(plan: LogicalPlan, revision: Revisio
     Ok(pulled?.data)
 }
 
-/// Takes the equalities out of a correlated OR that all its branches have, and makes one of an IN with one value.
+/// Factors common equalities out of correlated disjunctions, and turns single-element IN lists into equalities.
 fn with_common_equalities(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let may_hide_key = |part: &Expr| {
         part.contains_outer() && matches!(part, Expr::InList(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }))
@@ -52,21 +52,21 @@ fn with_common_equalities(node: LogicalPlan) -> Result<Transformed<LogicalPlan>>
     Filter::try_new(predicate, Arc::clone(&filter.input)).map(LogicalPlan::Filter).map(Transformed::yes)
 }
 
-/// Rows without their correlated conditions, and with further columns for these.
+/// A subplan with its correlated predicates pulled out and their correlation columns appended.
 struct Pulled {
     rows: LogicalPlan,
     conditions: Vec<Condition>,
 }
 
 struct Condition {
-    /// It reads the further columns by their bare names.
+    /// The predicate, over unqualified correlation columns.
     expr: Expr,
     /// See [`is_key`].
     is_key: bool,
 }
 
 impl Pulled {
-    /// The further columns.
+    /// The correlation columns.
     fn copies(&self) -> Result<Vec<Expr>> {
         let mut names: Vec<&Column> = self.conditions.iter().flat_map(|part| part.expr.column_refs()).collect();
         names.sort_unstable();
@@ -82,7 +82,7 @@ impl Pulled {
         self.conditions.iter().all(|condition| condition.is_key)
     }
 
-    /// The rows that meet the conditions, with the columns of `plan`.
+    /// Applies the predicates as a filter, and projects back to the schema of `plan`.
     fn filtered(self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let Some(condition) = conjunction(self.conditions.iter().map(|part| part.expr.clone())) else {
             return Ok(self.rows);
@@ -99,12 +99,12 @@ impl Pulled {
 /// Rewrites one subquery.
 struct Puller {
     ambiguous: HashSet<Column>,
-    /// The number of further columns so far.
+    /// The number of correlation columns so far, which makes their names unique.
     copies: usize,
 }
 
 impl Puller {
-    /// `plan` with its conditions where the optimiser can take them. `is_grouped` says that an aggregate reads it.
+    /// Pulls predicates up until DataFusion can decorrelate `plan` soundly. `is_grouped` is true below an aggregate.
     fn settle(&mut self, plan: &LogicalPlan, is_grouped: bool) -> Result<LogicalPlan> {
         let needs_pulling = match plan {
             _ if !is_correlated(plan) => return Ok(plan.clone()),
@@ -125,7 +125,7 @@ impl Puller {
         Ok(plan.clone().map_children(|input| self.settle(&input, is_grouped).map(Transformed::yes))?.data)
     }
 
-    /// Takes the conditions out of `plan`, but for those below a node that the optimiser has to handle or refuse.
+    /// Pulls the correlated predicates out of `plan`. Those below a node that they cannot pass are left to DataFusion.
     fn pull(&mut self, plan: &LogicalPlan) -> Result<Pulled> {
         let input = match plan {
             _ if !is_correlated(plan) => return Ok(Pulled { rows: plan.clone(), conditions: Vec::new() }),
@@ -169,7 +169,7 @@ impl Puller {
 
     fn pull_from_join(&mut self, join: &Join) -> Result<Pulled> {
         let (left, right) = (self.pull(&join.left)?, self.pull(&join.right)?);
-        // a condition on these sides does the same before and after the join
+        // a filter commutes with the join only on a preserved side
         let (passes_left, passes_right) = match join.join_type {
             JoinType::Inner => (true, true),
             JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => (true, false),
@@ -198,7 +198,7 @@ impl Puller {
         }
     }
 
-    /// Filters `input` by the uncorrelated parts of `predicate`, and adds the others to its conditions.
+    /// Applies the uncorrelated conjuncts of `predicate` to `input` as a filter, and pulls the correlated ones out.
     fn with_conditions(&mut self, input: Pulled, predicate: &Expr) -> Result<Pulled> {
         let Pulled { mut rows, mut conditions } = input;
         let (outer, own): (Vec<Expr>, Vec<Expr>) =
@@ -232,7 +232,7 @@ impl Puller {
 fn passes_conditions(plan: &LogicalPlan) -> bool {
     match plan {
         _ if plan.contains_outer_reference() => false,
-        // it would lose its result for no rows
+        // an ungrouped aggregate would lose its row for empty input (the count bug)
         LogicalPlan::Aggregate(groups) => !matches!(groups.group_expr[..], [] | [Expr::GroupingSet(_)]),
         LogicalPlan::Projection(_)
         | LogicalPlan::SubqueryAlias(_)
@@ -243,7 +243,7 @@ fn passes_conditions(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The window function `call` for each value of `keys`, under the name that it had.
+/// Adds `keys` to the PARTITION BY of `call`, and keeps its output name.
 fn partitioned(call: &Expr, keys: &[Expr]) -> Result<Expr> {
     let rewritten = call.clone().unalias().transform_up(|mut part| {
         let Expr::WindowFunction(function) = &mut part else { return Ok(Transformed::no(part)) };
@@ -253,7 +253,7 @@ fn partitioned(call: &Expr, keys: &[Expr]) -> Result<Expr> {
     Ok(rewritten?.data.alias(call.schema_name().to_string()))
 }
 
-/// True if `key` is a column of `rows`, or an integer column as a wider integer.
+/// True if `key` is a column of `rows`, or a widening cast of an integer column.
 fn has_value_of_column(key: &Expr, rows: &LogicalPlan) -> bool {
     let width = |value: &Expr| value.get_type(rows.schema()).ok().filter(|of| of.is_integer())?.primitive_width();
     match key {

@@ -77,7 +77,7 @@ pub(super) fn refuse_lost_columns(optimized: Result<LogicalPlan>) -> Result<Logi
     }
 }
 
-/// True if the inner rows that meet `condition` for one outer row all have the same value in what it compares.
+/// True if `condition` is an equality between an inner and an outer expression, or reads only outer columns.
 pub(super) fn is_key(condition: &Expr) -> bool {
     own_side(condition).is_some() || !condition.any_column_refs()
 }
