@@ -254,6 +254,58 @@ impl Generator<'_> {
         )
     }
 
+    /// As [`Generator::rows`] with two columns, or a query without a table.
+    fn lateral(&mut self, outer: &[String]) -> String {
+        let forms = [
+            "SELECT @ AS a, # AS b",
+            "SELECT @ AS a, 1 AS b WHERE # > 1",
+            "SELECT * FROM (VALUES (@, 1), (2, #)) AS v (a, b)",
+            "SELECT @ AS a, 0 AS b UNION ALL SELECT 1, 1 UNION ALL SELECT 2, # WHERE @ < 2",
+            "SELECT unnest(ARRAY[@, #]) AS a, # AS b",
+        ];
+        if self.rng.random() {
+            return self.rows(outer, 2);
+        }
+        self.pick(&forms).replace('@', &self.term(outer)).replace('#', &self.term(outer))
+    }
+
+    /// A query whose subquery divides by `o.b`, but only where that is not 0.
+    fn guarded_division(&mut self) -> String {
+        let outer = ["o".to_owned()];
+        let (subquery, forms): (String, &[&str]) = match self.rng.random_range(0..3) {
+            0 => (
+                self.scalar(&outer),
+                &[
+                    "SELECT o.a, CASE WHEN o.b <> 0 THEN @ END AS c FROM #",
+                    "SELECT o.a, CASE o.b WHEN 0 THEN 7 ELSE @ END AS c FROM #",
+                    "SELECT o.a, coalesce(nullif(sign(o.b), 1) > 1, @ > 1)::int AS c FROM #",
+                    "SELECT o.a, sum(@) FILTER (WHERE o.b <> 0) AS c FROM # GROUP BY o.a",
+                    "SELECT o.a, max(CASE WHEN o.b > 0 THEN @ END) AS c FROM # GROUP BY o.a",
+                    "SELECT v.a, v.c FROM (SELECT o.a, o.b - 1 AS less, @ AS c FROM #) AS v WHERE v.less >= 0",
+                    "SELECT o.a FROM # ORDER BY CASE WHEN o.b <> 0 THEN @ END, o.a LIMIT 3",
+                ],
+            ),
+            1 => (
+                self.predicate(&outer),
+                &[
+                    "SELECT o.a, o.b FROM # WHERE CASE WHEN o.b = 0 THEN true ELSE @ END",
+                    "SELECT o.a, CAST(CASE WHEN o.b <> 0 THEN @ END AS INT) AS c FROM #",
+                    "SELECT v.a, CAST(v.c AS INT) AS c FROM (SELECT o.a, o.b, @ AS c FROM #) AS v WHERE v.b <> 0",
+                ],
+            ),
+            _ => (
+                self.lateral(&outer),
+                &[
+                    "SELECT o.a, l.a AS c, l.b AS d FROM #, LATERAL (@) AS l WHERE o.b <> 0",
+                    "SELECT o.a, l.a AS c, l.b AS d FROM # JOIN LATERAL (@) AS l ON l.a >= o.a WHERE o.b <> 0",
+                    "SELECT o.a, l.a AS c, l.b AS d FROM # LEFT JOIN LATERAL (@) AS l ON true WHERE o.b <> 0",
+                ],
+            ),
+        };
+        let from = format!("{} AS o", self.table());
+        self.pick(forms).replace('#', &from).replace('@', &subquery.replace("o.b", "(3 / o.b)"))
+    }
+
     fn query(&mut self) -> String {
         let outer = ["o".to_owned()];
         let from = format!("FROM {} AS o", self.table());
@@ -338,4 +390,10 @@ fn correlated_subqueries_give_the_rows_that_postgresql_gives() {
 #[ignore = "needs PostgreSQL"]
 fn joins_give_the_rows_that_postgresql_gives() {
     compare_with_postgres(|generator| generator.joins());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_subquery_is_computed_only_for_the_rows_that_reach_it() {
+    compare_with_postgres(|generator| generator.guarded_division());
 }

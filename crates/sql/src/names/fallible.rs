@@ -84,6 +84,11 @@ pub(crate) fn lenient(condition: Expr) -> Expr {
     LENIENT.call(vec![condition])
 }
 
+/// `condition`, which is over `schema`, or its [`lenient`] form if it can fail.
+pub(crate) fn without_failure(condition: Expr, schema: &DFSchema) -> Expr {
+    if can_fail(&condition, schema) { lenient(condition) } else { condition }
+}
+
 /// The condition of which `expr` is the [`lenient`] form.
 pub(crate) fn lenient_condition(expr: &Expr) -> Option<&Expr> {
     match expr {

@@ -12,6 +12,7 @@ mod deferred_columns;
 pub(super) mod dependencies;
 pub(crate) mod external_calls;
 mod grouping_sets;
+mod guarded_subqueries;
 mod guards;
 mod join_keys;
 mod lateral_aggregates;
@@ -43,6 +44,8 @@ pub(super) use optimizer::coerce_types;
 /// The first half: gives the plan from DataFusion's planner the meaning of the query. Types are as written, not yet coerced.
 pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
     let dialect = catalog.dialect();
+    // Subqueries in ORDER BY get the columns that they read. First: the other passes look for these in the sort's input.
+    let plan = if catalog.revision < Revision::Third { plan } else { decorrelate::select_columns_of_sort_keys(plan)? };
     // typeof(x) becomes a constant; a cast of a BITMAP or VARIANT to text becomes a call.
     let plan = by_type::rewrite_by_type(plan)?;
     // Flink's casts to integers and decimals become calls. Before any pass adds casts of its own.
@@ -117,9 +120,10 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
         decorrelate::refuse_unsupported(&plan, catalog.revision)?;
     }
     let decorrelates = has_correlation && catalog.revision >= Revision::Third;
-    // HAVING and projections of a LATERAL aggregate are pulled above the join.
+    // HAVING and projections of a LATERAL aggregate, and a LATERAL query without FROM, are pulled above the join.
     let plan = if decorrelates { lateral_aggregates::lift_lateral_aggregates(plan)? } else { plan };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries, and these lose their HAVING.
+    // A correlated subquery without FROM becomes an expression.
     let plan = if decorrelates { single_rows::compare_with_single_rows(plan)? } else { plan };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.
     let plan = quantified::rewrite_quantifiers(plan, |_| true)?;
@@ -132,7 +136,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // Divisions in views move above the joins, and into the conditional expressions, that read them. Before the passes that guard conditions, which may now have them.
     let plan = if catalog.revision < Revision::Third { plan } else { deferred_columns::defer_failing_columns(plan)? };
     // The left side of an IN, and correlated conditions, fail only for the rows that reach them. Before the next pass makes them keys.
-    let plan = if catalog.revision.is_first() { plan } else { guards::guard_searched_values(plan)? };
+    let plan = if catalog.revision.is_first() { plan } else { guards::guard_searched_values(plan, decorrelates)? };
     // IN and EXISTS within expressions become columns of mark joins.
     let plan = subqueries::mark_subqueries(plan, &settings)?;
     // Last before the rules: the passes above read the outer columns of scalar subqueries.

@@ -64,6 +64,9 @@ impl Dialect for Highwater {
         if let Some(call) = json_syntax::parse_call(parser) {
             return Some(call);
         }
+        if starts_compound_query(parser) {
+            return Some(parser.parse_query().map(Expr::Subquery));
+        }
         let keyword = |place: usize| match &parser.peek_nth_token_ref(place).token {
             Token::Word(word) => word.keyword,
             _ => Keyword::NoKeyword,
@@ -213,6 +216,25 @@ impl Highwater {
         };
         Some(read(parser))
     }
+}
+
+/// True after the first parenthesis of `((SELECT …) UNION …)`. sqlparser takes that for a subquery only after IN, EXISTS and FROM.
+fn starts_compound_query(parser: &Parser) -> bool {
+    if *parser.get_current_token() != Token::LParen || *parser.peek_token_ref() != Token::LParen {
+        return false;
+    }
+    let is_any = |token: Option<&Token>, keywords: &[Keyword]| matches!(token, Some(Token::Word(word)) if keywords.contains(&word.keyword));
+    let tokens =
+        (parser.index()..).map(|place| &parser.token_at(place).token).take_while(|token| **token != Token::EOF);
+    let tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
+    let first = tokens.clone().find(|token| **token != Token::LParen);
+    let mut depth = 0;
+    let mut rest = tokens.skip_while(|token| {
+        depth += i32::from(**token == Token::LParen) - i32::from(**token == Token::RParen);
+        depth > 0
+    });
+    is_any(first, &[Keyword::SELECT, Keyword::WITH, Keyword::VALUES])
+        && is_any(rest.nth(1), &[Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT])
 }
 
 /// Parses `CASE x WHEN a, b THEN … END`, whose `CASE` is consumed already; sqlparser allows one value after WHEN.

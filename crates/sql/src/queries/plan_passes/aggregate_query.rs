@@ -1,18 +1,21 @@
 //! A subquery that is an aggregate with projections and filters above it, as expressions over the aggregate's columns.
+//!
+//! A query without FROM counts as an aggregate without columns: both have one row, whatever the outer row is.
 
 use super::subqueries::subquery_of;
 use datafusion_common::Result;
 use datafusion_common::tree_node::Transformed;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{
-    Aggregate, Distinct, FetchType, Filter, LogicalPlan, Projection, SkipType, SubqueryAlias,
+    Distinct, EmptyRelation, FetchType, Filter, LogicalPlan, Projection, SkipType, SubqueryAlias,
 };
-use highwater_functions::volatile::{has_expression, has_part};
+use highwater_functions::volatile::{has_expression, has_external_call, has_part};
 use highwater_plan::expr::tree::Tree;
 
 /// Such a query.
 pub(super) struct AggregateQuery<'a> {
-    pub aggregate: &'a Aggregate,
+    /// The aggregate, or the one row of a query without FROM.
+    pub base: &'a LogicalPlan,
     /// The query's columns.
     pub values: Vec<Expr>,
     /// HAVING and the other filters, the innermost first.
@@ -23,9 +26,9 @@ impl<'a> AggregateQuery<'a> {
     /// None if `plan` does anything else with the rows of an aggregate.
     pub fn of(plan: &'a LogicalPlan) -> Result<Option<Self>> {
         let (input, needs_single_row) = match plan {
-            LogicalPlan::Aggregate(aggregate) => {
+            LogicalPlan::Aggregate(_) | LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, .. }) => {
                 let values = plan.schema().columns().into_iter().map(Expr::Column).collect();
-                return Ok(Some(AggregateQuery { aggregate, values, conditions: Vec::new() }));
+                return Ok(Some(AggregateQuery { base: plan, values, conditions: Vec::new() }));
             }
             LogicalPlan::Sort(sort) if sort.fetch != Some(0) => (&sort.input, sort.fetch.is_some()),
             LogicalPlan::Limit(limit) => match (limit.get_skip_type()?, limit.get_fetch_type()?) {
@@ -55,12 +58,21 @@ impl<'a> AggregateQuery<'a> {
 
     /// True without GROUP BY.
     pub fn has_single_row(&self) -> bool {
-        self.aggregate.group_expr.is_empty()
+        !matches!(self.base, LogicalPlan::Aggregate(aggregate) if !aggregate.group_expr.is_empty())
     }
 
-    /// True if the aggregate reads columns of a query around it.
+    /// False for a query without FROM.
+    pub fn has_aggregate(&self) -> bool {
+        matches!(self.base, LogicalPlan::Aggregate(_))
+    }
+
+    /// True if the aggregate reads columns of a query around it. Without one, true if the expressions do, and may be copied there.
     pub fn is_correlated(&self) -> bool {
-        is_correlated(&LogicalPlan::Aggregate(self.aggregate.clone()))
+        if self.has_aggregate() {
+            return is_correlated(self.base);
+        }
+        let mut exprs = self.values.iter().chain(&self.conditions);
+        exprs.clone().any(Expr::contains_outer) && !exprs.any(|expr| expr.is_volatile() || has_external_call(expr))
     }
 
     /// True if a subquery above the aggregate reads columns of a query around it.
@@ -72,10 +84,9 @@ impl<'a> AggregateQuery<'a> {
 
     /// The query with other expressions in place of the aggregate's `columns`.
     pub fn over(&self, columns: &[Expr]) -> Result<Self> {
-        let aggregate = LogicalPlan::Aggregate(self.aggregate.clone());
         let all =
-            |exprs: &[Expr]| exprs.iter().map(|expr| substituted(expr, &aggregate, columns)).collect::<Result<_>>();
-        Ok(AggregateQuery { aggregate: self.aggregate, values: all(&self.values)?, conditions: all(&self.conditions)? })
+            |exprs: &[Expr]| exprs.iter().map(|expr| substituted(expr, self.base, columns)).collect::<Result<_>>();
+        Ok(AggregateQuery { base: self.base, values: all(&self.values)?, conditions: all(&self.conditions)? })
     }
 }
 

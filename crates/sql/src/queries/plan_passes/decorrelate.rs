@@ -7,11 +7,16 @@ mod barrier;
 mod domain;
 mod forms;
 mod outer_columns;
+mod outer_filters;
 mod pull_up;
 mod push_down;
 mod refusals;
+mod sort_keys;
 
-use super::subqueries::subquery_mut;
+use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
+use super::guards;
+use super::subqueries::{has_subquery, subquery_mut, subquery_of};
+use crate::names::fallible::without_failure;
 use crate::names::row_key::row_key;
 use crate::queries::{columns_of, filtered, project};
 use datafusion_common::tree_node::Transformed;
@@ -24,16 +29,19 @@ use datafusion_optimizer::decorrelate_lateral_join::DecorrelateLateralJoin;
 use datafusion_optimizer::{OptimizerContext, OptimizerRule};
 use domain::{Domain, Names};
 use forms::Usage;
+use highwater_functions::volatile::{calls_external, has_part, has_random_values};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
-use outer_columns::{has_subquery, is_lateral, outer_columns};
-use push_down::push_down;
+use outer_columns::{is_lateral, outer_columns};
+use push_down::{copies_of_rows, named_as, push_down};
 use std::sync::Arc;
 
 pub(super) use barrier::remove_barriers;
 pub(super) use refusals::{refuse_lost_columns, refuse_unsupported, skip_row_count_check};
+pub(super) use sort_keys::select_columns_of_sort_keys;
 
 /// Rewrites each correlated subquery of `plan` into one of the [`forms`] that DataFusion decorrelates soundly.
 pub(super) fn decorrelate(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let plan = outer_filters::filter_outer_rows(plan)?;
     let plan = rewrite_all(pull_up::factor_out_equalities(plan)?, &Names::default())?;
     if let Some(column) = outer_columns(&plan)?.first() {
         return Err(refusals::unavailable_column(column));
@@ -93,21 +101,25 @@ fn without_domain(query: &Subquery, usage: Usage, names: &Names) -> Result<Optio
 fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
     let outer = barrier::with_barrier(rows_for_subqueries(&node)?)?;
     let mut has_domain = false;
-    let mut rewrite = |mut expr: Expr| {
+    let mut rewrite = |mut expr: Expr, guards: &[Expr]| {
         let usage = Usage::of(&expr);
-        let Some(query) = subquery_mut(&mut expr) else { return Ok(Transformed::no(expr)) };
+        let Some(query) = subquery_mut(&mut expr) else { return Ok(expr) };
         if !reads_only(&query.subquery, &outer)? {
-            return Ok(Transformed::no(expr));
+            return Ok(expr);
         }
         let pulled = without_domain(query, usage, names)?;
         has_domain |= pulled.is_none();
-        *query = pulled.map_or_else(|| with_domain(query, &outer, names), Ok)?;
-        Ok(Transformed::yes(expr))
+        *query = match pulled {
+            Some(pulled) => pulled,
+            None => with_domain(query, &rows_that_reach(&query.subquery, &outer, guards)?, names)?,
+        };
+        Ok(expr)
     };
     let preserver = NamePreserver::new(&node);
+    let role = Role::in_node(&node);
     let rewritten = node.map_expressions(|expr| {
         let name = preserver.save(&expr);
-        Ok(expr.transform_up(&mut rewrite)?.update_data(|expr| name.restore(expr)))
+        Ok(map_subqueries(expr, role, &mut rewrite)?.update_data(|expr| name.restore(expr)))
     })?;
     match rewritten.data {
         node if !has_domain => Ok(node),
@@ -121,6 +133,15 @@ fn rows_for_subqueries(node: &LogicalPlan) -> Result<LogicalPlan> {
     let input = node.inputs()[0].clone();
     let LogicalPlan::Filter(filter) = node else { return Ok(input) };
     filtered(input, conjuncts(filter, |part| !has_subquery(part)))
+}
+
+/// The `outer` rows that pass `guards`, if `query` can fail. Otherwise all of them, so that subqueries can share their domain.
+fn rows_that_reach(query: &LogicalPlan, outer: &LogicalPlan, guards: &[Expr]) -> Result<LogicalPlan> {
+    // such a subquery would bring its own guards, and a chain of them would double the plan with each
+    let is_failing = |part: &Expr| subquery_of(part).is_some_and(|guard| query_can_fail(&guard.subquery));
+    let fails = query_can_fail(query);
+    let usable = guards.iter().filter(|guard| fails && !has_part(guard, is_failing));
+    filtered(outer.clone(), usable.map(|guard| without_failure(guard.clone(), outer.schema())))
 }
 
 fn conjuncts(filter: &Filter, is_wanted: fn(&Expr) -> bool) -> Option<Expr> {
@@ -149,14 +170,40 @@ fn rewrite_lateral(join: &Join, names: &Names) -> Result<LogicalPlan> {
     if let Some(right) = lateral_without_domain(&join.right, names)? {
         return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() }));
     }
+    if let Some(rows) = join_row_by_row(join, names)? {
+        return Ok(rows);
+    }
     let left = barrier::with_barrier(LogicalPlan::clone(&join.left))?;
-    let domain = Domain::new(&left, &join.right, names)?;
+    // those of an inner join are below it already
+    let on = join.filter.iter().filter(|_| join.join_type == JoinType::Left).flat_map(split_conjunction);
+    let of_left = on.filter(|part| part.any_column_refs() && guards::reads_only(part, left.schema()));
+    let guards: Vec<Expr> = of_left.filter(|part| !has_subquery(part)).cloned().collect();
+    let outer = rows_that_reach(&join.right, &left, &guards)?;
+    let domain = Domain::new(&outer, &join.right, names)?;
     let results = push_down(&join.right, &domain)?;
     let same_key = row_key(domain.columns.iter().cloned().map(Expr::Column).collect()).eq(results.key());
     let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let on = equalities.chain([same_key]).chain(join.filter.clone());
     let rows = LogicalPlanBuilder::from(left.clone()).join_on(rewrite_all(results.rows, names)?, join.join_type, on)?;
     project(rows.build()?, join.schema.columns().into_iter().map(Expr::Column).collect())
+}
+
+/// If the right side of the inner `join` treats each row by itself, computes it over the left rows themselves. That needs no DISTINCT and no
+/// join back, so it keeps no more state than the query would without LATERAL.
+fn join_row_by_row(join: &Join, names: &Names) -> Result<Option<LogicalPlan>> {
+    let left = LogicalPlan::clone(&join.left);
+    let left = match copies_of_rows(&join.right)?.filter(|_| join.join_type == JoinType::Inner) {
+        Some(1) => left,
+        Some(_) if !has_random_values(&left) && !calls_external(&left) => barrier::with_barrier(left)?,
+        _ => return Ok(None),
+    };
+    let domain = Domain::of_all_rows(&left, &join.right, names)?;
+    let results = push_down(&join.right, &domain)?;
+    let values = results.of_domain().into_iter().skip(1).take(left.schema().fields().len()).chain(results.own());
+    let values = named_as(&LogicalPlan::Join(join.clone()), values);
+    let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
+    let rows = filtered(project(results.rows, values)?, equalities.chain(join.filter.clone()))?;
+    rewrite_all(rows, names).map(Some)
 }
 
 /// As [`without_domain`], for the right `side` of a join.

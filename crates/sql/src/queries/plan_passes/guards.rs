@@ -3,7 +3,9 @@
 //! Within one condition the order of operands does not matter: `highwater_plan::expr` sees to that. What is left are the rewrites that take
 //! an expression out of its condition: pushed filters, common subexpressions and join keys. Expressions that cannot fail pass unchanged.
 
-use crate::names::fallible::{can_fail, lenient, lenient_condition, only_where};
+use super::guarded_subqueries::{Role, map_subqueries};
+use super::subqueries::has_subquery;
+use crate::names::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
 use crate::names::simplifier::{changed, keep, kept_value, map_expressions};
 use crate::names::temporal::TemporalJoin;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
@@ -11,7 +13,7 @@ use datafusion_common::{DFSchema, JoinType, Result};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Extension, Filter, Join, LogicalPlan, Projection, Subquery};
 use datafusion_expr::utils::{conjunction, merge_schema, split_conjunction, split_conjunction_owned};
-use datafusion_expr::{BinaryExpr, Case, Expr, Operator, ScalarUDF};
+use datafusion_expr::{BinaryExpr, Expr, Operator, ScalarUDF};
 use datafusion_optimizer::common_subexpr_eliminate::CommonSubexprEliminate;
 use datafusion_optimizer::push_down_filter::PushDownFilter;
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -173,8 +175,7 @@ fn lacks_own_keys(join: &Join) -> bool {
 
 /// True if `condition` has a subquery, or is part of one and reads the query around it.
 pub(super) fn reads_other_query(condition: &Expr) -> bool {
-    let is_subquery = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_)));
-    condition.contains_outer() || condition.exists(is_subquery).unwrap_or(true)
+    condition.contains_outer() || has_subquery(condition)
 }
 
 fn schema_of_sides(join: &Join) -> DFSchema {
@@ -261,67 +262,28 @@ fn compare_one_value(one: &Expr, other: &Expr) -> bool {
     !one.op.is_logic_operator() && !other.op.is_logic_operator() && one.left == other.left
 }
 
-/// Guards the left side of each `x IN (query)`, and the correlated conditions of each IN and EXISTS, by the conditions beside it in AND
-/// and OR, and before it in CASE. They will be the keys and the condition of a join.
-pub(super) fn guard_searched_values(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Guards the left side of each `x IN (query)`, and the correlated conditions of each IN and EXISTS, and `of_scalars` those of scalar
+/// subqueries. They will be the keys and the condition of a join.
+pub(super) fn guard_searched_values(plan: LogicalPlan, of_scalars: bool) -> Result<LogicalPlan> {
+    let guard = |mut expr: Expr, guards: &[Expr], schema: &DFSchema| {
+        let usable = guards.iter().filter(|guard| !reads_other_query(guard));
+        let guards: Vec<Expr> = usable.map(|guard| without_failure(guard.clone(), schema)).collect();
+        match &mut expr {
+            Expr::InSubquery(search) => {
+                *search.expr = only_where(&guards, std::mem::take(search.expr.as_mut()), schema)?;
+                guard_correlated(&mut search.subquery, &guards, schema)?;
+            }
+            Expr::Exists(search) => guard_correlated(&mut search.subquery, &guards, schema)?,
+            Expr::ScalarSubquery(query) if of_scalars => guard_correlated(query, &guards, schema)?,
+            _ => {}
+        }
+        Ok(expr)
+    };
     let guarded = rewrite_plan(plan, |node| {
-        let is_filter = matches!(node, LogicalPlan::Filter(_));
-        changed(node, |expr, schema| guard_searched(expr, &[], is_filter, schema))
+        let role = Role::in_node(&node);
+        changed(node, |expr, schema| map_subqueries(expr, role, &mut |query, guards| guard(query, guards, schema)))
     });
     guarded.map(|guarded| guarded.data)
-}
-
-/// Does so in `expr`, whose value matters only where all `guards` hold. `null_as_false` is true if NULL and false have the same effect.
-fn guard_searched(
-    mut expr: Expr,
-    guards: &[Expr],
-    null_as_false: bool,
-    schema: &DFSchema,
-) -> Result<Transformed<Expr>> {
-    let searches = |part: &Expr| Ok(matches!(part, Expr::InSubquery(_) | Expr::Exists(_)));
-    if !expr.exists(searches)? {
-        return Ok(Transformed::no(expr));
-    }
-    let guard = |part: &mut Expr, guards: &[Expr], null_as_false: bool| -> Result<()> {
-        *part = guard_searched(std::mem::take(part), guards, null_as_false, schema)?.data;
-        Ok(())
-    };
-    let with = |guards: &[Expr], condition: Expr| -> Vec<Expr> {
-        let usable = Some(condition).filter(|condition| !reads_other_query(condition));
-        guards.iter().cloned().chain(usable.map(|condition| without_failure(condition, schema))).collect()
-    };
-    match &mut expr {
-        Expr::InSubquery(search) => {
-            *search.expr = only_where(guards, std::mem::take(search.expr.as_mut()), schema)?;
-            guard_correlated(&mut search.subquery, guards, schema)?;
-        }
-        Expr::Exists(search) => guard_correlated(&mut search.subquery, guards, schema)?,
-        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-            let undecided_by = |other: &Expr| match op {
-                Operator::Or => with(guards, other.clone().is_not_true()),
-                _ if null_as_false => with(guards, other.clone()),
-                _ => with(guards, other.clone().is_not_false()),
-            };
-            // the optimiser moves the other conditions of a WHERE ahead of its joins
-            let is_where = *op == Operator::And && null_as_false && guards.is_empty();
-            let of_left = if is_where { Vec::new() } else { undecided_by(right) };
-            let of_right = undecided_by(left);
-            guard(left, &of_left, null_as_false)?;
-            guard(right, &of_right, null_as_false)?;
-        }
-        Expr::Case(Case { expr: None, when_then_expr, else_expr }) => {
-            let mut guards = guards.to_vec();
-            for (when, then) in when_then_expr {
-                let condition = when.as_ref().clone();
-                guard(when, &guards, true)?;
-                guard(then, &with(&guards, condition.clone()), false)?;
-                guards = with(&guards, condition.is_not_true());
-            }
-            else_expr.iter_mut().try_for_each(|otherwise| guard(otherwise, &guards, false))?;
-        }
-        _ => return expr.map_children(|part| guard_searched(part, guards, false, schema)),
-    }
-    Ok(Transformed::yes(expr))
 }
 
 /// Guards the conditions in `query` that read the rows around it. `guards` are over these rows, which have the columns `outer`.
@@ -406,11 +368,8 @@ fn guards_of_side(condition: &Expr, side: &DFSchema) -> Vec<Expr> {
     own.map(|part| without_failure(part.clone(), side)).collect()
 }
 
-fn without_failure(condition: Expr, schema: &DFSchema) -> Expr {
-    if can_fail(&condition, schema) { lenient(condition) } else { condition }
-}
-
-fn reads_only(expr: &Expr, side: &DFSchema) -> bool {
+/// True if `side` has all columns of `expr`.
+pub(super) fn reads_only(expr: &Expr, side: &DFSchema) -> bool {
     expr.column_refs().iter().all(|column| side.has_column(column))
 }
 

@@ -1,4 +1,5 @@
-//! Aggregates without GROUP BY after LATERAL: HAVING, ON and all that is computed from the aggregate move above the join.
+//! Aggregates without GROUP BY after LATERAL: HAVING, ON and all that is computed from the aggregate move above the join. A query without
+//! FROM needs no join at all.
 //!
 //! For a left row without partners the optimiser supplies only the aggregate's own columns, and it ignores HAVING there.
 
@@ -6,7 +7,7 @@ use super::aggregate_query::AggregateQuery;
 use crate::queries::{columns_of, filtered, numbered, project};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, JoinType, Result, Spans};
-use datafusion_expr::logical_plan::{Aggregate, Join, LogicalPlan, Subquery};
+use datafusion_expr::logical_plan::{Join, LogicalPlan, Subquery};
 use datafusion_expr::utils::conjunction;
 use datafusion_expr::{Expr, LogicalPlanBuilder, lit, when};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
@@ -37,7 +38,7 @@ fn lateral_join(join: &Join) -> Result<Option<LogicalPlan>> {
     if query.has_correlated_subquery() {
         return Ok(None);
     }
-    let rows = joined(&join.left, query.aggregate)?;
+    let rows = joined(&join.left, query.base)?;
     let columns: Vec<Expr> = columns_of(&rows).map(Expr::Column).collect();
     let (left, of_aggregate) = columns.split_at(join.left.schema().fields().len());
     let AggregateQuery { values, conditions, .. } = query.over(of_aggregate)?;
@@ -86,9 +87,11 @@ fn condition_within(join: &Join, values: &[Expr]) -> Result<Option<Expr>> {
 }
 
 /// Each row of `left` with the result of the correlated `aggregate` for it.
-fn joined(left: &Arc<LogicalPlan>, aggregate: &Aggregate) -> Result<LogicalPlan> {
-    let plain = LogicalPlan::Aggregate(aggregate.clone());
-    let own = numbered(plain.clone(), columns_of(&plain).map(Expr::Column).collect(), "__a")?;
+fn joined(left: &Arc<LogicalPlan>, aggregate: &LogicalPlan) -> Result<LogicalPlan> {
+    if aggregate.schema().fields().is_empty() {
+        return numbered(LogicalPlan::clone(left), columns_of(left).map(Expr::Column).collect(), "__c");
+    }
+    let own = numbered(aggregate.clone(), columns_of(aggregate).map(Expr::Column).collect(), "__a")?;
     let lateral = Subquery { outer_ref_columns: own.all_out_ref_exprs(), subquery: Arc::new(own), spans: Spans::new() };
     let right = LogicalPlanBuilder::from(LogicalPlan::Subquery(lateral)).alias("__lateral")?.build()?;
     let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(left)).cross_join(right)?.build()?;

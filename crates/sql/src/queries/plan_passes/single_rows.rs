@@ -5,7 +5,7 @@
 //! Of those it gets only the aggregates right, so HAVING moves to the outer query.
 
 use super::aggregate_query::AggregateQuery;
-use super::subqueries::{rows_of, subquery_of};
+use super::subqueries::{has_subquery, rows_of};
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
 use crate::text::settings::Dialect;
@@ -14,25 +14,24 @@ use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
-use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
 /// A query over an aggregate without GROUP BY.
 struct SingleRow<'a> {
-    aggregate: LogicalPlan,
     query: AggregateQuery<'a>,
 }
 
 impl<'a> SingleRow<'a> {
     fn of(plan: &'a LogicalPlan) -> Result<Option<Self>> {
         let query = AggregateQuery::of(plan)?.filter(AggregateQuery::has_single_row);
-        Ok(query.map(|query| SingleRow { aggregate: LogicalPlan::Aggregate(query.aggregate.clone()), query }))
+        Ok(query.map(|query| SingleRow { query }))
     }
 
     /// True if the aggregate is correlated, and no subquery above it is.
     fn can_be_lifted(&self) -> bool {
-        !self.aggregate.all_out_ref_exprs().is_empty() && !self.query.has_correlated_subquery()
+        let is_correlated = self.query.is_correlated() || !self.query.base.all_out_ref_exprs().is_empty();
+        is_correlated && !self.query.has_correlated_subquery()
     }
 
     /// `expr` for the query around `subquery`, whose columns are `outer`: each aggregate in it becomes a scalar subquery.
@@ -41,7 +40,7 @@ impl<'a> SingleRow<'a> {
             Expr::Column(_) => {
                 // the outer query may have an aggregate of the same name
                 let plan =
-                    LogicalPlanBuilder::from(self.aggregate.clone()).project([part.alias("__result")])?.build()?;
+                    LogicalPlanBuilder::from(self.query.base.clone()).project([part.alias("__result")])?.build()?;
                 let outer_ref_columns = plan.all_out_ref_exprs();
                 Ok(Transformed::yes(Expr::ScalarSubquery(Subquery {
                     outer_ref_columns,
@@ -65,7 +64,6 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
             Ok(comparison_for(&part, outer)?.map_or_else(|| Transformed::no(part), Transformed::yes))
         })
     };
-    let has_subquery = |expr: &Expr| has_part(expr, is_subquery);
     let rewrite = |node: LogicalPlan| match node.expressions().iter().any(has_subquery) {
         true => changed(node, compare),
         false => Ok(Transformed::no(node)),
@@ -73,16 +71,11 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
     Ok(rewrite_plan(plan, rewrite)?.data)
 }
 
-fn is_subquery(expr: &Expr) -> bool {
-    subquery_of(expr).is_some()
-}
-
 /// The value of the scalar `subquery` from its plain aggregates, if it has conditions, subqueries or outer columns above them.
 fn value_for(subquery: &Subquery, outer: &DFSchema) -> Result<Option<Expr>> {
     let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
     let AggregateQuery { values, conditions, .. } = &row.query;
-    let needs_lifting =
-        |value: &&Expr| !conditions.is_empty() || value.contains_outer() || has_part(value, is_subquery);
+    let needs_lifting = |value: &&Expr| !conditions.is_empty() || value.contains_outer() || has_subquery(value);
     let Some(value) = values.first().filter(needs_lifting) else { return Ok(None) };
     let guard = |result: Expr, condition: &Expr| when(row.lift(condition, subquery, outer)?, result).end();
     conditions.iter().rev().try_fold(row.lift(value, subquery, outer)?, guard).map(Some)
@@ -138,7 +131,7 @@ pub(super) fn make_missing_rows_nullable(plan: LogicalPlan, dialect: Dialect) ->
 fn is_wrongly_not_null(expr: &Expr, dialect: Dialect) -> Result<bool> {
     let Expr::ScalarSubquery(Subquery { subquery, .. }) = expr else { return Ok(false) };
     let is_not_null = subquery.schema().fields().first().is_some_and(|field| !field.is_nullable());
-    let may_lack_row =
-        dialect == Dialect::Flink || SingleRow::of(subquery)?.is_none_or(|row| !row.query.conditions.is_empty());
+    let may_lack_row = dialect == Dialect::Flink
+        || SingleRow::of(subquery)?.is_none_or(|row| !row.query.has_aggregate() || !row.query.conditions.is_empty());
     Ok(is_not_null && may_lack_row)
 }

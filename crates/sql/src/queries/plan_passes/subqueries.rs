@@ -7,10 +7,13 @@
 //! The optimiser also makes joins of scalar subqueries, in WHERE and in the columns of a SELECT. Elsewhere, in an aggregate or in ON, they
 //! are computed first, as further columns of the input.
 
+use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
+use super::guards::{reads_only, reads_other_query};
+use crate::names::fallible::without_failure;
 use crate::names::join_conditions::{is_correlated_with, move_above_join};
 use crate::names::nodes::with_parts;
 use crate::queries::{columns_of, project};
-use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -26,7 +29,7 @@ use std::sync::Arc;
 /// Replaces subqueries in `plan` by marks where the optimiser would leave them, or give another result.
 pub(super) fn mark_subqueries(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let rewritten = rewrite_plan(plan, |node| {
-        if !node.expressions().iter().any(has_subquery) {
+        if !node.expressions().iter().any(has_search) {
             return Ok(Transformed::no(node));
         }
         match node {
@@ -64,18 +67,19 @@ pub(super) fn lift_scalar_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         let names = NamePreserver::new(&node);
         let mut values = [Vec::new(), Vec::new()];
+        let mut lift = |part: Expr, guards: &[Expr]| {
+            if !matches!(part, Expr::ScalarSubquery(_)) {
+                return Ok(part);
+            }
+            let column = format!("value {}", values[0].len() + values[1].len() + 1);
+            let side = usize::from(node.inputs().get(1).is_some_and(|right| is_correlated_with(&part, right)));
+            values[side].push(under_guards(part, guards, node.inputs()[side])?.alias(&column));
+            Ok(Expr::Column(Column::from_name(column)))
+        };
+        let role = if matches!(node, LogicalPlan::Join(_)) { Role::Condition } else { Role::Value };
         let exprs = node.expressions().into_iter().map(|expr| {
             let name = names.save(&expr);
-            let expr = expr.transform_up(|part| match part {
-                Expr::ScalarSubquery(_) => {
-                    let column = format!("value {}", values[0].len() + values[1].len() + 1);
-                    let reads_right = node.inputs().get(1).is_some_and(|right| is_correlated_with(&part, right));
-                    values[usize::from(reads_right)].push(part.alias(&column));
-                    Ok(Transformed::yes(Expr::Column(Column::from_name(column))))
-                }
-                part => Ok(Transformed::no(part)),
-            });
-            Ok(name.restore(expr?.data))
+            Ok(name.restore(map_subqueries(expr, role, &mut lift)?.data))
         });
         let exprs = exprs.collect::<Result<Vec<_>>>()?;
         let mut inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
@@ -90,6 +94,18 @@ pub(super) fn lift_scalar_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
     });
     computed.map(|computed| computed.data)
+}
+
+/// The scalar subquery `value` as a column of `rows`. If it reads them and can fail, it keeps those of its `guards` that these decide.
+fn under_guards(value: Expr, guards: &[Expr], rows: &LogicalPlan) -> Result<Expr> {
+    let schema = rows.schema();
+    let usable = guards.iter().filter(|guard| reads_only(guard, schema) && !reads_other_query(guard));
+    let fails =
+        is_correlated_with(&value, rows) && subquery_of(&value).is_some_and(|query| query_can_fail(&query.subquery));
+    match conjunction(usable.map(|guard| without_failure(guard.clone(), schema))) {
+        Some(guard) if fails => when(guard, value).end(),
+        _ => Ok(value),
+    }
 }
 
 /// Moves the conditions of an inner join that have a scalar subquery over both sides to a filter above it.
@@ -127,14 +143,14 @@ pub(super) fn subquery_mut(expr: &mut Expr) -> Option<&mut Subquery> {
     }
 }
 
+/// True if `expr` contains a subquery.
+pub(super) fn has_subquery(expr: &Expr) -> bool {
+    has_part(expr, |part| subquery_of(part).is_some())
+}
+
 /// True if `expr` contains IN or EXISTS with a subquery.
-fn has_subquery(expr: &Expr) -> bool {
-    let mut found = false;
-    let _ = expr.apply(|part| {
-        found |= matches!(part, Expr::InSubquery(_) | Expr::Exists(_));
-        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    found
+fn has_search(expr: &Expr) -> bool {
+    has_part(expr, |part| matches!(part, Expr::InSubquery(_) | Expr::Exists(_)))
 }
 
 /// Replaces the subqueries in a WHERE.
@@ -160,7 +176,7 @@ fn filtered(filter: Filter, config: &dyn OptimizerConfig) -> Result<LogicalPlan>
                 all.push(Expr::InSubquery(predicate));
             }
             Expr::InSubquery(_) | Expr::Exists(_) => all.push(part),
-            part if has_subquery(&part) => all.push(marks.value(part, true)?),
+            part if has_search(&part) => all.push(marks.value(part, true)?),
             part => all.push(part),
         }
     }

@@ -6,10 +6,10 @@ use crate::text::walk::walk_mut;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::logical_plan::builder::validate_unique_names;
+use datafusion_expr::utils::grouping_set_to_exprlist;
 use datafusion_expr::{LogicalPlan, ScalarUDF};
 use highwater_functions::Rowwise;
 use sqlparser::ast::{Expr, Query, Spanned, Value, VisitorMut};
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) fn label_all_casts(query: &mut Query, catalog: &Catalog) {
 pub(super) fn has_clashing_keys(plan: &LogicalPlan) -> bool {
     let clashes = |node: &LogicalPlan| {
         let LogicalPlan::Aggregate(aggregate) = node else { return Ok(TreeNodeRecursion::Continue) };
-        validate_unique_names("keys", HashSet::<_>::from_iter(&aggregate.group_expr))?;
+        validate_unique_names("keys", grouping_set_to_exprlist(&aggregate.group_expr)?)?;
         Ok(TreeNodeRecursion::Continue)
     };
     plan.apply_with_subqueries(clashes).is_err()

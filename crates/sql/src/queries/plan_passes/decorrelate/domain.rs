@@ -8,7 +8,7 @@ use crate::names::row_key::{decode_value, encode_value, row_key};
 use crate::queries::{columns_of, project};
 use datafusion_common::{Column, JoinType, Result};
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
-use datafusion_expr::{Expr, ExprSchemable, LogicalPlanBuilder};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlanBuilder, lit};
 use highwater_functions::volatile::{calls_external, has_random_values};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -65,6 +65,17 @@ impl<'a> Domain<'a> {
         }
         let rows = LogicalPlanBuilder::from(encoded).distinct()?.project(names.of_domain(decoded))?.build()?;
         Ok(Domain { outer, columns, rows, names })
+    }
+
+    /// All `outer` rows with all their columns, in place of a domain. Its key tells nothing, so `subquery` must not need it.
+    pub fn of_all_rows(outer: &'a LogicalPlan, subquery: &LogicalPlan, names: &'a Names) -> Result<Self> {
+        let mut columns: Vec<Column> = columns_of(outer).collect();
+        // the subquery may leave out a column's table
+        let others: Vec<Column> =
+            outer_columns(subquery)?.into_iter().filter(|column| !columns.contains(column)).collect();
+        columns.extend(others);
+        let values = [lit(true)].into_iter().chain(columns.iter().cloned().map(Expr::Column));
+        Ok(Domain { outer, rows: project(outer.clone(), names.of_domain(values))?, columns, names })
     }
 
     /// The number of its columns, with the key.

@@ -7,16 +7,11 @@ use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Join, LogicalPlan, Subquery};
-use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
 /// Outer columns, each with the outer reference that replaces it.
 pub(super) type Bindings = [(Column, Expr)];
-
-pub(super) fn has_subquery(expr: &Expr) -> bool {
-    has_part(expr, |part| subquery_of(part).is_some())
-}
 
 /// The columns of enclosing queries that `plan` reads, sorted.
 pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {

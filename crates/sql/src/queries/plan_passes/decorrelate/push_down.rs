@@ -19,6 +19,7 @@ use datafusion_expr::logical_plan::{
 };
 use datafusion_expr::{Expr, ExprFunctionExt, ExprSchemable, LogicalPlanBuilder, lit, when};
 use datafusion_functions_window::expr_fn::row_number;
+use highwater_functions::volatile::has_random_values;
 use highwater_plan::expr::tree::Tree;
 use std::slice;
 use std::sync::Arc;
@@ -37,9 +38,7 @@ pub(super) fn push_down<'a>(plan: &LogicalPlan, domain: &'a Domain<'a>) -> Resul
     let rows = match plan {
         LogicalPlan::EmptyRelation(row) if row.produce_one_row && row.schema.fields().is_empty() => domain.copy()?,
         LogicalPlan::Subquery(lateral) => push(&lateral.subquery)?.rows,
-        _ if outer_columns(plan)?.is_empty() => {
-            LogicalPlanBuilder::from(plan.clone()).cross_join(domain.copy()?)?.build()?
-        }
+        _ if is_shared(plan)? => LogicalPlanBuilder::from(plan.clone()).cross_join(domain.copy()?)?.build()?,
         LogicalPlan::Filter(filter) => {
             let input = push(&filter.input)?;
             let condition = input.bind(slice::from_ref(&filter.predicate), plan)?;
@@ -85,6 +84,41 @@ pub(super) fn push_down<'a>(plan: &LogicalPlan, domain: &'a Domain<'a>) -> Resul
     Ok(Results { rows, width: plan.schema().fields().len(), domain })
 }
 
+/// True if `plan` is computed once, and joined with the domain. One without FROM is computed over the domain instead.
+fn is_shared(plan: &LogicalPlan) -> Result<bool> {
+    Ok(outer_columns(plan)?.is_empty() && !lacks_from(plan))
+}
+
+fn lacks_from(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::EmptyRelation(row) => row.produce_one_row && row.schema.fields().is_empty(),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
+            plan.inputs().into_iter().all(lacks_from)
+        }
+        _ => false,
+    }
+}
+
+/// The number of copies of a domain that [`push_down`] reads for `plan`. None if it needs the domain's key.
+pub(super) fn copies_of_rows(plan: &LogicalPlan) -> Result<Option<usize>> {
+    use LogicalPlan as P;
+    match plan {
+        _ if lacks_from(plan) => Ok(Some(1)),
+        // all outer rows would get the same random values
+        _ if is_shared(plan)? => Ok((!has_random_values(plan)).then_some(1)),
+        P::Values(values) => Ok(Some(values.values.len())),
+        P::Subquery(_) | P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Unnest(_) | P::Union(_) => {
+            plan.inputs().into_iter().map(copies_of_rows).sum()
+        }
+        P::Join(join @ Join { join_type: JoinType::Inner | JoinType::Left, right, .. })
+            if is_lateral(join)? || (outer_columns(right)?.is_empty() && !has_random_values(right)) =>
+        {
+            copies_of_rows(&join.left)
+        }
+        _ => Ok(None),
+    }
+}
+
 impl Results<'_> {
     /// The plan's columns.
     pub fn own(&self) -> impl Iterator<Item = Expr> {
@@ -96,7 +130,8 @@ impl Results<'_> {
         Expr::Column(self.rows.schema().qualified_field(self.width).into())
     }
 
-    fn of_domain(&self) -> Vec<Expr> {
+    /// The domain's columns, with the key.
+    pub fn of_domain(&self) -> Vec<Expr> {
         columns_of(&self.rows).skip(self.width).map(Expr::Column).collect()
     }
 
@@ -243,7 +278,7 @@ fn all_columns(plan: &LogicalPlan) -> Vec<Expr> {
 }
 
 /// `values` under the names of the columns of `plan`.
-fn named_as(plan: &LogicalPlan, values: impl IntoIterator<Item = Expr>) -> Vec<Expr> {
+pub(super) fn named_as(plan: &LogicalPlan, values: impl IntoIterator<Item = Expr>) -> Vec<Expr> {
     let named = |(value, column): (Expr, Column)| match value.unalias() {
         Expr::Column(same) if same == column => Expr::Column(same),
         value => value.alias_qualified(column.relation, column.name),

@@ -87,7 +87,8 @@ fn has_one_row_at_most(query: &LogicalPlan) -> Result<bool> {
     if correct_dependencies(query.clone())?.data.max_rows().is_some_and(|rows| rows <= 1) {
         return Ok(true);
     }
-    let Some(AggregateQuery { aggregate, .. }) = AggregateQuery::of(query)? else { return Ok(false) };
+    let Some(AggregateQuery { base, .. }) = AggregateQuery::of(query)? else { return Ok(false) };
+    let LogicalPlan::Aggregate(aggregate) = base else { return Ok(true) };
     let compared: Vec<Expr> = conditions_in(&aggregate.input)?.into_iter().filter_map(own_side).collect();
     let determines = |value: &Expr, key: &Expr| match kept_value(value).unwrap_or(value) {
         Expr::Cast(cast) if *cast.expr == *key => {
@@ -136,7 +137,7 @@ pub(super) fn unsupported(place: &str) -> DataFusionError {
 pub(super) fn unavailable_column(column: &Column) -> DataFusionError {
     refusal(
         format!("a subquery reads column '{column}', which the outer query does not have at that place"),
-        "after GROUP BY it can read only the keys, in ORDER BY only selected columns, and in the ON of an outer join only one side: make it a column of a subquery in FROM",
+        "after GROUP BY it can read only the keys, in the ORDER BY of a DISTINCT or UNION only selected columns, and in the ON of an outer join only one side: make it a column of a subquery in FROM",
     )
 }
 

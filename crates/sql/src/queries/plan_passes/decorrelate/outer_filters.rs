@@ -1,0 +1,117 @@
+//! Copies the conditions of a later WHERE, HAVING or ON to the outer rows of subqueries that can fail.
+//!
+//! The optimiser pushes such a condition down to the outer rows, too, but by then the domain is a copy of them that it does not reach.
+
+use super::outer_columns::{is_lateral, outer_columns};
+use crate::names::clock::reads_step_clock;
+use crate::names::fallible::{can_fail, without_failure};
+use crate::queries::plan_passes::grouping_sets::has_grouping_sets;
+use crate::queries::plan_passes::guarded_subqueries::query_can_fail;
+use crate::queries::plan_passes::guards::{equates_tables, reads_only, reads_other_query};
+use crate::queries::plan_passes::subqueries::subquery_of;
+use crate::queries::{columns_of, filtered};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{JoinType, Result};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::{Distinct, Filter, Join, LogicalPlan};
+use datafusion_expr::utils::split_conjunction;
+use highwater_functions::volatile::{has_external_call, has_part};
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
+
+/// Does so for each filter and inner join in `plan`.
+pub(super) fn filter_outer_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let restricted = rewrite_plan(plan, |node| {
+        let parts = |condition| split_conjunction(condition).into_iter().cloned().collect::<Vec<_>>();
+        match &node {
+            LogicalPlan::Filter(Filter { predicate, .. }) => {
+                let conditions = parts(predicate);
+                node.map_children(|input| restrict(input, &conditions))
+            }
+            LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) => {
+                let conditions = parts(on);
+                restrict(node, &conditions)
+            }
+            _ => Ok(Transformed::no(node)),
+        }
+    });
+    Ok(restricted?.data)
+}
+
+/// `plan`, whose rows matter only if they meet `conditions`, with these before each of its subqueries that can fail.
+fn restrict(plan: LogicalPlan, conditions: &[Expr]) -> Result<Transformed<LogicalPlan>> {
+    if conditions.is_empty() || !plan.exists(has_failing_subquery)? {
+        return Ok(Transformed::no(plan));
+    }
+    let mut number = 0;
+    plan.clone().map_children(|input| {
+        let below = conditions.iter().filter_map(|condition| over_input(condition, &plan, number));
+        let below: Vec<Expr> = below.filter(can_be_copied).collect();
+        let is_outer = number == 0 && has_failing_subquery(&plan)?;
+        number += 1;
+        let input = restrict(input, &below)?.data;
+        Ok(Transformed::yes(if is_outer { with_conditions(input, below)? } else { input }))
+    })
+}
+
+/// True if `node` computes a correlated subquery that can fail, for the rows of its first input.
+fn has_failing_subquery(node: &LogicalPlan) -> Result<bool> {
+    let fails =
+        |query: &LogicalPlan| outer_columns(query).is_ok_and(|outer| !outer.is_empty()) && query_can_fail(query);
+    if let LogicalPlan::Join(join) = node {
+        return Ok(is_lateral(join)? && fails(&join.right));
+    }
+    let is_failing = |part: &Expr| subquery_of(part).is_some_and(|query| fails(&query.subquery));
+    Ok(node.expressions().iter().any(|expr| has_part(expr, is_failing)))
+}
+
+fn can_be_copied(condition: &Expr) -> bool {
+    condition.any_column_refs()
+        && !reads_other_query(condition)
+        && !(condition.is_volatile() || has_external_call(condition) || reads_step_clock(condition))
+}
+
+/// `condition`, which is over the rows of `node`, over those of its input `number`. None if it does not commute with `node`.
+fn over_input(condition: &Expr, node: &LogicalPlan, number: usize) -> Option<Expr> {
+    use LogicalPlan as P;
+    let input = node.inputs()[number];
+    let values: Vec<Expr> = match node {
+        P::Projection(projection) => projection.expr.clone(),
+        P::Aggregate(aggregate) if !has_grouping_sets(aggregate) => aggregate.group_expr.clone(),
+        P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Distinct(Distinct::All(_)) => {
+            columns_of(input).map(Expr::Column).collect()
+        }
+        P::Sort(sort) if sort.fetch.is_none() => columns_of(input).map(Expr::Column).collect(),
+        P::Join(join) => {
+            let is_preserved =
+                matches!((join.join_type, number), (JoinType::Inner, _) | (JoinType::Left, 0) | (JoinType::Right, 1));
+            return (is_preserved && reads_only(condition, input.schema())).then(|| condition.clone());
+        }
+        _ => return None,
+    };
+    let value_of = |column| values.get(node.schema().maybe_index_of_column(column)?);
+    let known = condition.column_refs().into_iter().map(|column| Some((column, value_of(column)?)));
+    let known: Vec<_> = known.collect::<Option<_>>()?;
+    let substituted = condition.clone().transform_up(|part| {
+        let value = known.iter().find(|(column, _)| part.try_as_col() == Some(column));
+        Ok(value.map_or(Transformed::no(part), |(_, value)| Transformed::yes(Expr::clone(value).unalias())))
+    });
+    substituted.ok().map(|substituted| substituted.data)
+}
+
+/// The `rows` that meet `conditions`, or fail at one. A cross join stays on top where it can, so that a domain needs only one of its sides.
+fn with_conditions(rows: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+    let schema = Arc::clone(rows.schema());
+    let lenient = |condition| without_failure(condition, &schema);
+    let LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: None, .. }) = rows else {
+        return filtered(rows, conditions.into_iter().map(lenient));
+    };
+    let mut of_both = conditions;
+    let rows = rows.map_children(|side| {
+        let own = of_both.extract_if(.., |condition| reads_only(condition, side.schema())).collect();
+        with_conditions(side, own).map(Transformed::yes)
+    })?;
+    // a lenient equality is no key
+    of_both.retain(|condition| !(equates_tables(condition) && can_fail(condition, &schema)));
+    filtered(rows.data, of_both.into_iter().map(lenient))
+}
