@@ -466,6 +466,72 @@ fn a_target_that_was_written_before_is_not_filled_again() {
 }
 
 #[test]
+fn a_folder_or_lake_table_that_was_moved_gets_no_row_twice() {
+    let targets = [
+        ("'connector' = 'file', 'format' = 'csv', 'path' = '@/'", "SELECT id, amount FROM events"),
+        ("'connector' = 'file', 'format' = 'debezium-json', 'path' = '@/'", TOTALS),
+        ("'connector' = 'delta', 'path' = '@/'", "SELECT id, amount FROM events"),
+    ];
+    for (options, query) in targets {
+        let mut world = World::new();
+        let folder = world.folder.path().to_owned();
+        let declare = |name: &str, path: &str| {
+            let options = options.replace('@', folder.join(path).to_str().unwrap());
+            format!("CREATE TABLE {name} (k BIGINT, v BIGINT) WITH ({options});")
+        };
+        let write = |name: &str, path: &str| format!("{} INSERT INTO {name} {query};", declare(name, path));
+        world.run(&write("a", "x"), StartOptions::default(), &[(1, 1)]).stop();
+        fs::rename(folder.join("x"), folder.join("y")).unwrap();
+        for (name, recompute) in [("b", false)].into_iter().chain((query == TOTALS).then_some(("a", true))) {
+            let error = world.start(&write(name, "y"), with(|options| options.recompute = recompute)).error();
+            assert!(error.to_string().contains("may get rows twice"), "{options}: {error}");
+        }
+        world.run(&write("a", "y"), StartOptions::default(), &[(1, 2)]).stop();
+        world.run(&write("b", "y"), StartOptions::default(), &[(2, 3)]).stop();
+        let read = "CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM written;";
+        assert_eq!(Run::start(&(declare("written", "y") + read), 1, None).finish(), world.fresh(query), "{options}");
+    }
+}
+
+#[test]
+fn a_former_target_gets_no_rows_from_state_again() {
+    let mut world = World::new();
+    let folder = world.folder.path().display().to_string();
+    let write = |name: &str, path: &str, format: &str, query: &str| {
+        format!(
+            "CREATE TABLE {name} (k BIGINT, v BIGINT) WITH ('connector' = 'file', 'path' = '{folder}/{path}/', 'format' = '{format}');
+             INSERT INTO {name} {query};"
+        )
+    };
+    let users = |name, path| write(name, path, "csv", "SELECT DISTINCT user_id, amount FROM events");
+    let changes = |name, path| write(name, path, "debezium-json", TOTALS);
+    world.run(&(users("a", "u1") + &changes("c", "c1")), StartOptions::default(), &[(1, 1)]).stop();
+    world.run(&(users("b", "u2") + &changes("d", "c2")), StartOptions::default(), &[(2, 1)]).stop();
+    let from_now = || with(|options| options.from_now = true);
+    for (name, options) in [("c", from_now()), ("d", with(|options| options.recompute = true))] {
+        let error = world.start(&(users("b", "u2") + &changes(name, "c1")), options).error();
+        assert!(error.to_string().contains("get rows twice"), "{error}");
+    }
+    world.run(&(users("a", "u1") + &changes("d", "c2")), from_now(), &[(3, 1)]).stop();
+    let read = format!(
+        "CREATE TABLE written (line STRING) WITH ('connector' = 'file', 'path' = '{folder}/u1/', 'format' = 'raw');
+         CREATE TABLE out (line STRING) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM written;"
+    );
+    assert_eq!(Run::start(&read, 1, None).finish(), ["1,1", "3,1"]);
+}
+
+#[test]
+fn a_folder_beneath_a_file_ends_the_run() {
+    let mut world = World::new();
+    let path = world.folder.path().join("events.csv/out").display().to_string();
+    let statements = format!(
+        "CREATE TABLE a WITH ('connector' = 'file', 'path' = '{path}/', 'format' = 'csv') AS SELECT id FROM events;"
+    );
+    let error = world.start(&statements, StartOptions::default()).error();
+    assert!(error.advice().is_some_and(|advice| advice.contains("a part of its path is a file")), "{error}");
+}
+
+#[test]
 fn a_column_that_no_query_has_read_is_never_null_for_one_that_is_new_or_computed_again() {
     let by_age = "SELECT age, 100 / coalesce(age, 0) * count(*) FROM users GROUP BY age";
     for is_new in [true, false] {

@@ -696,10 +696,13 @@ fn a_deleted_topic_is_named(bootstrap: &str) {
 
 fn a_sink_may_create_its_topic(bootstrap: &str) {
     let topic = unique("created");
-    let mut shard = KafkaSink::new(&lines(bootstrap, &topic, &[])).unwrap().open(0, 1, &context()).unwrap();
+    let sink = KafkaSink::new(&lines(bootstrap, &topic, &[])).unwrap();
+    assert!(!sink.has_rows(&context()).unwrap());
+    let mut shard = sink.open(0, 1, &context()).unwrap();
     shard.write(batch(vec![("line", strings(["a".to_owned()]))])).unwrap();
     flush(&mut shard);
     assert_eq!(read_all(&source(bootstrap, &topic, &[TO_THE_END])), [["a"]]);
+    assert!(sink.has_rows(&context()).unwrap());
 }
 
 #[test]

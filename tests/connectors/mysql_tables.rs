@@ -1,6 +1,6 @@
 //! Tables that are written and looked up in a real MySQL and a real MariaDB. Values are checked against literals that the server parses.
 
-use super::idempotent::{Rows, context, keeps_the_contract_with_a_marker, mistake, plan, write_now};
+use super::idempotent::{Rows, context, keeps_the_contract_with_a_marker, mistake, plan, sink, write_now};
 use super::runs::{CHECKPOINTS, INPUT, OUTPUT, Run, Server, assert_says, copied, looking_up, writing};
 use mysql::Conn;
 use mysql::prelude::Queryable;
@@ -106,9 +106,13 @@ fn rows_without_a_key_are_written_once_through_kills(database: &Database) {
 }
 
 fn a_server_that_is_away_is_waited_for(database: &Database) {
+    let has_rows = || sink(&database.options("away")).has_rows(&context()).unwrap();
+    assert!(!has_rows());
     database.sql("CREATE TABLE away (id bigint PRIMARY KEY, txt text)");
+    assert!(!has_rows());
     database.server.restart_during(&writing(PAIR, &database.options("away"), &[json!({"id": 1, "txt": "a"})]));
     assert_eq!(database.rows("away")[&1], "a");
+    assert!(has_rows());
 }
 
 /// Our type, the server's, a value in our JSON, and the same as a literal of the server.

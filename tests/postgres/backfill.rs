@@ -31,3 +31,32 @@ fn a_new_query_gets_a_column_that_none_has_read_and_a_changed_one_corrects_its_t
     run("--workers 2", &[counts, sums]);
     run("--recompute", &[("counts", &counts.1.replace("> 0", "> 55")), sums]);
 }
+
+#[test]
+fn a_renamed_table_is_not_filled_but_an_empty_one_is_even_after_a_kill() {
+    let (url, folder) = (database("renamed_target", "CREATE TABLE first (id int)"), folder_with(""));
+    std::fs::write(folder.path().join("ids.csv"), "1\n2\n").unwrap();
+    let write = |name: &str, target: &str| {
+        let text = format!(
+            "CREATE TABLE ids (id INT) WITH ('connector' = 'file', 'path' = 'ids.csv', 'format' = 'csv', 'scan.follow' = 'true');
+             CREATE TABLE {name} (id INT) WITH ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = '{target}',
+               'sink.auto-create' = 'true', 'delivery' = 'at-least-once');
+             INSERT INTO {name} SELECT * FROM ids;"
+        );
+        define(folder.path(), &text);
+    };
+    let run_until_it_has = |target: &str, rows: &str| {
+        let mut run = Program::run(folder.path(), "", None);
+        run.until(|_| sql(&url, &format!("SELECT count(*) FROM {target}")) == rows);
+        run.stop();
+    };
+    write("a", "first");
+    run_until_it_has("first", "2");
+    sql(&url, "ALTER TABLE first RENAME TO second");
+    write("b", "second");
+    let mut refused = Program::run(folder.path(), "", None);
+    assert!(!refused.wait().success() && refused.log().contains("may get rows twice"), "{}", refused.log());
+    write("b", "third");
+    Program::run(folder.path(), "", Some("commit.manifest@1:kill")).dies();
+    run_until_it_has("third", "4");
+}

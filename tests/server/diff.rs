@@ -128,6 +128,7 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
         ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
         ("> 1000", "> 2000", 1, "rare: its query changes, but there were no rows to compare"),
         ("'out/'", "'other/'", 1, "lists: option 'path' changes"),
+        ("TABLE lists", "TABLE arrays", 1, "arrays: is lists renamed\nhours: the same\nrare: the same"),
         ("'5' SECOND", "'30' SECOND", 0, "hours: the same"),
     ] {
         fs::write(machine.path("new.sql"), old.replace(from, to)).unwrap();

@@ -112,6 +112,13 @@ pub struct StoredTarget {
     pub is_published: bool,
 }
 
+impl StoredTarget {
+    /// True if it is the target of `sink`.
+    pub fn is_written_by(&self, sink: &highwater_plan::SinkStep) -> bool {
+        sink.target.has_name(&self.name) && sink.target.address == self.address
+    }
+}
+
 /// What became of the rows for which an expression failed, if they may still be retracted. A retraction must be treated as its row was.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingRows {

@@ -501,6 +501,11 @@ pub trait Sink: Send + Sync {
     fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
         self.wrapped().map_or(Ok(Vec::new()), |sink| sink.open_transactions(context))
     }
+    /// True if the target exists and has rows, of any writer; false if the sink cannot tell. Asked before a table without a key gets the
+    /// past of a changed pipeline, also in a dry run, so it must change nothing. It may wait for some seconds.
+    fn has_rows(&self, context: &Context) -> Result<bool> {
+        self.wrapped().map_or(Ok(false), |sink| sink.has_rows(context))
+    }
 }
 
 /// Finds the partitions of a sink's rows. See [`Sink::partitioner`].

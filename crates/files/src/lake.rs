@@ -52,6 +52,8 @@ pub trait TableFormat: Send + Sync + 'static {
     const HOW: &'static str;
     /// The layout of the table, or the one that it will have after [`TableFormat::open`].
     fn layout(&self, clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<Self::File>>>;
+    /// True if the table exists and has data files.
+    fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool>;
     /// Opens the table for commits with these `markers`, and creates it if there is none.
     fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<Self::File>>>;
 }

@@ -26,6 +26,7 @@ mod limits;
 mod metadata;
 mod msk;
 mod oauth;
+mod offsets;
 mod partitioner;
 pub mod progress;
 mod record;
@@ -36,7 +37,6 @@ pub mod source;
 #[doc(hidden)]
 pub mod staged;
 mod topics;
-mod transactions;
 
 pub use metadata::METADATA;
 pub use sink::KafkaSink;

@@ -10,13 +10,13 @@ use crate::client::{ClientMonitor, ClusterClient, Presence, not_created};
 use crate::config::{Connection, Side};
 use crate::create::Creation;
 use crate::limits::{Limits, RecordSummary, is_about_records, limit_lowered, refusal};
+use crate::offsets::{has_records, open_transactions};
 use crate::partitioner::{PartitionAssigner, Partitioner, grouped};
 use crate::progress;
 use crate::record::{Layout, Records, RowWriter};
 use crate::settings::{Settings, settings_of};
 use crate::staged::{self, TopicStager};
 use crate::topics::{PATTERN, TOPIC, topic_name};
-use crate::transactions::open_transactions;
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{
     Changes, Context, OptionSpec, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
@@ -258,6 +258,10 @@ impl Sink for KafkaSink {
 
     fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
         open_transactions(&self.topic, &self.connection, context)
+    }
+
+    fn has_rows(&self, context: &Context) -> Result<bool> {
+        has_records(&self.topic, &self.connection, context)
     }
 }
 

@@ -9,6 +9,7 @@
 mod decide;
 mod decision;
 pub(crate) mod edges;
+mod empty_targets;
 pub(crate) mod incomplete_rows;
 pub(crate) mod reread;
 pub(crate) mod roles;

@@ -21,10 +21,14 @@ use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
+/// Asks whether a table exists and has rows. Unlike [`Connect`] it creates nothing.
+pub type HasRows = Box<dyn Fn() -> Result<bool> + Send + Sync>;
+
 /// A table that is written in transactions.
 pub struct TableSink {
     connector: &'static str,
     connect: Connect,
+    has_rows: HasRows,
     /// Set if `connect` creates the table.
     creation: Option<Arc<Creation>>,
     turns: Arc<Turns>,
@@ -35,7 +39,13 @@ pub struct TableSink {
 
 impl TableSink {
     /// The sink of `connector` for `table`. The server is not contacted yet.
-    pub fn new(connector: &'static str, table: &Table, connect: Connect, creation: Option<Arc<Creation>>) -> Self {
+    pub fn new(
+        connector: &'static str,
+        table: &Table,
+        connect: Connect,
+        has_rows: HasRows,
+        creation: Option<Arc<Creation>>,
+    ) -> Self {
         // a deletion has the old row, regardless of the columns' nullability
         let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
         let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
@@ -46,6 +56,7 @@ impl TableSink {
         TableSink {
             connector,
             connect,
+            has_rows,
             creation,
             turns: Arc::default(),
             has_key,
@@ -91,6 +102,10 @@ impl Sink for TableSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
+    }
+
+    fn has_rows(&self, _context: &Context) -> Result<bool> {
+        (self.has_rows)()
     }
 }
 

@@ -10,7 +10,7 @@ use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
 use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
 use crate::database::creation::Creation;
 use crate::database::mapping::{Column, Mapping};
-use crate::database::sink::TableSink;
+use crate::database::sink::{HasRows, TableSink};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{ShardName, Table};
 use highwater_core::batch::Batch;
@@ -29,15 +29,18 @@ const STATEMENT_BYTES: usize = 1 << 20;
 /// The bytes of a parameter besides those of a text, at most.
 const PARAMETER_OVERHEAD: usize = 16;
 
+const NO_SUCH_TABLE: u16 = 1146;
+
 /// The sink that `table` describes. The server is not contacted yet.
 pub(super) fn new(table: &Table) -> Result<TableSink> {
     let options = &table.options;
-    let server = Server::read(options)?;
+    let server = Arc::new(Server::read(options)?);
     let name = options.required(&TABLE_NAME)?.to_owned();
     let progress = options.text(&PROGRESS_TABLE).unwrap_or(PROGRESS).to_owned();
     let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
     let creation = Creation::of(table, ddl::type_of)?;
     let missing = creation.clone();
+    let has_rows = has_rows(Arc::clone(&server), name.clone());
     let connect = move || {
         let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
         let place = session.place.clone();
@@ -45,7 +48,17 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         let connection = created.and_then(|()| TableConnection::new(session, &name, &progress, &schema, &key));
         Ok(Box::new(connection.map_err(|error| error.within(place))?) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("mysql", table, Arc::new(connect), creation))
+    Ok(TableSink::new("mysql", table, Arc::new(connect), has_rows, creation))
+}
+
+fn has_rows(server: Arc<Server>, name: String) -> HasRows {
+    Box::new(move || {
+        let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
+        match session.query::<i64>(&format!("SELECT 1 FROM {} LIMIT 1", quoted(&name)), ()) {
+            Err(error) if code(&error) == Some(NO_SUCH_TABLE) => Ok(false),
+            rows => Ok(!rows.map_err(|error| error.within(&session.place))?.is_empty()),
+        }
+    })
 }
 
 /// A statement for any number of rows.

@@ -8,7 +8,7 @@ use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
 use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
 use crate::database::creation::Creation;
 use crate::database::mapping::Mapping;
-use crate::database::sink::TableSink;
+use crate::database::sink::{HasRows, TableSink};
 use highwater_connector::{ShardName, Table};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
@@ -27,6 +27,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
     let creation = Creation::of(table, ddl::type_of)?;
     let missing = creation.clone();
+    let has_rows = has_rows(server.clone(), name.clone());
     let connect = move || {
         let client = server.connect(&name.display())?;
         let prepared = || {
@@ -40,7 +41,17 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         let progress = ProgressTable(progress.clone().unwrap_or_else(|| target.name.sibling(PROGRESS)));
         Ok(Box::new(TableConnection { client, target, progress, upsert, delete }) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("postgres", table, Arc::new(connect), creation))
+    Ok(TableSink::new("postgres", table, Arc::new(connect), has_rows, creation))
+}
+
+fn has_rows(server: Server, name: TableName) -> HasRows {
+    Box::new(move || {
+        let client = server.connect(&name.display())?;
+        match client.query(format!("SELECT FROM {} LIMIT 1", name.sql()).as_str(), &[]) {
+            Err(error) if has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(false),
+            rows => Ok(!rows.map_err(|error| error.within(client.place()))?.is_empty()),
+        }
+    })
 }
 
 struct TableConnection {

@@ -44,6 +44,12 @@ impl TableFormat for DeltaFormat {
         Ok(Arc::new(layout.map_err(|error| log.locate(error))?))
     }
 
+    fn has_files(&self, _clock: &Arc<dyn Clock>) -> Result<bool> {
+        let log = Log::open(&self.declaration.location)?;
+        let Some(snapshot) = log.latest()? else { return Ok(false) };
+        Ok(!log.files(snapshot, false)?.is_empty())
+    }
+
     fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {
         let log = DeltaLog::open(&self.declaration, markers, self.needs_markers, clock)?;
         if self.ignores_key {

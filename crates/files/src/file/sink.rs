@@ -286,6 +286,10 @@ impl Sink for FileSink {
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.shuffles.then_some(&self.partition)
     }
+
+    fn has_rows(&self, _context: &Context) -> Result<bool> {
+        Ok(self.path.exists() && (self.single() || !find_parts(&self.path, self.partition.depth())?.is_empty()))
+    }
 }
 
 impl Staging for FileSink {
@@ -604,7 +608,13 @@ pub(super) fn directory(path: &Path) -> &Path {
 }
 
 pub(super) fn unwritable(path: &Path, error: io::Error) -> Error {
-    Error::unavailable(format!("cannot write it: {error}")).within(place(path)).caused_by(error)
+    let message = format!("cannot write it: {error}");
+    let failure = if error.kind() == io::ErrorKind::NotADirectory {
+        Error::invalid(message).help("a part of its path is a file: choose another 'path'")
+    } else {
+        Error::unavailable(message)
+    };
+    failure.within(place(path)).caused_by(error)
 }
 
 pub(super) fn place(path: &Path) -> String {

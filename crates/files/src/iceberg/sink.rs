@@ -86,6 +86,15 @@ impl TableFormat for IcebergFormat {
         Ok(Arc::new(self.layout_of(&table, table.load_with_retries()?)?))
     }
 
+    fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool> {
+        let table = self.address.table(clock);
+        let metadata = table.load_with_retries()?;
+        let Some(snapshot) = metadata.as_ref().and_then(|metadata| metadata.head(MAIN)) else { return Ok(false) };
+        Ok(read_list(&table, snapshot)?
+            .iter()
+            .any(|manifest| !manifest.has_deletes && manifest.live().is_none_or(|live| live.files > 0)))
+    }
+
     fn open(&self, _markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {
         let table = self.address.table(clock);
         let metadata = self.prepare(&table)?;

@@ -135,6 +135,10 @@ impl<T: TableFormat> Sink for LakeSink<T> {
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.shuffles.then_some(self)
     }
+
+    fn has_rows(&self, context: &Context) -> Result<bool> {
+        self.table.has_files(&context.clock)
+    }
 }
 
 impl<T: TableFormat> Partitioner for LakeSink<T> {

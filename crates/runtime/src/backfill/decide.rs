@@ -1,6 +1,7 @@
 //! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
 
 use super::decision::Decision;
+use super::empty_targets::EmptyTarget;
 use super::roles::{FormerStates, KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::checkpointing::changed_sinks::{STOP_FIRST, SinkChange, SinkChanges, has_unpublished};
@@ -264,8 +265,9 @@ impl Decider<'_> {
         Ok(())
     }
 
-    /// Decides for sink `id`, which has no key and wrote the target `former`. Only the user knows whether its new one has the earlier rows.
-    fn moved_sink(&mut self, id: StepId, SinkStep { table, target, .. }: &SinkStep, former: &str) -> Result<()> {
+    /// Decides for sink `id`, which has no key and wrote the target `former`.
+    fn moved_sink(&mut self, id: StepId, sink: &SinkStep, former: &str) -> Result<()> {
+        let SinkStep { table, target, .. } = sink;
         let step = &self.plan.steps[id];
         let moved = format!("writes '{}' in place of '{former}'", target.name);
         let is_in_doubt = has_unpublished(self.suppliers.manifest, &step.name);
@@ -276,6 +278,7 @@ impl Decider<'_> {
                 ));
                 self.decision.refusals.push(error.help(STOP_FIRST));
             }
+            self.decision.empty_targets.push(EmptyTarget::of_moved(sink, former));
             return self.new_step(id);
         }
         let mut note = format!("{moved}: it gets the rows to come");
@@ -291,22 +294,28 @@ impl Decider<'_> {
     }
 
     fn new_sink(&mut self, id: StepId, sink: &SinkStep, change: &SinkChange) -> Result<()> {
-        self.new_step(id)?;
-        let may_double = *change == SinkChange::Returned && !sink.replaces_by_key() && self.filled.contains(&id);
-        if may_double && !self.options.from_now && !self.options.recompute {
-            let SinkStep { table, target, .. } = sink;
-            let error = format!(
-                "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
-                target.name
-            );
-            let remedy = match self.plan.steps[id].emit {
-                Emit::Updating => "name another target",
-                _ => "--from-now gives it only the rows to come",
-            };
-            self.decision.refusals.push(Error::invalid(error).help(format!(
-                "{remedy}; or delete the rows in the target, and start with --recompute to write them all again"
-            )));
+        let SinkStep { table, target, .. } = sink;
+        let is_changelog = self.plan.steps[id].emit == Emit::Updating;
+        let must_not_double = !sink.replaces_by_key() && !self.options.recompute;
+        let written = format!("an earlier definition has written '{}'", target.name);
+        if must_not_double && *change == SinkChange::Returned && self.options.from_now && !is_changelog {
+            // not even the rows that state has
+            self.fill(id, &Supplies([(id, Supply::gone(written))].into()), "gets its past");
+            return Ok(());
         }
+        self.new_step(id)?;
+        if !must_not_double || !self.filled.contains(&id) {
+            return Ok(());
+        }
+        if *change != SinkChange::Returned {
+            self.decision.empty_targets.extend(EmptyTarget::of_new(sink, self.suppliers.manifest, self.plan));
+            return Ok(());
+        }
+        let error = Error::invalid(format!("the new table \"{table}\" would get rows twice: {written}"));
+        let remedy = if is_changelog { "name another target" } else { "--from-now gives it only the rows to come" };
+        self.decision.refusals.push(error.help(format!(
+            "{remedy}; or delete the rows in the target, and start with --recompute to write them all again"
+        )));
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! The outcome of comparing a changed plan with its checkpoint: what is filled from where, and what is refused.
 
+use super::empty_targets::EmptyTarget;
 use super::roles::Backfill;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
+use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Plan, StepId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,8 @@ pub struct Decision {
     pub outdated: BTreeMap<StepId, String>,
     /// The reasons why the plan may not run.
     pub(super) refusals: Vec<Error>,
+    /// The sinks that are filled only if their targets are empty.
+    pub(super) empty_targets: Vec<EmptyTarget>,
     /// The new steps that lack a part of their past.
     pub(super) incomplete: BTreeSet<StepId>,
     /// The steps whose past is what is left in a source.
@@ -32,6 +36,13 @@ impl Decision {
     /// Refuses a plan whose steps cannot get the past that they need.
     pub fn expect_possible(&self) -> Result<()> {
         Error::join(self.refusals.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Asks the targets that are to be filled, and refuses those that may have their past already. If the start `is_repeated`, an earlier
+    /// one has asked them and may have written since.
+    pub fn expect_empty_targets(&self, is_repeated: bool, context: &Context) -> Result<()> {
+        let asked = self.empty_targets.iter().filter(|target| !(is_repeated && target.is_written_at_once()));
+        Error::join(asked.filter_map(|target| target.check(context).err()).collect()).map_or(Ok(()), Err)
     }
 
     /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.

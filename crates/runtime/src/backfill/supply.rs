@@ -67,7 +67,7 @@ pub(super) struct Gone {
 }
 
 impl Supply {
-    fn gone(reason: String) -> Supply {
+    pub(super) fn gone(reason: String) -> Supply {
         Supply::Gone(Gone { reason, is_gap: false })
     }
 

@@ -47,7 +47,7 @@ impl SinkChanges {
             }
         }
         for (id, sink) in plan.sinks() {
-            let former = unmatched.iter().find(|(_, old)| writes(sink, old));
+            let former = unmatched.iter().find(|(_, old)| old.is_written_by(sink));
             if let Some(name) = former.map(|(name, _)| name.clone()).filter(|_| !changes.contains_key(&id)) {
                 unmatched.remove(&name);
                 changes.insert(id, SinkChange::Renamed(name));
@@ -56,7 +56,7 @@ impl SinkChanges {
         for (id, sink) in plan.sinks() {
             changes.entry(id).or_insert(match unmatched.remove(&plan.steps[id].name) {
                 Some(old) => SinkChange::Moved(old.name),
-                None if manifest.targets.former.iter().any(|old| writes(sink, old)) => SinkChange::Returned,
+                None if manifest.targets.former.iter().any(|old| old.is_written_by(sink)) => SinkChange::Returned,
                 None => SinkChange::New,
             });
         }
@@ -128,7 +128,7 @@ impl SinkChanges {
                 SinkChange::Same | SinkChange::Readdressed => old.present.get(name),
                 SinkChange::Renamed(former) => old.present.get(former),
                 SinkChange::Moved(_) | SinkChange::Returned => {
-                    old.former.iter().find(|former| writes(sink, former)).or(old.present.get(name))
+                    old.former.iter().find(|former| former.is_written_by(sink)).or(old.present.get(name))
                 }
                 SinkChange::New => None,
             };
@@ -139,15 +139,12 @@ impl SinkChanges {
             let marker_name = inherited.and_then(|target| target.marker_name.clone()).or_else(|| names.find(is_free));
             present.entry(name.clone()).and_modify(|target| target.marker_name = marker_name);
         }
-        let is_left =
-            |target: &&StoredTarget| !target.name.is_empty() && !plan.sinks().any(|(_, sink)| writes(sink, target));
+        let is_left = |target: &&StoredTarget| {
+            !target.name.is_empty() && !plan.sinks().any(|(_, sink)| target.is_written_by(sink))
+        };
         let former = old.present.values().chain(&old.former).filter(is_left).take(FORMER_TARGETS_MAX);
         Targets { present, former: former.cloned().collect() }
     }
-}
-
-fn writes(SinkStep { target, .. }: &SinkStep, stored: &StoredTarget) -> bool {
-    target.has_name(&stored.name) && target.address == stored.address
 }
 
 /// The targets of `plan` in a pipeline without a checkpoint.

@@ -180,6 +180,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let starter = with_takeover_count(&log, starter, is_attempt, context.clock.wall()).map_err(within)?;
         log.started_by(starter);
     }
+    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     // a plan that does not fit is refused before anything is changed
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let comparison = Comparison::new(&found.manifest, plan, context)?;
@@ -197,7 +198,9 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             let beginning = end(local, store, &mut log, workers, found.manifest, start_options).map_err(within)?;
             return has_all_outputs.map(|()| beginning);
         }
-        Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?.expect_possible()?;
+        let decision = Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?;
+        decision.expect_possible()?;
+        decision.expect_empty_targets(has_started_without_checkpoint(&log, &fingerprint), context)?;
     }
     if matches!(start_options.from, StartFrom::Input(_))
         && !start_options.drop_state
@@ -205,7 +208,6 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     {
         SinkChanges::new(&manifest, plan).expect_published(&manifest, plan)?;
     }
-    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     let version = env!("CARGO_PKG_VERSION");
     let is_stuck = matches!(log.records().last(), Some((_, Record::Start { .. })));
     if matches!(start_options.from, StartFrom::Input(_)) {
@@ -453,6 +455,13 @@ fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
     let stopped = has_stopped_cleanly(log);
     let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
     plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
+}
+
+/// True if the newest run had the plan with this `fingerprint`, and has taken no checkpoint.
+fn has_started_without_checkpoint(log: &Log, fingerprint: &str) -> bool {
+    let mut records = log.records().iter().rev().map(|(_, record)| record);
+    let newest = records.find(|record| matches!(record, Record::Start { .. } | Record::Checkpoint { .. }));
+    matches!(newest, Some(Record::Start { fingerprint: started, .. }) if started == fingerprint)
 }
 
 /// True if a run has stopped since the latest checkpoint, and so has published it.

@@ -70,7 +70,7 @@ pub struct TableDiff {
     pub columns: Vec<String>,
     /// Those of them that tell a changed row from another one; empty if none do
     pub key: Vec<String>,
-    /// Its differences other than rows, in words: of its columns, its key and its options
+    /// Its differences other than rows, in words: of its name, its columns, its key and its options
     pub changes: Vec<String>,
     /// True if its query has changed, but neither definition gave it a row to compare
     pub untested: bool,

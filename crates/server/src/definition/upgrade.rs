@@ -71,6 +71,7 @@ impl DryRun {
         let captions =
             listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
         let of_state = comparison.expect_nothing_dropped().err().filter(|_| !options.drop_state);
+        let of_past = || decision.expect_possible().and_then(|()| decision.expect_empty_targets(false, context)).err();
         Ok(DryRun {
             name: plan.settings.name.clone(),
             checkpoint: Some(manifest.epoch),
@@ -79,7 +80,7 @@ impl DryRun {
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
-            refusal: of_state.or(decision.expect_possible().err()).as_ref().map(Problem::of),
+            refusal: of_state.or_else(of_past).as_ref().map(Problem::of),
             dropped: comparison.dropped,
         })
     }

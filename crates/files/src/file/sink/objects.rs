@@ -94,6 +94,15 @@ impl Sink for ObjectSink {
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.files.partitioner()
     }
+
+    fn has_rows(&self, _context: &Context) -> Result<bool> {
+        let (storage, key) = (self.location.connect()?, &self.location.key);
+        if self.single() {
+            return Ok(storage.head(key)?.is_some());
+        }
+        let is_part = |key: &str| key.rsplit('/').next().is_some_and(|name| name.starts_with("part-"));
+        Ok(storage.list(key, None)?.iter().any(|object| is_part(&object.key)))
+    }
 }
 
 impl Staging for ObjectSink {

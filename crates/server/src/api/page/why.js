@@ -35,7 +35,7 @@ export function Why({ live }) {
     ${help && html`<p class="soft"><${Advice} text=${help} /></p>`}
   `;
   return html`
-    <section class=${`why ${trouble(live) ? "" : "expected"}`} aria-label="What it waits for">
+    <section class=${`why ${trouble(live) && live.health !== "idle" ? "" : "expected"}`} aria-label="What it waits for">
       ${cause(nearest)}
       ${more.length > 0 && html`<ul>${more.map((next) => html`<li>${cause(next)}</li>`)}</ul>`}
     </section>

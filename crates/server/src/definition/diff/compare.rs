@@ -20,6 +20,8 @@ pub(super) type Changes = Vec<(Row, i64)>;
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Shape {
     pub name: String,
+    /// The [identity](highwater_plan::Target::identity) of a table's target.
+    pub target: Option<String>,
     pub columns: Vec<Column>,
     /// Columns in which no two rows are equal, if some are known.
     pub key: Option<Vec<usize>>,
@@ -32,6 +34,19 @@ pub(super) struct Shape {
     /// True if it gets its rows from before the epochs that are compared.
     pub has_past: bool,
     pub is_view: bool,
+}
+
+impl Shape {
+    /// The name that this one of the `old` tables has among the `new` ones. It is renamed if it is removed, and an added table has its target.
+    pub fn name_in<'a>(&'a self, new: &'a [Shape], old: &[Shape]) -> &'a str {
+        let only_writer = |tables: &[Shape], others: &[Shape]| {
+            let is_writer =
+                |table: &Shape| table.target == self.target && others.iter().all(|other| other.name != table.name);
+            tables.iter().position(is_writer).filter(|_| self.target.is_some())
+        };
+        let is_removed = only_writer(old, new).is_some_and(|index| old[index].name == self.name);
+        only_writer(new, old).filter(|_| is_removed).map_or(&self.name, |index| &new[index].name)
+    }
 }
 
 /// The origin of changes.
@@ -81,8 +96,11 @@ enum Rows {
 impl Comparer {
     pub(super) fn new(old: &[Shape], new: &[Shape]) -> Comparer {
         let mut shapes: BTreeMap<&str, [Option<(usize, &Shape)>; 2]> = BTreeMap::new();
-        for (side, tables) in [old, new].into_iter().enumerate() {
-            tables.iter().enumerate().for_each(|table| shapes.entry(&table.1.name).or_default()[side] = Some(table));
+        for (index, shape) in old.iter().enumerate() {
+            shapes.entry(shape.name_in(new, old)).or_default()[0] = Some((index, shape));
+        }
+        for (index, shape) in new.iter().enumerate() {
+            shapes.entry(&shape.name).or_default()[1] = Some((index, shape));
         }
         Comparer { tables: shapes.into_iter().map(|(name, shapes)| Table::new(name, shapes)).collect() }
     }
@@ -213,7 +231,8 @@ fn changes_between(old: &Shape, new: &Shape) -> Vec<String> {
         own.columns.iter().filter(|column| other.columns.contains(column)).cloned().collect()
     };
     let key = |shape: &Shape| shape.primary_key.iter().map(|key| shape.columns[*key].name.clone()).collect::<Vec<_>>();
-    let mut changes = [only_in("loses", old, new), only_in("gets", new, old)].concat();
+    let renamed = Vec::from_iter((old.name != new.name).then(|| format!("is {} renamed", old.name)));
+    let mut changes = [renamed, only_in("loses", old, new), only_in("gets", new, old)].concat();
     changes.extend((shared(old, new) != shared(new, old)).then(|| "its columns change places".to_owned()));
     changes.extend((key(old) != key(new)).then(|| "its key changes".to_owned()));
     let options: BTreeSet<&String> = old.options.keys().chain(new.options.keys()).collect();

@@ -93,7 +93,8 @@ pub fn compare_with_spool(
         );
     }
     notes.extend(replaying.outdated.iter().map(|(id, rows)| format!("step \"{}\" {rows}", plan.steps[*id].name)));
-    let mut comparer = Comparer::new(&tables, &shapes(&plan, &replaying));
+    let new_tables = shapes(&plan, &replaying);
+    let mut comparer = Comparer::new(&tables, &new_tables);
     let mut next: Option<Line> = read_line(&mut file)?;
     // in step with each other, equal rows cancel out before they take memory
     let mut catch_up = |comparer: &mut Comparer, epoch: Option<Epoch>| -> Result<()> {
@@ -109,8 +110,9 @@ pub fn compare_with_spool(
         Ok(())
     })?;
     catch_up(&mut comparer, Some(Epoch::MAX))?;
-    let lacks_past =
-        |table: &TableDiff| tables.iter().any(|old| old.name == table.name && old.replaces && !old.has_past);
+    let lacks_past = |table: &TableDiff| {
+        tables.iter().any(|old| old.name_in(&new_tables, &tables) == table.name && old.replaces && !old.has_past)
+    };
     let diffs = comparer.finish(examples, options.recompute || is_from_start);
     for table in diffs
         .iter()
@@ -132,6 +134,7 @@ fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
         let primary_key = sink.map(|sink| sink.key.clone()).unwrap_or_default();
         Shape {
             name: table.table.clone(),
+            target: sink.and_then(|sink| sink.target.identity()),
             columns: columns_of(&table.schema),
             key: Some(primary_key.clone())
                 .filter(|key| !key.is_empty())

@@ -1,4 +1,4 @@
-//! Finds open transactions in a topic: partitions whose last stable offset is below their high watermark.
+//! What the offsets of a sink's topic tell: whether it has records, and whether a transaction is open.
 
 use crate::client::{ClientMonitor, REQUEST_TIMEOUT, not_created};
 use crate::config::Connection;
@@ -9,17 +9,30 @@ use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
 
-/// The place of the first open transaction in each partition of `topic` that has one.
+/// The place of the first open transaction in each partition of `topic` that has one: there the last stable offset is below the high watermark.
 pub(crate) fn open_transactions(topic: &str, connection: &Connection, context: &Context) -> Result<Vec<String>> {
     // in this order, records that arrive between the two requests do not look like a transaction
-    let high = end_offsets(topic, "read_uncommitted", connection, context)?;
-    let stable = end_offsets(topic, "read_committed", connection, context)?;
+    let high = offsets(topic, Offset::End, "read_uncommitted", connection, context)?;
+    let stable = offsets(topic, Offset::End, "read_committed", connection, context)?;
     let open = stable.iter().filter(|(partition, stable)| high.get(partition).is_some_and(|high| high > stable));
     Ok(open.map(|(partition, offset)| format!("topic \"{topic}\", partition {partition}, offset {offset}")).collect())
 }
 
-/// The end of each partition, for a reader with this isolation level.
-fn end_offsets(topic: &str, isolation: &str, connection: &Connection, context: &Context) -> Result<BTreeMap<i32, i64>> {
+/// True if `topic` exists, and one of its partitions ends after its beginning.
+pub(crate) fn has_records(topic: &str, connection: &Connection, context: &Context) -> Result<bool> {
+    let ends = offsets(topic, Offset::End, "read_uncommitted", connection, context)?;
+    let beginnings = offsets(topic, Offset::Beginning, "read_uncommitted", connection, context)?;
+    Ok(beginnings.iter().any(|(partition, beginning)| ends.get(partition).is_some_and(|end| end > beginning)))
+}
+
+/// The offset at `place` in each partition, for a reader with this isolation level.
+fn offsets(
+    topic: &str,
+    place: Offset,
+    isolation: &str,
+    connection: &Connection,
+    context: &Context,
+) -> Result<BTreeMap<i32, i64>> {
     let config = connection.client(context, &[("isolation.level", isolation), ("statistics.interval.ms", "0")])?;
     let consumer: BaseConsumer<ClientMonitor> =
         config.create_with_context(connection.monitor(context)).map_err(not_created)?;
@@ -31,11 +44,14 @@ fn end_offsets(topic: &str, isolation: &str, connection: &Connection, context: &
     let metadata = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(failed)?;
     let mut requested = TopicPartitionList::new();
     for partition in metadata.topics().iter().flat_map(|found| found.partitions()) {
-        requested.add_partition_offset(topic, partition.id(), Offset::End).map_err(failed)?;
+        requested.add_partition_offset(topic, partition.id(), place).map_err(failed)?;
     }
-    let ends = consumer.offsets_for_times(requested, REQUEST_TIMEOUT).map_err(failed)?;
-    let known = ends.elements().into_iter().filter_map(|end| match end.offset() {
-        Offset::Offset(offset) => Some((end.partition(), offset)),
+    if requested.count() == 0 {
+        return Ok(BTreeMap::new());
+    }
+    let found = consumer.offsets_for_times(requested, REQUEST_TIMEOUT).map_err(failed)?;
+    let known = found.elements().into_iter().filter_map(|entry| match entry.offset() {
+        Offset::Offset(offset) => Some((entry.partition(), offset)),
         _ => None,
     });
     Ok(known.collect())
