@@ -210,7 +210,7 @@ fn write_instead_of_serving(plan: &mut Plan, view: &str) {
         target: Default::default(),
         table: view.to_owned(),
         connector: "memory".to_owned(),
-        sink: Arc::new(ChangelogSink(Arc::new(MemorySink::new()))),
+        sink: Arc::new(ChangelogSink(Arc::new(MemorySink::new()), Changes::All)),
         key: Vec::new(),
         options: Default::default(),
         key_trusted: false,
@@ -296,12 +296,20 @@ impl Connectors for RecordingConnectors<'_> {
             Err(_) if is_in_memory(table) => Arc::new(MemorySink::new()),
             answer => answer?,
         };
-        Ok(if self.all && sink.changes() != Changes::AppendOnly { Arc::new(ChangelogSink(sink)) } else { sink })
+        // a table with a key keeps the steps that leave it with the right row of each key
+        let changes = match sink.changes() {
+            own if !self.all || !input.updating => own,
+            Changes::AppendOnly => Changes::AppendOnly,
+            Changes::All => Changes::All,
+            _ if table.primary_key.is_empty() => Changes::All,
+            _ => Changes::Paired,
+        };
+        Ok(if changes == sink.changes() { sink } else { Arc::new(ChangelogSink(sink, changes)) })
     }
 }
 
-/// A sink that takes every change.
-struct ChangelogSink(Arc<dyn Sink>);
+/// A sink that takes every change, in the given form.
+struct ChangelogSink(Arc<dyn Sink>, Changes);
 
 impl Sink for ChangelogSink {
     fn wrapped(&self) -> Option<&dyn Sink> {
@@ -317,6 +325,6 @@ impl Sink for ChangelogSink {
     }
 
     fn changes(&self) -> Changes {
-        Changes::All
+        self.1
     }
 }

@@ -61,6 +61,11 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     } else {
         single_rows::make_missing_rows_nullable(plan, catalog.dialect())?
     };
+    // Outer references get the types of their columns. After the passes that change these, and before those that read them.
+    let is_correlated = catalog.revision >= Revision::Third && has_expression(&plan, Expr::contains_outer);
+    let plan = if is_correlated { decorrelate::retype_outer_references(plan, catalog.options())? } else { plan };
+    // A LATERAL query without FROM becomes a projection. Before the clock's passes, which give it the time of the row.
+    let plan = if is_correlated { lateral_aggregates::lift_lateral_values(plan)? } else { plan };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
@@ -120,7 +125,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
         decorrelate::refuse_unsupported(&plan, catalog.revision)?;
     }
     let decorrelates = has_correlation && catalog.revision >= Revision::Third;
-    // HAVING and projections of a LATERAL aggregate, and a LATERAL query without FROM, are pulled above the join.
+    // HAVING and projections of a LATERAL aggregate are pulled above the join.
     let plan = if decorrelates { lateral_aggregates::lift_lateral_aggregates(plan)? } else { plan };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries, and these lose their HAVING.
     // A correlated subquery without FROM becomes an expression.

@@ -1,6 +1,7 @@
 //! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
 
 mod aggregate_syntax;
+mod array_calls;
 pub(super) mod cast_labels;
 mod column_names;
 mod empty_groups;
@@ -94,6 +95,14 @@ pub(super) fn plan_with_repairs(
     // `address.*` of a ROW becomes its fields. Before the repairs of names, as theirs may clash.
     while planned.as_ref().is_err_and(|error| row_wildcards::expand_row_wildcard(&mut query, error, plan)) {
         planned = plan(query.clone());
+    }
+    // Arrays become calls, in which outer columns are known. The first error stays if that does not help.
+    if planned.is_err()
+        && let mut repaired = query.clone()
+        && array_calls::call_make_array(&mut repaired)
+        && let Ok(with_calls) = plan(repaired.clone())
+    {
+        (query, planned) = (repaired, Ok(with_calls));
     }
     let plan_after = |pass: &dyn Fn(&mut Query)| {
         let mut repaired = query.clone();

@@ -20,6 +20,7 @@ use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::with_distinct_names;
 use highwater_functions::cast::narrowing::{always_fits, to_decimal};
+use highwater_plan::Revision;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::type_name;
 use sqlparser::ast::{self, Distinct, Ident, SelectItem, SetExpr, Spanned};
@@ -53,7 +54,8 @@ impl Session<'_> {
         };
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
-        let (emit, sorted) = (insert.ending.emit.map(|(clause, _)| clause), self.sorted_at(&insert.query));
+        let emit = insert.ending.emit.map(|(clause, _)| clause);
+        let sorted = self.sorted_at(&insert.query, emit);
         let emit_final = emit == Some(EmitClause::Final) || sorted.is_some();
         let plan = self.queries().optimize_for(plan, emit_final).map_err(|error| {
             self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
@@ -78,11 +80,11 @@ impl Session<'_> {
         })
     }
 
-    /// The place of an ORDER BY that sorts all results: one without a limit.
-    fn sorted_at(&self, query: &ast::Query) -> Option<Location> {
-        let first_rows =
-            |body: &SetExpr| matches!(body, SetExpr::Select(s) if matches!(s.distinct, Some(Distinct::On(_))));
-        let limited = query.limit_clause.is_some() || query.fetch.is_some() || first_rows(&query.body);
+    /// The place of an ORDER BY that sorts all results: one without a limit. That of DISTINCT ON does so only for final results.
+    fn sorted_at(&self, query: &ast::Query, emit: Option<EmitClause>) -> Option<Location> {
+        let is_distinct_on = matches!(&*query.body, SetExpr::Select(s) if matches!(s.distinct, Some(Distinct::On(_))));
+        let is_final = emit == Some(EmitClause::Final) && self.catalog.revision >= Revision::Third;
+        let limited = query.limit_clause.is_some() || query.fetch.is_some() || (is_distinct_on && !is_final);
         let order_by = query.order_by.as_ref().filter(|_| !limited)?;
         Some(self.text.word_before("ORDER", order_by.span().start))
     }

@@ -98,8 +98,8 @@ impl Dialect for Highwater {
         }
         match &parser.peek_token_ref().token {
             Token::Word(word) if word.keyword == Keyword::IS => {}
-            Token::Word(word) if [Keyword::BETWEEN, Keyword::NOT].contains(&word.keyword) => {
-                return self.parse_symmetric(parser, left);
+            Token::Word(word) if [Keyword::BETWEEN, Keyword::NOT, Keyword::IN].contains(&word.keyword) => {
+                return self.parse_symmetric(parser, left).or_else(|| parse_list_of_queries(parser, left));
             }
             _ => return None,
         }
@@ -220,21 +220,43 @@ impl Highwater {
 
 /// True after the first parenthesis of `((SELECT …) UNION …)`. sqlparser takes that for a subquery only after IN, EXISTS and FROM.
 fn starts_compound_query(parser: &Parser) -> bool {
-    if *parser.get_current_token() != Token::LParen || *parser.peek_token_ref() != Token::LParen {
-        return false;
-    }
-    let is_any = |token: Option<&Token>, keywords: &[Keyword]| matches!(token, Some(Token::Word(word)) if keywords.contains(&word.keyword));
+    const CONTINUATIONS: [Keyword; 4] = [Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT];
+    *parser.get_current_token() == Token::LParen
+        && matches!(token_after_query(parser), Some(Token::Word(word)) if CONTINUATIONS.contains(&word.keyword))
+}
+
+/// If a query in parentheses comes next, the token after it.
+fn token_after_query<'a>(parser: &'a Parser) -> Option<&'a Token> {
+    const STARTS: [Keyword; 3] = [Keyword::SELECT, Keyword::WITH, Keyword::VALUES];
+    let tokens = (parser.index()..).map(|place| &parser.token_at(place).token);
     let tokens =
-        (parser.index()..).map(|place| &parser.token_at(place).token).take_while(|token| **token != Token::EOF);
-    let tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
-    let first = tokens.clone().find(|token| **token != Token::LParen);
+        tokens.take_while(|token| **token != Token::EOF).filter(|token| !matches!(token, Token::Whitespace(_)));
+    let (parentheses, first) = tokens.clone().enumerate().find(|(_, token)| **token != Token::LParen)?;
+    if parentheses == 0 || !matches!(first, Token::Word(word) if STARTS.contains(&word.keyword)) {
+        return None;
+    }
     let mut depth = 0;
     let mut rest = tokens.skip_while(|token| {
         depth += i32::from(**token == Token::LParen) - i32::from(**token == Token::RParen);
         depth > 0
     });
-    is_any(first, &[Keyword::SELECT, Keyword::WITH, Keyword::VALUES])
-        && is_any(rest.nth(1), &[Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT])
+    rest.nth(1)
+}
+
+/// Parses `[NOT] IN ((SELECT …), …)`. sqlparser takes the first value of that list for the whole subquery.
+fn parse_list_of_queries(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
+    let negated = parser.maybe_parse(|parser| {
+        let negated = parser.parse_keyword(Keyword::NOT);
+        parser.expect_keyword_is(Keyword::IN)?;
+        parser.expect_token(&Token::LParen)?;
+        let is_list = token_after_query(parser) == Some(&Token::Comma);
+        if is_list { Ok(negated) } else { parser.expected("a list", parser.peek_token()) }
+    });
+    let negated = negated.ok()??;
+    Some(parser.parse_comma_separated(Parser::parse_expr).and_then(|list| {
+        parser.expect_token(&Token::RParen)?;
+        Ok(Expr::InList { expr: Box::new(left.clone()), list, negated })
+    }))
 }
 
 /// Parses `CASE x WHEN a, b THEN … END`, whose `CASE` is consumed already; sqlparser allows one value after WHEN.

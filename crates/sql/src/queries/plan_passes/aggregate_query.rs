@@ -3,13 +3,13 @@
 //! A query without FROM counts as an aggregate without columns: both have one row, whatever the outer row is.
 
 use super::subqueries::subquery_of;
-use datafusion_common::Result;
 use datafusion_common::tree_node::Transformed;
+use datafusion_common::{DFSchema, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{
     Distinct, EmptyRelation, FetchType, Filter, LogicalPlan, Projection, SkipType, SubqueryAlias,
 };
-use highwater_functions::volatile::{has_expression, has_external_call, has_part};
+use highwater_functions::volatile::{has_expression, has_part, is_external_call, is_volatile_call};
 use highwater_plan::expr::tree::Tree;
 
 /// Such a query.
@@ -66,13 +66,18 @@ impl<'a> AggregateQuery<'a> {
         matches!(self.base, LogicalPlan::Aggregate(_))
     }
 
-    /// True if the aggregate reads columns of a query around it. Without one, true if the expressions do, and may be copied there.
-    pub fn is_correlated(&self) -> bool {
+    /// True if the query is correlated, and its expressions can be computed in the query around it, whose columns are `outer`.
+    pub fn can_move_to(&self, outer: &DFSchema) -> bool {
         if self.has_aggregate() {
             return is_correlated(self.base);
         }
+        // a reference to a query further out has to stay in a subquery, which marks it as such
+        let stays = |part: &Expr| match part {
+            Expr::OuterReferenceColumn(_, column) => !outer.has_column(column),
+            part => is_volatile_call(part) || is_external_call(part),
+        };
         let mut exprs = self.values.iter().chain(&self.conditions);
-        exprs.clone().any(Expr::contains_outer) && !exprs.any(|expr| expr.is_volatile() || has_external_call(expr))
+        exprs.clone().any(Expr::contains_outer) && !exprs.any(|expr| has_part(expr, stays))
     }
 
     /// True if a subquery above the aggregate reads columns of a query around it.

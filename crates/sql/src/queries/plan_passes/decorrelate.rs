@@ -8,6 +8,7 @@ mod domain;
 mod forms;
 mod outer_columns;
 mod outer_filters;
+mod outer_types;
 mod pull_up;
 mod push_down;
 mod refusals;
@@ -20,11 +21,11 @@ use crate::names::fallible::without_failure;
 use crate::names::row_key::row_key;
 use crate::queries::{columns_of, filtered, project};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{JoinType, Result};
+use datafusion_common::{JoinConstraint, JoinType, Result};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan, Subquery};
 use datafusion_expr::utils::{conjunction, split_conjunction};
-use datafusion_expr::{Expr, LogicalPlanBuilder};
+use datafusion_expr::{BinaryExpr, Expr, LogicalPlanBuilder, Operator};
 use datafusion_optimizer::decorrelate_lateral_join::DecorrelateLateralJoin;
 use datafusion_optimizer::{OptimizerContext, OptimizerRule};
 use domain::{Domain, Names};
@@ -36,13 +37,14 @@ use push_down::{copies_of_rows, named_as, push_down};
 use std::sync::Arc;
 
 pub(super) use barrier::remove_barriers;
+pub(super) use outer_types::retype_outer_references;
 pub(super) use refusals::{refuse_lost_columns, refuse_unsupported, skip_row_count_check};
 pub(super) use sort_keys::select_columns_of_sort_keys;
 
 /// Rewrites each correlated subquery of `plan` into one of the [`forms`] that DataFusion decorrelates soundly.
 pub(super) fn decorrelate(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let plan = outer_filters::filter_outer_rows(plan)?;
-    let plan = rewrite_all(pull_up::factor_out_equalities(plan)?, &Names::default())?;
+    let plan = outer_filters::filter_outer_rows(pull_up::factor_out_equalities(plan)?)?;
+    let plan = rewrite_all(plan, &Names::default())?;
     if let Some(column) = outer_columns(&plan)?.first() {
         return Err(refusals::unavailable_column(column));
     }
@@ -100,6 +102,7 @@ fn without_domain(query: &Subquery, usage: Usage, names: &Names) -> Result<Optio
 /// Rewrites the subqueries in the expressions of `node`.
 fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
     let outer = barrier::with_barrier(rows_for_subqueries(&node)?)?;
+    let role = Role::in_node(&node);
     let mut has_domain = false;
     let mut rewrite = |mut expr: Expr, guards: &[Expr]| {
         let usage = Usage::of(&expr);
@@ -107,7 +110,9 @@ fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> 
         if !reads_only(&query.subquery, &outer)? {
             return Ok(expr);
         }
-        let pulled = without_domain(query, usage, names)?;
+        // the key of a join cannot wait for another subquery; those of a filter are joined one after the other
+        let waits = role != Role::Filter && guards.iter().any(has_subquery) && parses_or_divides_outer_value(query);
+        let pulled = if waits { None } else { without_domain(query, usage, names)? };
         has_domain |= pulled.is_none();
         *query = match pulled {
             Some(pulled) => pulled,
@@ -116,7 +121,6 @@ fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> 
         Ok(expr)
     };
     let preserver = NamePreserver::new(&node);
-    let role = Role::in_node(&node);
     let rewritten = node.map_expressions(|expr| {
         let name = preserver.save(&expr);
         Ok(map_subqueries(expr, role, &mut rewrite)?.update_data(|expr| name.restore(expr)))
@@ -126,6 +130,19 @@ fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> 
         LogicalPlan::Filter(filter) => filtered(outer, conjuncts(&filter, has_subquery)),
         node => Ok(node.map_children(|_| Ok(Transformed::yes(outer.clone())))?.data),
     }
+}
+
+/// True if `query` casts a text of the outer row, or divides by one of its values.
+fn parses_or_divides_outer_value(query: &Subquery) -> bool {
+    let is_such = |part: &Expr| match part {
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, right, .. }) => right.contains_outer(),
+        Expr::Cast(cast) => {
+            matches!(&*cast.expr, Expr::OuterReferenceColumn(field, _) if field.data_type().is_string())
+        }
+        _ => false,
+    };
+    let has_such = |node: &LogicalPlan| Ok(node.expressions().iter().any(|expr| has_part(expr, is_such)));
+    query.subquery.as_ref().exists(has_such).unwrap_or_default()
 }
 
 /// The rows for which `node` evaluates its subqueries: its input, after the other conditions of a filter.
@@ -167,11 +184,19 @@ fn rewrite_lateral(join: &Join, names: &Names) -> Result<LogicalPlan> {
     if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
         return Err(refusals::lateral_in_outer_join());
     }
-    if let Some(right) = lateral_without_domain(&join.right, names)? {
-        return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() }));
-    }
-    if let Some(rows) = join_row_by_row(join, names)? {
+    // DataFusion's rule ignores the equalities of USING unless they are part of the filter
+    let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
+    let filter = conjunction(equalities.chain(join.filter.clone()));
+    let join = &Join { on: Vec::new(), filter, join_constraint: JoinConstraint::On, ..join.clone() };
+    let pulled = lateral_without_domain(&join.right, names)?;
+    // below a plain join, the partners of a row would share its random values
+    if (pulled.is_none() || has_random_values(&join.right))
+        && let Some(rows) = join_row_by_row(join, names)?
+    {
         return Ok(rows);
+    }
+    if let Some(right) = pulled {
+        return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() }));
     }
     let left = barrier::with_barrier(LogicalPlan::clone(&join.left))?;
     // those of an inner join are below it already
@@ -182,8 +207,7 @@ fn rewrite_lateral(join: &Join, names: &Names) -> Result<LogicalPlan> {
     let domain = Domain::new(&outer, &join.right, names)?;
     let results = push_down(&join.right, &domain)?;
     let same_key = row_key(domain.columns.iter().cloned().map(Expr::Column).collect()).eq(results.key());
-    let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
-    let on = equalities.chain([same_key]).chain(join.filter.clone());
+    let on = [same_key].into_iter().chain(join.filter.clone());
     let rows = LogicalPlanBuilder::from(left.clone()).join_on(rewrite_all(results.rows, names)?, join.join_type, on)?;
     project(rows.build()?, join.schema.columns().into_iter().map(Expr::Column).collect())
 }
@@ -194,15 +218,17 @@ fn join_row_by_row(join: &Join, names: &Names) -> Result<Option<LogicalPlan>> {
     let left = LogicalPlan::clone(&join.left);
     let left = match copies_of_rows(&join.right)?.filter(|_| join.join_type == JoinType::Inner) {
         Some(1) => left,
-        Some(_) if !has_random_values(&left) && !calls_external(&left) => barrier::with_barrier(left)?,
+        // equal branches would share their random values
+        Some(_) if !has_random_values(&left) && !has_random_values(&join.right) && !calls_external(&left) => {
+            barrier::with_barrier(left)?
+        }
         _ => return Ok(None),
     };
     let domain = Domain::of_all_rows(&left, &join.right, names)?;
     let results = push_down(&join.right, &domain)?;
     let values = results.of_domain().into_iter().skip(1).take(left.schema().fields().len()).chain(results.own());
     let values = named_as(&LogicalPlan::Join(join.clone()), values);
-    let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
-    let rows = filtered(project(results.rows, values)?, equalities.chain(join.filter.clone()))?;
+    let rows = filtered(project(results.rows, values)?, join.filter.clone())?;
     rewrite_all(rows, names).map(Some)
 }
 

@@ -13,17 +13,26 @@ use datafusion_expr::{Expr, LogicalPlanBuilder, lit, when};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
-/// Rewrites the joins with such aggregates in `plan`.
+/// Rewrites the joins with such aggregates in `plan`, whose types must be coerced.
 pub(super) fn lift_lateral_aggregates(plan: LogicalPlan) -> Result<LogicalPlan> {
+    lift_all(plan, |query| query.has_aggregate())
+}
+
+/// Rewrites the joins with a LATERAL query without FROM in `plan`.
+pub(super) fn lift_lateral_values(plan: LogicalPlan) -> Result<LogicalPlan> {
+    lift_all(plan, |query| !query.has_aggregate())
+}
+
+fn lift_all(plan: LogicalPlan, is_wanted: fn(&AggregateQuery) -> bool) -> Result<LogicalPlan> {
     let lifted = rewrite_plan(plan, |node| match &node {
-        LogicalPlan::Join(join) if let Some(rows) = lateral_join(join)? => Ok(Transformed::yes(rows)),
+        LogicalPlan::Join(join) if let Some(rows) = lateral_join(join, is_wanted)? => Ok(Transformed::yes(rows)),
         _ => Ok(Transformed::no(node)),
     });
     Ok(lifted?.data)
 }
 
-/// If `join` has such an aggregate after LATERAL: its rows, from a join with the bare aggregate.
-fn lateral_join(join: &Join) -> Result<Option<LogicalPlan>> {
+/// If `join` has a query after LATERAL that `is_wanted`: its rows, from a join with the bare aggregate.
+fn lateral_join(join: &Join, is_wanted: fn(&AggregateQuery) -> bool) -> Result<Option<LogicalPlan>> {
     let is_lateral =
         [&*join.right].into_iter().chain(join.right.inputs()).any(|plan| matches!(plan, LogicalPlan::Subquery(_)));
     if !is_lateral || !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
@@ -31,7 +40,7 @@ fn lateral_join(join: &Join) -> Result<Option<LogicalPlan>> {
     }
     let needs_lifting = |query: &AggregateQuery| {
         let computes = !query.conditions.is_empty() || query.values.iter().any(|value| value.try_as_col().is_none());
-        query.is_correlated() && query.has_single_row() && computes
+        is_wanted(query) && query.can_move_to(join.left.schema()) && query.has_single_row() && computes
     };
     let Some(mut query) = AggregateQuery::of(&join.right)?.filter(needs_lifting) else { return Ok(None) };
     query.conditions.extend(condition_within(join, &query.values)?);

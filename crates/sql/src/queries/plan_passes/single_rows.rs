@@ -29,8 +29,8 @@ impl<'a> SingleRow<'a> {
     }
 
     /// True if the aggregate is correlated, and no subquery above it is.
-    fn can_be_lifted(&self) -> bool {
-        let is_correlated = self.query.is_correlated() || !self.query.base.all_out_ref_exprs().is_empty();
+    fn can_be_lifted(&self, outer: &DFSchema) -> bool {
+        let is_correlated = self.query.can_move_to(outer) || !self.query.base.all_out_ref_exprs().is_empty();
         is_correlated && !self.query.has_correlated_subquery()
     }
 
@@ -73,7 +73,7 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
 
 /// The value of the scalar `subquery` from its plain aggregates, if it has conditions, subqueries or outer columns above them.
 fn value_for(subquery: &Subquery, outer: &DFSchema) -> Result<Option<Expr>> {
-    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
+    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(|row| row.can_be_lifted(outer)) else { return Ok(None) };
     let AggregateQuery { values, conditions, .. } = &row.query;
     let needs_lifting = |value: &&Expr| !conditions.is_empty() || value.contains_outer() || has_subquery(value);
     let Some(value) = values.first().filter(needs_lifting) else { return Ok(None) };
@@ -86,7 +86,7 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
         return value_for(subquery, outer);
     }
     let Some(subquery) = rows_of(expr) else { return Ok(None) };
-    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
+    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(|row| row.can_be_lifted(outer)) else { return Ok(None) };
     let lift = |expr: &Expr| row.lift(expr, subquery, outer);
     let (with_row, without_row) = match (expr, &row.query.values[..]) {
         (Expr::Exists(exists), _) => (lit(!exists.negated), exists.negated),

@@ -10,12 +10,14 @@ use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
-use datafusion_expr::logical_plan::LogicalPlan;
-use highwater_functions::volatile::is_volatile_call;
+use datafusion_expr::logical_plan::{LogicalPlan, Unnest};
+use highwater_functions::volatile::{calls_random, is_volatile_call};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
 
 /// Rewrites all filters and projections of `plan` that have such calls.
 pub(super) fn lift_volatile_calls(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let plan = rewrite_plan(plan, call_after_unnest)?.data;
     rewrite_plan(plan, |node| match &node {
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => lifted(node),
         // the optimiser would push the condition into one side
@@ -25,6 +27,36 @@ pub(super) fn lift_volatile_calls(plan: LogicalPlan) -> Result<Transformed<Logic
         }
         _ => Ok(Transformed::no(node)),
     })
+}
+
+/// In `SELECT uuid(), unnest(list)` each element gets a value of its own. DataFusion computes the other columns before it unnests.
+fn call_after_unnest(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Unnest(unnest) = &node else { return Ok(Transformed::no(node)) };
+    let LogicalPlan::Projection(selected) = unnest.input.as_ref() else { return Ok(Transformed::no(node)) };
+    if !unnest.struct_type_columns.is_empty() {
+        return Ok(Transformed::no(node));
+    }
+    let (mut below, mut above) = (Vec::new(), Vec::new());
+    for (value, column) in selected.expr.iter().zip(selected.schema.columns()) {
+        if !calls_random(value) || unnest.exec_columns.contains(&column) {
+            below.push(value.clone());
+            above.push(Expr::Column(column));
+            continue;
+        }
+        let value = value.clone().unalias().transform_up(|part| {
+            let Expr::Column(_) = part else { return Ok(Transformed::no(part)) };
+            let name = format!("random operand {}", below.len());
+            below.push(part.alias(&name));
+            Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
+        })?;
+        above.push(value.data.alias_qualified(column.relation, column.name));
+    }
+    if !above.iter().any(calls_random) {
+        return Ok(Transformed::no(node));
+    }
+    let rows = Arc::new(project(selected.input.as_ref().clone(), below)?);
+    let rows = Unnest::try_new(rows, unnest.exec_columns.clone(), unnest.options.clone())?;
+    project(LogicalPlan::Unnest(rows), above).map(Transformed::yes)
 }
 
 fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

@@ -1,13 +1,16 @@
-//! Copies the conditions of a later WHERE, HAVING or ON to the outer rows of subqueries that can fail.
+//! Copies the conditions of a later WHERE, HAVING or ON to the outer rows of subqueries with a domain, if these or their outer rows can fail.
 //!
 //! The optimiser pushes such a condition down to the outer rows, too, but by then the domain is a copy of them that it does not reach.
 
+use super::domain::Names;
+use super::forms::Usage;
 use super::outer_columns::{is_lateral, outer_columns};
+use super::{lateral_without_domain, without_domain};
 use crate::names::clock::reads_step_clock;
 use crate::names::fallible::{can_fail, without_failure};
 use crate::queries::plan_passes::grouping_sets::has_grouping_sets;
 use crate::queries::plan_passes::guarded_subqueries::query_can_fail;
-use crate::queries::plan_passes::guards::{equates_tables, reads_only, reads_other_query};
+use crate::queries::plan_passes::guards::{equates_tables, reads_only};
 use crate::queries::plan_passes::subqueries::subquery_of;
 use crate::queries::{columns_of, filtered};
 use datafusion_common::tree_node::Transformed;
@@ -15,11 +18,12 @@ use datafusion_common::{JoinType, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{Distinct, Filter, Join, LogicalPlan};
 use datafusion_expr::utils::split_conjunction;
-use highwater_functions::volatile::{has_external_call, has_part};
+use datafusion_optimizer::utils::is_restrict_null_predicate;
+use highwater_functions::volatile::{has_expression, has_external_call, has_part};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
-/// Does so for each filter and inner join in `plan`.
+/// Does so for each filter, inner join and left join in `plan`.
 pub(super) fn filter_outer_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
     let restricted = rewrite_plan(plan, |node| {
         let parts = |condition| split_conjunction(condition).into_iter().cloned().collect::<Vec<_>>();
@@ -31,6 +35,12 @@ pub(super) fn filter_outer_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
             LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) => {
                 let conditions = parts(on);
                 restrict(node, &conditions)
+            }
+            LogicalPlan::Join(join @ Join { join_type: JoinType::Left, filter: Some(on), right, .. }) => {
+                let mut conditions = parts(on);
+                conditions.retain(|condition| reads_only(condition, right.schema()));
+                let right = Arc::new(restrict(LogicalPlan::clone(right), &conditions)?.data);
+                Ok(Transformed::yes(LogicalPlan::Join(Join { right, ..join.clone() })))
             }
             _ => Ok(Transformed::no(node)),
         }
@@ -54,21 +64,43 @@ fn restrict(plan: LogicalPlan, conditions: &[Expr]) -> Result<Transformed<Logica
     })
 }
 
-/// True if `node` computes a correlated subquery that can fail, for the rows of its first input.
+/// True if `node` computes a subquery over the domain of its first input, and one of the two can fail.
 fn has_failing_subquery(node: &LogicalPlan) -> Result<bool> {
-    let fails =
-        |query: &LogicalPlan| outer_columns(query).is_ok_and(|outer| !outer.is_empty()) && query_can_fail(query);
+    let fails = |query: &LogicalPlan| query_can_fail(query) || query_can_fail(node.inputs()[0]);
+    let names = Names::default();
     if let LogicalPlan::Join(join) = node {
-        return Ok(is_lateral(join)? && fails(&join.right));
+        return Ok(is_lateral(join)? && fails(&join.right) && lateral_without_domain(&join.right, &names)?.is_none());
     }
-    let is_failing = |part: &Expr| subquery_of(part).is_some_and(|query| fails(&query.subquery));
-    Ok(node.expressions().iter().any(|expr| has_part(expr, is_failing)))
+    let is_failing = |part: &Expr| {
+        let Some(query) = subquery_of(part).filter(|_| node.inputs().len() == 1) else { return Ok(false) };
+        let is_correlated = !outer_columns(&query.subquery)?.is_empty();
+        Ok(is_correlated && fails(&query.subquery) && without_domain(query, Usage::of(part), &names)?.is_none())
+    };
+    node.expressions().iter().try_fold(false, |found, expr| Ok(found || expr.exists(is_failing)?))
 }
 
 fn can_be_copied(condition: &Expr) -> bool {
+    let is_bound = |rows: &LogicalPlan| {
+        !outer_columns(rows).is_ok_and(|outer| outer.is_empty())
+            || query_can_fail(rows)
+            || has_expression(rows, is_nondeterministic)
+            || has_ties(rows)
+    };
     condition.any_column_refs()
-        && !reads_other_query(condition)
-        && !(condition.is_volatile() || has_external_call(condition) || reads_step_clock(condition))
+        && !condition.contains_outer()
+        && !is_nondeterministic(condition)
+        && !has_part(condition, |part| subquery_of(part).is_some_and(|query| is_bound(&query.subquery)))
+}
+
+fn is_nondeterministic(expr: &Expr) -> bool {
+    expr.is_volatile() || has_external_call(expr) || reads_step_clock(expr)
+}
+
+/// True if two copies of `rows` may choose other rows.
+fn has_ties(rows: &LogicalPlan) -> bool {
+    use LogicalPlan as P;
+    let chooses = |node: &P| Ok(matches!(node, P::Limit(_) | P::Window(_) | P::Distinct(Distinct::On(_))));
+    rows.exists(chooses).unwrap_or(true)
 }
 
 /// `condition`, which is over the rows of `node`, over those of its input `number`. None if it does not commute with `node`.
@@ -85,7 +117,11 @@ fn over_input(condition: &Expr, node: &LogicalPlan, number: usize) -> Option<Exp
         P::Join(join) => {
             let is_preserved =
                 matches!((join.join_type, number), (JoinType::Inner, _) | (JoinType::Left, 0) | (JoinType::Right, 1));
-            return (is_preserved && reads_only(condition, input.schema())).then(|| condition.clone());
+            // the row that the join pads in place of a removed one must not pass either
+            let rejects_null =
+                || is_restrict_null_predicate(condition.clone(), condition.column_refs()).unwrap_or_default();
+            let commutes = reads_only(condition, input.schema()) && (is_preserved || rejects_null());
+            return commutes.then(|| condition.clone());
         }
         _ => return None,
     };

@@ -1,7 +1,7 @@
 //! Lets a subquery in ORDER BY read columns that the query does not select. DataFusion adds only those that the key reads itself.
 
 use super::domain::{Names, outer_reference};
-use super::outer_columns::{of_nested_subqueries, rebind};
+use super::outer_columns::{of_nested_subqueries, outer_columns, rebind};
 use crate::queries::{columns_of, project};
 use datafusion_common::Result;
 use datafusion_common::tree_node::Transformed;
@@ -18,7 +18,8 @@ pub(crate) fn select_columns_of_sort_keys(plan: LogicalPlan) -> Result<LogicalPl
         let LogicalPlan::Projection(selected) = sort.input.as_ref() else { return Ok(Transformed::no(node)) };
         let mut missing = of_nested_subqueries(&node)?;
         missing.retain(|column| selected.input.schema().has_column(column));
-        if missing.is_empty() {
+        // a correlated query is sorted by a ranking, which sees all columns of its input
+        if missing.is_empty() || !outer_columns(&sort.input)?.is_empty() {
             return Ok(Transformed::no(node));
         }
         let added = missing.iter().map(|column| Expr::Column(column.clone()).alias(names.unique("sort value")));

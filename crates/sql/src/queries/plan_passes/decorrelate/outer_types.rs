@@ -1,0 +1,57 @@
+//! Gives outer references the types that their columns will have.
+//!
+//! DataFusion copies a column's type into the reference before types are coerced. A CASE or a UNION then still has the type of its first
+//! part, and the subquery would cast the column to that.
+
+use super::domain::outer_reference;
+use super::outer_columns::{is_lateral, outer_columns, rebind_plan, rebind_subquery};
+use crate::queries::plan_passes::optimizer::coerce_types;
+use crate::queries::plan_passes::subqueries::{has_subquery, subquery_mut};
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, Result};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::{Join, LogicalPlan};
+use highwater_plan::expr::tree::Tree;
+use std::sync::Arc;
+
+/// Retypes the references in `plan`, from the outermost query inwards.
+pub(crate) fn retype_outer_references(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+    let retype = |plan: LogicalPlan| retype_outer_references(plan, options);
+    if let LogicalPlan::Join(join) = &plan
+        && is_lateral(join)?
+    {
+        let left = retype(LogicalPlan::clone(&join.left))?;
+        let right = rebind_plan(&join.right, &coerced_columns(&[&left], &outer_columns(&join.right)?, options)?)?;
+        return Ok(LogicalPlan::Join(Join { left: Arc::new(left), right: Arc::new(retype(right)?), ..join.clone() }));
+    }
+    let plan = plan.map_children(|input| retype(input).map(Transformed::yes))?.data;
+    if !plan.expressions().iter().any(has_subquery) {
+        return Ok(plan);
+    }
+    let in_subquery = |mut part: Expr| {
+        let Some(query) = subquery_mut(&mut part) else { return Ok(Transformed::no(part)) };
+        *query = rebind_subquery(query, &coerced_columns(&plan.inputs(), &outer_columns(&query.subquery)?, options)?)?;
+        query.subquery = Arc::new(retype(LogicalPlan::clone(&query.subquery))?);
+        Ok(Transformed::yes(part))
+    };
+    Ok(plan.clone().map_expressions(|expr| expr.transform_up(&in_subquery))?.data)
+}
+
+/// References to those of `columns` that `inputs` have, with their types after coercion.
+fn coerced_columns(
+    inputs: &[&LogicalPlan],
+    columns: &[Column],
+    options: &ConfigOptions,
+) -> Result<Vec<(Column, Expr)>> {
+    let mut bindings = Vec::new();
+    for input in inputs {
+        let own: Vec<&Column> = columns.iter().filter(|column| input.schema().has_column(column)).collect();
+        // an error is reported when the whole plan is coerced
+        let Some(Ok(coerced)) = (!own.is_empty()).then(|| coerce_types((*input).clone(), options)) else { continue };
+        for column in own.into_iter().filter(|column| coerced.schema().has_column(column)) {
+            bindings.push((column.clone(), outer_reference(&coerced, column)?));
+        }
+    }
+    Ok(bindings)
+}
