@@ -514,10 +514,42 @@ fn a_former_target_gets_no_rows_from_state_again() {
     }
     world.run(&(users("a", "u1") + &changes("d", "c2")), from_now(), &[(3, 1)]).stop();
     let read = format!(
-        "CREATE TABLE written (line STRING) WITH ('connector' = 'file', 'path' = '{folder}/u1/', 'format' = 'raw');
-         CREATE TABLE out (line STRING) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM written;"
+        "CREATE TABLE written (k BIGINT, v BIGINT) WITH ('connector' = 'file', 'path' = '{folder}/u1/', 'format' = 'csv');
+         CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM written;"
     );
-    assert_eq!(Run::start(&read, 1, None).finish(), ["1,1", "3,1"]);
+    assert_eq!(Run::start(&read, 1, None).finish(), ["1 1", "3 1"]);
+}
+
+#[test]
+fn a_folder_that_is_written_at_least_once_keeps_its_rows_over_restarts() {
+    let mut world = World::new();
+    let declare = format!(
+        "CREATE TABLE a (id BIGINT) WITH ('connector' = 'file', 'path' = '{}/x/', 'format' = 'csv', 'delivery' = 'at-least-once');",
+        world.folder.path().display()
+    );
+    for _ in 0..2 {
+        world
+            .run(&format!("{declare} INSERT INTO a SELECT id FROM events;"), StartOptions::default(), &[(1, 1)])
+            .stop();
+    }
+    let read = "CREATE TABLE out (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM a;";
+    assert_eq!(Run::start(&(declare + read), 1, None).finish(), ["0", "1"]);
+}
+
+#[test]
+fn a_target_that_was_written_after_the_restored_checkpoint_is_not_filled_again() {
+    let mut world = World::new();
+    let path = world.folder.path().join("x").display().to_string();
+    let added =
+        format!("{COPY} CREATE TABLE a WITH ('connector' = 'delta', 'path' = '{path}') AS SELECT id FROM events;");
+    world.run(COPY, StartOptions::default(), &[(1, 1)]).stop();
+    let (store, before) = (world.folder.path().join("store"), world.folder.path().join("before"));
+    assert!(std::process::Command::new("cp").arg("-a").args([&store, &before]).status().unwrap().success());
+    world.run(&added, StartOptions::default(), &[(1, 1)]).stop();
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(before, store).unwrap();
+    let error = world.start(&added, StartOptions::default()).error();
+    assert!(error.to_string().contains("may get rows twice"), "{error}");
 }
 
 #[test]

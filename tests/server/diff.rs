@@ -128,11 +128,40 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
         ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
         ("> 1000", "> 2000", 1, "rare: its query changes, but there were no rows to compare"),
         ("'out/'", "'other/'", 1, "lists: option 'path' changes"),
-        ("TABLE lists", "TABLE arrays", 1, "arrays: is lists renamed\nhours: the same\nrare: the same"),
+        ("TABLE lists", "TABLE arrays", 1, "arrays: is renamed from lists\nhours: the same\nrare: the same"),
         ("'5' SECOND", "'30' SECOND", 0, "hours: the same"),
     ] {
         fs::write(machine.path("new.sql"), old.replace(from, to)).unwrap();
         let found = machine.run(&["diff", "p", "new.sql"]);
         assert!(found.0 == code && found.1.contains(expected), "{to}: {found:?}");
     }
+}
+
+#[test]
+fn a_file_sink_is_renamed_while_its_pipeline_runs() {
+    let definition = |name: &str| {
+        format!(
+            "SET 'checkpoint_interval' = '100 ms';
+             CREATE TABLE t (n BIGINT) WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true');
+             CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM t;
+             CREATE TABLE {name} WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'csv') AS SELECT n FROM t;"
+        )
+    };
+    let machine = Machine::new(&[("in.jsonl", "")]);
+    for (name, numbers) in [("a", 0..2), ("b", 2..4)] {
+        let count = numbers.end;
+        machine.submit("p", &definition(name), &["--wait"]);
+        machine.append(numbers);
+        machine.wait_for_answer("p", "SELECT n FROM seen", json!([[count]]));
+        let recorded = format!("with {count} records");
+        wait_for("a checkpoint", || {
+            (name == "b" || machine.run(&["diff", "p", "p.sql"]).1.contains(&recorded)).then_some(())
+        });
+    }
+    machine.ask(&["stop", "p"]);
+    let parts =
+        fs::read_dir(machine.path("out")).unwrap().filter_map(|part| fs::read_to_string(part.unwrap().path()).ok());
+    let mut rows: Vec<String> = parts.flat_map(|part| part.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
+    rows.sort();
+    assert_eq!(rows, ["0", "1", "2", "3"]);
 }

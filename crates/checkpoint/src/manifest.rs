@@ -91,6 +91,11 @@ impl Targets {
     pub fn is_empty(&self) -> bool {
         self.present.is_empty() && self.former.is_empty()
     }
+
+    /// Notes that a run stops cleanly after the checkpoint, and so publishes its records.
+    pub fn note_stop(&mut self) {
+        self.present.values_mut().for_each(|target| target.is_published = !target.waits_for_end);
+    }
 }
 
 /// A sink's [target](highwater_plan::Target).
@@ -116,6 +121,11 @@ impl StoredTarget {
     /// True if it is the target of `sink`.
     pub fn is_written_by(&self, sink: &highwater_plan::SinkStep) -> bool {
         sink.target.has_name(&self.name) && sink.target.address == self.address
+    }
+
+    /// True if it has a name, and no sink of `plan` writes it.
+    pub fn is_left_by(&self, plan: &highwater_plan::Plan) -> bool {
+        !self.name.is_empty() && !plan.sinks().any(|(_, sink)| self.is_written_by(sink))
     }
 }
 

@@ -501,7 +501,7 @@ pub trait Sink: Send + Sync {
     fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
         self.wrapped().map_or(Ok(Vec::new()), |sink| sink.open_transactions(context))
     }
-    /// True if the target exists and has rows, of any writer; false if the sink cannot tell. Asked before a table without a key gets the
+    /// True if the target has rows that a first run would add to, of any writer; false if the sink cannot tell. Asked before a table without a key gets the
     /// past of a changed pipeline, also in a dry run, so it must change nothing. It may wait for some seconds.
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.wrapped().map_or(Ok(false), |sink| sink.has_rows(context))
@@ -542,10 +542,14 @@ pub trait Staging: Send + Sync {
     /// Opens the publisher of one shard. It fences earlier publishers of that shard, which can publish no more, and undoes
     /// what they left unfinished. Called on a thread that may wait.
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>>;
-    /// Publishes all shards in one commit, instead of [`Staging::publisher`]. Such a sink is staged in every pipeline with checkpoints,
-    /// also if it is to be written at least once.
+    /// Publishes all shards in one commit, instead of [`Staging::publisher`].
     fn shared_commits(&self) -> Option<&dyn commits::SharedCommits> {
         None
+    }
+    /// True if the sink is staged in every pipeline with checkpoints, also where it is to be written at least once. That holds for
+    /// shared commits: writing rows as they come would take a commit for each epoch.
+    fn is_required(&self) -> bool {
+        self.shared_commits().is_some()
     }
 }
 

@@ -60,6 +60,9 @@ pub struct CompareArguments {
     /// As for `run`
     #[arg(long)]
     accept_gap: bool,
+    /// The pipeline is running, and will be stopped before the change
+    #[arg(long)]
+    stops_first: bool,
 }
 
 /// Arguments of `preview`.
@@ -118,7 +121,11 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
         plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
         &plan.settings.name,
     )?;
-    let manifest = checkpoint_to_restore(&store, &from)?;
+    let mut manifest = checkpoint_to_restore(&store, &from)?;
+    // if the stop fails to publish, the start refuses the change, and the server goes back
+    if let Some(manifest) = manifest.as_mut().filter(|_| arguments.stops_first && from == StartFrom::Latest) {
+        manifest.targets.note_stop();
+    }
     let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
     let options = BackfillOptions { from_now, recompute, accept_gap, drop_state };

@@ -47,6 +47,8 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
 fn has_rows(server: Server, name: TableName) -> HasRows {
     Box::new(move || {
         let client = server.connect(&name.display())?;
+        // a policy that hides rows is then an error
+        client.run("SET row_security TO off")?;
         match client.query(format!("SELECT FROM {} LIMIT 1", name.sql()).as_str(), &[]) {
             Err(error) if has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(false),
             rows => Ok(!rows.map_err(|error| error.within(client.place()))?.is_empty()),

@@ -27,7 +27,7 @@ use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use highwater_format::{FileCompression, FileFormat, WriteFile};
-use publish::{FilePublisher, FileStager};
+use publish::{FilePublisher, FileStager, MARKERS};
 use std::collections::{HashMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -288,13 +288,20 @@ impl Sink for FileSink {
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
-        Ok(self.path.exists() && (self.single() || !find_parts(&self.path, self.partition.depth())?.is_empty()))
+        // without markers the files are another writer's, which the sink replaces or refuses itself
+        let has_markers = !self.single() && self.path.join(MARKERS).exists();
+        Ok(has_markers && !find_parts(&self.path, self.partition.depth())?.is_empty())
     }
 }
 
 impl Staging for FileSink {
     fn how(&self) -> &'static str {
         "files that appear whole"
+    }
+
+    fn is_required(&self) -> bool {
+        // an open part is lost in a crash, and a restart would number its parts like those that are there
+        !self.single()
     }
 
     fn records(&self) -> SchemaRef {

@@ -278,7 +278,10 @@ impl Decider<'_> {
                 ));
                 self.decision.refusals.push(error.help(STOP_FIRST));
             }
-            self.decision.empty_targets.push(EmptyTarget::of_moved(sink, former));
+            let advice = format!(
+                "if '{former}' was moved there, change nothing but the target, without --recompute; otherwise empty it first"
+            );
+            self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice: Some(advice) });
             return self.new_step(id);
         }
         let mut note = format!("{moved}: it gets the rows to come");
@@ -294,29 +297,48 @@ impl Decider<'_> {
     }
 
     fn new_sink(&mut self, id: StepId, sink: &SinkStep, change: &SinkChange) -> Result<()> {
-        let SinkStep { table, target, .. } = sink;
-        let is_changelog = self.plan.steps[id].emit == Emit::Updating;
-        let must_not_double = !sink.replaces_by_key() && !self.options.recompute;
-        let written = format!("an earlier definition has written '{}'", target.name);
-        if must_not_double && *change == SinkChange::Returned && self.options.from_now && !is_changelog {
-            // not even the rows that state has
-            self.fill(id, &Supplies([(id, Supply::gone(written))].into()), "gets its past");
+        let is_appended = !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating;
+        if is_appended && self.options.from_now {
+            // not even the rows that state has: its target may have them
+            let supplies = Supplies([(id, Supply::gone("it gets only the rows to come".to_owned()))].into());
+            self.fill(id, &supplies, "gets its past");
             return Ok(());
         }
         self.new_step(id)?;
-        if !must_not_double || !self.filled.contains(&id) {
+        if sink.replaces_by_key() || !self.filled.contains(&id) {
             return Ok(());
         }
-        if *change != SinkChange::Returned {
-            self.decision.empty_targets.extend(EmptyTarget::of_new(sink, self.suppliers.manifest, self.plan));
+        let remedy = if is_appended { "--from-now gives it only the rows to come" } else { "name another target" };
+        if *change == SinkChange::Returned && !self.options.recompute {
+            let SinkStep { table, target, .. } = sink;
+            let error = format!(
+                "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
+                target.name
+            );
+            self.decision.refusals.push(Error::invalid(error).help(format!(
+                "{remedy}; or delete the rows in the target, and start with --recompute to write them all again"
+            )));
             return Ok(());
         }
-        let error = Error::invalid(format!("the new table \"{table}\" would get rows twice: {written}"));
-        let remedy = if is_changelog { "name another target" } else { "--from-now gives it only the rows to come" };
-        self.decision.refusals.push(error.help(format!(
-            "{remedy}; or delete the rows in the target, and start with --recompute to write them all again"
-        )));
+        let advice =
+            format!("{}{remedy}; or empty the target; --recompute writes the past anyway", self.if_moved(sink));
+        let advice = Some(advice).filter(|_| !self.options.recompute);
+        self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
         Ok(())
+    }
+
+    /// The beginning of an advice for the new `sink`, if this change leaves targets that may have been moved to its own.
+    fn if_moved(&self, sink: &SinkStep) -> String {
+        let left = self.suppliers.manifest.targets.present.iter().filter(|(_, old)| old.is_left_by(self.plan));
+        let left = left.filter(|(_, old)| old.connector == sink.connector);
+        let steps: Vec<String> = left.map(|(step, _)| format!("\"{step}\"")).collect();
+        if steps.is_empty() {
+            return String::new();
+        }
+        format!(
+            "if the target of step {} was moved there, keep its SQL name in this change; otherwise ",
+            steps.join(" or ")
+        )
     }
 
     fn new_step(&mut self, id: StepId) -> Result<()> {

@@ -22,7 +22,7 @@ pub struct Decision {
     /// The reasons why the plan may not run.
     pub(super) refusals: Vec<Error>,
     /// The sinks that are filled only if their targets are empty.
-    pub(super) empty_targets: Vec<EmptyTarget>,
+    pub(super) empty_targets: BTreeMap<StepId, EmptyTarget>,
     /// The new steps that lack a part of their past.
     pub(super) incomplete: BTreeSet<StepId>,
     /// The steps whose past is what is left in a source.
@@ -38,11 +38,19 @@ impl Decision {
         Error::join(self.refusals.clone()).map_or(Ok(()), Err)
     }
 
-    /// Asks the targets that are to be filled, and refuses those that may have their past already. If the start `is_repeated`, an earlier
-    /// one has asked them and may have written since.
-    pub fn expect_empty_targets(&self, is_repeated: bool, context: &Context) -> Result<()> {
-        let asked = self.empty_targets.iter().filter(|target| !(is_repeated && target.is_written_at_once()));
-        Error::join(asked.filter_map(|target| target.check(context).err()).collect()).map_or(Ok(()), Err)
+    /// Asks the targets that are to be filled, and refuses those that may have their past already. Returns warnings for those that are
+    /// filled anyway. If the start `is_repeated`, an earlier one has asked them and may have written since.
+    pub fn check_targets(&self, is_repeated: bool, context: &Context) -> Result<BTreeMap<StepId, String>> {
+        let (mut warnings, mut refusals) = (BTreeMap::new(), Vec::new());
+        for (id, target) in
+            self.empty_targets.iter().filter(|(_, target)| !(is_repeated && target.is_written_at_once()))
+        {
+            match target.check(context) {
+                Ok(warning) => warnings.extend(warning.map(|warning| (*id, warning))),
+                Err(error) => refusals.push(error),
+            }
+        }
+        Error::join(refusals).map_or(Ok(warnings), Err)
     }
 
     /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.

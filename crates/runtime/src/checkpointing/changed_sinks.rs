@@ -8,6 +8,7 @@ use highwater_connector::Delivery;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Plan, SinkStep, StepId, Target};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Limit for the former targets that a checkpoint remembers.
 const FORMER_TARGETS_MAX: usize = 100;
@@ -130,7 +131,7 @@ impl SinkChanges {
                 SinkChange::Moved(_) | SinkChange::Returned => {
                     old.former.iter().find(|former| former.is_written_by(sink)).or(old.present.get(name))
                 }
-                SinkChange::New => None,
+                SinkChange::New => moved_folder(old, plan),
             };
             // two tables on one path must not pass for one
             let is_free = |name: &String| old.present.values().all(|other| other.marker_name.as_ref() != Some(name));
@@ -139,12 +140,18 @@ impl SinkChanges {
             let marker_name = inherited.and_then(|target| target.marker_name.clone()).or_else(|| names.find(is_free));
             present.entry(name.clone()).and_modify(|target| target.marker_name = marker_name);
         }
-        let is_left = |target: &&StoredTarget| {
-            !target.name.is_empty() && !plan.sinks().any(|(_, sink)| target.is_written_by(sink))
-        };
-        let former = old.present.values().chain(&old.former).filter(is_left).take(FORMER_TARGETS_MAX);
+        let left = old.present.values().chain(&old.former).filter(|target| target.is_left_by(plan));
+        let former = left.take(FORMER_TARGETS_MAX);
         Targets { present, former: former.cloned().collect() }
     }
+}
+
+/// The only local path of the `old` targets that `plan` leaves and that is gone. A new target may be that one, with its markers.
+fn moved_folder<'a>(old: &'a Targets, plan: &Plan) -> Option<&'a StoredTarget> {
+    let is_gone = |path: &str| !path.contains("://") && !Path::new(path).exists();
+    let paths = old.present.values().filter(|target| target.marker_name.is_some());
+    let mut gone = paths.filter(|target| target.is_left_by(plan) && is_gone(&target.name));
+    gone.next().filter(|_| gone.next().is_none())
 }
 
 /// The targets of `plan` in a pipeline without a checkpoint.

@@ -200,7 +200,9 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         }
         let decision = Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?;
         decision.expect_possible()?;
-        decision.expect_empty_targets(has_started_without_checkpoint(&log, &fingerprint), context)?;
+        for (id, warning) in decision.check_targets(is_restart(&log, &fingerprint, start_options), context)? {
+            warn!(step = plan.steps[id].name, "{warning}");
+        }
     }
     if matches!(start_options.from, StartFrom::Input(_))
         && !start_options.drop_state
@@ -421,8 +423,8 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
         StartFrom::Input(_) => Ok(None),
         StartFrom::Latest => {
             let mut found = log.latest_checkpoint().map(of_record).transpose()?;
-            for target in found.iter_mut().flat_map(|found| found.manifest.targets.present.values_mut()) {
-                target.is_published = has_stopped_cleanly(log) && !target.waits_for_end;
+            if let Some(found) = found.as_mut().filter(|_| has_stopped_cleanly(log)) {
+                found.manifest.targets.note_stop();
             }
             Ok(found)
         }
@@ -457,11 +459,14 @@ fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
     plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
 }
 
-/// True if the newest run had the plan with this `fingerprint`, and has taken no checkpoint.
-fn has_started_without_checkpoint(log: &Log, fingerprint: &str) -> bool {
+/// True if a supervisor or a server starts the plan with this `fingerprint` again, after a run of it that has taken no checkpoint.
+fn is_restart(log: &Log, fingerprint: &str, start_options: &StartOptions) -> bool {
     let mut records = log.records().iter().rev().map(|(_, record)| record);
     let newest = records.find(|record| matches!(record, Record::Start { .. } | Record::Checkpoint { .. }));
-    matches!(newest, Some(Record::Start { fingerprint: started, .. }) if started == fingerprint)
+    let Some(Record::Start { fingerprint: started, by, .. }) = newest else { return false };
+    let process = |starter: &Starter| (starter.host.clone(), starter.process, starter.start_ticks);
+    let has_same_supervisor = by.as_ref().map(process) == start_options.starter.as_ref().map(process);
+    started == fingerprint && (has_same_supervisor || start_options.order.attempt.is_some())
 }
 
 /// True if a run has stopped since the latest checkpoint, and so has published it.

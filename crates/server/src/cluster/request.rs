@@ -294,7 +294,9 @@ impl Server {
             return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
         }
         let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
-        let mut effect = self.compare(&draft.clone().placed(name, definition), &options, broker.as_deref())?;
+        let is_running = state.pipelines.get(name).is_some_and(|known| known.open().is_some());
+        let mut effect =
+            self.compare(&draft.clone().placed(name, definition), &options, is_running, broker.as_deref())?;
         effect.name = name.to_string();
         Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
     }

@@ -159,8 +159,14 @@ impl Server {
     }
 
     /// Compares `draft`, whose settings name pipeline and store, with the checkpoint that a start with `options` restores. `broker` is the
-    /// address of the embedded one, if it uses that.
-    pub(crate) fn compare(&self, draft: &Draft, options: &FirstStart, broker: Option<&str>) -> Result<DryRun> {
+    /// address of the embedded one, if it uses that. A pipeline that `is_running` is stopped before that start.
+    pub(crate) fn compare(
+        &self,
+        draft: &Draft,
+        options: &FirstStart,
+        is_running: bool,
+        broker: Option<&str>,
+    ) -> Result<DryRun> {
         let savepoint = options.from_savepoint.as_ref().map(|place| format!("--from-savepoint={place}"));
         let switches = [
             options.allow_dropped_state.then_some("--allow-dropped-state"),
@@ -168,6 +174,7 @@ impl Server {
             (options.from_now || options.reprocess.is_some()).then_some("--from-now"),
             options.recompute.then_some("--recompute"),
             options.accept_gap.then_some("--accept-gap"),
+            is_running.then_some("--stops-first"),
             savepoint.as_deref(),
         ];
         let arguments =

@@ -54,6 +54,8 @@ impl DryRun {
         let mut decision = Decision::new(manifest, plan, &comparison, options, context)?;
         let mut matches = comparison.matches.clone();
         decision.apply(plan, manifest, &mut matches);
+        let of_past = decision.expect_possible().and_then(|()| decision.check_targets(false, context));
+        decision.outdated.extend(of_past.clone().unwrap_or_default());
         let named = |step: &str| format!("step \"{step}\"");
         let steps = |verdicts: &[Verdict]| {
             let matches = matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
@@ -71,7 +73,6 @@ impl DryRun {
         let captions =
             listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
         let of_state = comparison.expect_nothing_dropped().err().filter(|_| !options.drop_state);
-        let of_past = || decision.expect_possible().and_then(|()| decision.expect_empty_targets(false, context)).err();
         Ok(DryRun {
             name: plan.settings.name.clone(),
             checkpoint: Some(manifest.epoch),
@@ -80,7 +81,7 @@ impl DryRun {
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
-            refusal: of_state.or_else(of_past).as_ref().map(Problem::of),
+            refusal: of_state.or(of_past.err()).as_ref().map(Problem::of),
             dropped: comparison.dropped,
         })
     }

@@ -134,10 +134,7 @@ impl Planner<'_> {
             }
             Some("exactly-once") => Ok(Delivery::ExactlyOnce),
             None if stored && sink.staging().is_some() => Ok(Delivery::ExactlyOnce),
-            // writing rows as they come would take a commit for each epoch
-            _ if stored && sink.staging().is_some_and(|staging| staging.shared_commits().is_some()) => {
-                Ok(Delivery::ExactlyOnce)
-            }
+            _ if stored && sink.staging().is_some_and(|staging| staging.is_required()) => Ok(Delivery::ExactlyOnce),
             _ => Ok(Delivery::AtLeastOnce),
         }
     }

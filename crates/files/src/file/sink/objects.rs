@@ -5,7 +5,7 @@
 
 mod markers;
 
-use super::publish::FileStager;
+use super::publish::{FileStager, MARKERS};
 use super::{FileSink, OVERWRITE, Rolling};
 use crate::file::PATH;
 use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard, commits_each_epoch};
@@ -96,12 +96,14 @@ impl Sink for ObjectSink {
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
-        let (storage, key) = (self.location.connect()?, &self.location.key);
         if self.single() {
-            return Ok(storage.head(key)?.is_some());
+            return Ok(false);
         }
+        let objects = self.location.connect()?.list(&self.location.key, None)?;
         let is_part = |key: &str| key.rsplit('/').next().is_some_and(|name| name.starts_with("part-"));
-        Ok(storage.list(key, None)?.iter().any(|object| is_part(&object.key)))
+        // the files of other writers are replaced or refused when the sink is opened
+        let stay = self.each_epoch || objects.iter().any(|object| object.key.contains(MARKERS));
+        Ok(stay && objects.iter().any(|object| is_part(&object.key)))
     }
 }
 

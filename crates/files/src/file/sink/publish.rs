@@ -41,6 +41,9 @@ use std::time::Duration;
 /// Number of bytes that are passed to the operating system at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// The hidden directory in a directory sink.
+pub(super) const MARKERS: &str = ".highwater";
+
 /// Stages rows: converts them to the table's types, and makes all checks that writing them to a file would make.
 pub(super) struct FileStager {
     sink: FileSink,
@@ -152,7 +155,7 @@ impl FilePublisher {
     /// Fences the shard's earlier publisher, and finishes what its newest marker lists.
     pub fn new(sink: &FileSink, shard: &ShardName, clock: Arc<dyn Clock>, workers: usize) -> Result<FilePublisher> {
         let (root, metadata_dir) = match sink.rolling {
-            Some(_) => (sink.path.clone(), sink.path.join(".highwater")),
+            Some(_) => (sink.path.clone(), sink.path.join(MARKERS)),
             None => {
                 let name = sink.path.file_name();
                 let name = name.ok_or_else(|| Error::invalid("it has no name").within(place(&sink.path)))?;

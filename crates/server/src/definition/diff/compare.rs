@@ -36,17 +36,22 @@ pub(super) struct Shape {
     pub is_view: bool,
 }
 
-impl Shape {
-    /// The name that this one of the `old` tables has among the `new` ones. It is renamed if it is removed, and an added table has its target.
-    pub fn name_in<'a>(&'a self, new: &'a [Shape], old: &[Shape]) -> &'a str {
-        let only_writer = |tables: &[Shape], others: &[Shape]| {
-            let is_writer =
-                |table: &Shape| table.target == self.target && others.iter().all(|other| other.name != table.name);
-            tables.iter().position(is_writer).filter(|_| self.target.is_some())
-        };
-        let is_removed = only_writer(old, new).is_some_and(|index| old[index].name == self.name);
-        only_writer(new, old).filter(|_| is_removed).map_or(&self.name, |index| &new[index].name)
-    }
+/// The name under which each of the `old` tables is compared with the `new` ones. As at a start, a target counts before a name.
+pub(super) fn names_among(old: &[Shape], new: &[Shape]) -> Vec<String> {
+    let is_unchanged = |table: &Shape, others: &[Shape]| {
+        others.iter().any(|other| other.name == table.name && other.target == table.target)
+    };
+    let mut free: Vec<&Shape> =
+        new.iter().filter(|table| table.target.is_some() && !is_unchanged(table, old)).collect();
+    let successor = |table: &Shape| {
+        let place = free.iter().position(|other| other.target == table.target && !is_unchanged(table, new))?;
+        Some(free.remove(place).name.clone())
+    };
+    let successors: Vec<Option<String>> = old.iter().map(successor).collect();
+    let own_name = |Shape { name, .. }: &Shape| {
+        if successors.iter().flatten().any(|taken| taken == name) { format!("{name} (former)") } else { name.clone() }
+    };
+    old.iter().zip(&successors).map(|(table, successor)| successor.clone().unwrap_or_else(|| own_name(table))).collect()
 }
 
 /// The origin of changes.
@@ -96,8 +101,9 @@ enum Rows {
 impl Comparer {
     pub(super) fn new(old: &[Shape], new: &[Shape]) -> Comparer {
         let mut shapes: BTreeMap<&str, [Option<(usize, &Shape)>; 2]> = BTreeMap::new();
+        let names = names_among(old, new);
         for (index, shape) in old.iter().enumerate() {
-            shapes.entry(shape.name_in(new, old)).or_default()[0] = Some((index, shape));
+            shapes.entry(&names[index]).or_default()[0] = Some((index, shape));
         }
         for (index, shape) in new.iter().enumerate() {
             shapes.entry(&shape.name).or_default()[1] = Some((index, shape));
@@ -231,7 +237,7 @@ fn changes_between(old: &Shape, new: &Shape) -> Vec<String> {
         own.columns.iter().filter(|column| other.columns.contains(column)).cloned().collect()
     };
     let key = |shape: &Shape| shape.primary_key.iter().map(|key| shape.columns[*key].name.clone()).collect::<Vec<_>>();
-    let renamed = Vec::from_iter((old.name != new.name).then(|| format!("is {} renamed", old.name)));
+    let renamed = Vec::from_iter((old.name != new.name).then(|| format!("is renamed from {}", old.name)));
     let mut changes = [renamed, only_in("loses", old, new), only_in("gets", new, old)].concat();
     changes.extend((shared(old, new) != shared(new, old)).then(|| "its columns change places".to_owned()));
     changes.extend((key(old) != key(new)).then(|| "its key changes".to_owned()));

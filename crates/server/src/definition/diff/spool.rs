@@ -1,6 +1,6 @@
 //! Replays the two definitions of a diff. The results of the old one wait in a file, as a line of JSON for each epoch.
 
-use super::compare::{Changes, Comparer, Shape, Side};
+use super::compare::{Changes, Comparer, Shape, Side, names_among};
 use super::{Diff, TableDiff};
 use crate::model::rows::columns_of;
 use arrow::array::Array;
@@ -110,8 +110,9 @@ pub fn compare_with_spool(
         Ok(())
     })?;
     catch_up(&mut comparer, Some(Epoch::MAX))?;
+    let names = names_among(&tables, &new_tables);
     let lacks_past = |table: &TableDiff| {
-        tables.iter().any(|old| old.name_in(&new_tables, &tables) == table.name && old.replaces && !old.has_past)
+        tables.iter().zip(&names).any(|(old, name)| *name == table.name && old.replaces && !old.has_past)
     };
     let diffs = comparer.finish(examples, options.recompute || is_from_start);
     for table in diffs
