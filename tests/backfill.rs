@@ -12,7 +12,7 @@ use highwater::runtime::{Environment, StartOptions};
 use highwater::time::SystemClock;
 use rand::Rng;
 use rand::rngs::StdRng;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -527,13 +527,17 @@ fn a_folder_that_is_written_at_least_once_keeps_its_rows_over_restarts() {
         "CREATE TABLE a (id BIGINT) WITH ('connector' = 'file', 'path' = '{}/x/', 'format' = 'csv', 'delivery' = 'at-least-once');",
         world.folder.path().display()
     );
-    for _ in 0..2 {
+    for has_markers in [true, false, true] {
         world
             .run(&format!("{declare} INSERT INTO a SELECT id FROM events;"), StartOptions::default(), &[(1, 1)])
             .stop();
+        // as earlier releases left it
+        if !has_markers {
+            fs::remove_dir_all(world.folder.path().join("x/.highwater")).unwrap();
+        }
     }
     let read = "CREATE TABLE out (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM a;";
-    assert_eq!(Run::start(&(declare + read), 1, None).finish(), ["0", "1"]);
+    assert_eq!(Run::start(&(declare + read), 1, None).finish().into_iter().collect::<BTreeSet<_>>().len(), 3);
 }
 
 #[test]

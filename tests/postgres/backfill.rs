@@ -54,8 +54,9 @@ fn a_renamed_table_is_not_filled_but_an_empty_one_is_even_after_a_kill() {
     let mut refused = Program::run(folder.path(), "", None);
     assert!(!refused.wait().success() && refused.log().contains("may get rows twice"), "{}", refused.log());
     write("b", "third");
-    // the supervisor restarts it, although the target has rows by then
-    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress", Some("commit.manifest@1:kill"));
-    run.until(|_| sql(&url, "SELECT to_regclass('third') IS NOT NULL") == "t");
-    run.until(|_| sql(&url, "SELECT count(*) >= 4 FROM third") == "t");
+    Program::run(folder.path(), "", Some("commit.manifest@1:kill")).dies();
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| sql(&url, "SELECT count(*) FROM third") == "4");
+    assert!(run.log().contains("may get rows twice"), "{}", run.log());
+    run.stop();
 }

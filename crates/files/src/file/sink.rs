@@ -18,8 +18,8 @@ use super::partition::Partition;
 use super::{PATH, check_access, check_changelog_columns, format_of, partition_of, place_of};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{
-    Changes, Context, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging,
-    Table, Takes,
+    Changes, Context, DELIVERY, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager,
+    Staging, Table, Takes,
 };
 use highwater_core::access;
 use highwater_core::batch::Batch;
@@ -34,7 +34,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -112,6 +112,9 @@ pub struct FileSink {
     pub(super) overwrite: bool,
     changes: Changes,
     shuffles: bool,
+    is_at_least_once: bool,
+    /// Set if parts without a marker are the pipeline's own: earlier releases wrote those at least once.
+    pub(super) keeps_parts: Arc<AtomicBool>,
 }
 
 /// When a part is complete, and how many may be open.
@@ -197,6 +200,8 @@ impl FileSink {
             rolling,
             overwrite: options.flag(&OVERWRITE)?,
             changes,
+            is_at_least_once: options.text_if_given(&DELIVERY) == Some("at-least-once"),
+            keeps_parts: Arc::default(),
         })
     }
 
@@ -297,6 +302,10 @@ impl Sink for FileSink {
 impl Staging for FileSink {
     fn how(&self) -> &'static str {
         "files that appear whole"
+    }
+
+    fn expect_target(&self) {
+        self.keeps_parts.store(self.is_at_least_once && !self.single(), Relaxed);
     }
 
     fn is_required(&self) -> bool {

@@ -39,13 +39,11 @@ impl Decision {
     }
 
     /// Asks the targets that are to be filled, and refuses those that may have their past already. Returns warnings for those that are
-    /// filled anyway. If the start `is_repeated`, an earlier one has asked them and may have written since.
+    /// filled anyway. The start `is_repeated` if one of the same plan has ended without a checkpoint.
     pub fn check_targets(&self, is_repeated: bool, context: &Context) -> Result<BTreeMap<StepId, String>> {
         let (mut warnings, mut refusals) = (BTreeMap::new(), Vec::new());
-        for (id, target) in
-            self.empty_targets.iter().filter(|(_, target)| !(is_repeated && target.is_written_at_once()))
-        {
-            match target.check(context) {
+        for (id, target) in &self.empty_targets {
+            match target.check(is_repeated, context) {
                 Ok(warning) => warnings.extend(warning.map(|warning| (*id, warning))),
                 Err(error) => refusals.push(error),
             }

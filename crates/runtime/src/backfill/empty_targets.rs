@@ -15,17 +15,14 @@ pub(super) struct EmptyTarget {
 }
 
 impl EmptyTarget {
-    /// True if a run that dies before its first checkpoint may leave rows in the target.
-    pub fn is_written_at_once(&self) -> bool {
-        self.sink.delivery == Delivery::AtLeastOnce
-    }
-
-    /// Asks the target. If it has rows, refuses it, or returns a warning.
-    pub fn check(&self, context: &Context) -> Result<Option<String>> {
+    /// Asks the target. If it has rows, refuses it, or returns a warning. If the start `is_repeated`, a target that is written at least once
+    /// may have those of the start before.
+    pub fn check(&self, is_repeated: bool, context: &Context) -> Result<Option<String>> {
         let SinkStep { table, target, sink, .. } = &self.sink;
         let has_rows = sink.has_rows(context);
         let not_empty = format!("its target '{}' is not empty", target.name);
-        let Some(advice) = &self.advice else {
+        let may_repeat = is_repeated && self.sink.delivery == Delivery::AtLeastOnce;
+        let Some(advice) = self.advice.as_ref().filter(|_| !may_repeat) else {
             return Ok(has_rows.unwrap_or_default().then(|| format!("may get rows twice: {not_empty}")));
         };
         let error = match has_rows {
@@ -35,7 +32,7 @@ impl EmptyTarget {
                 return Err(error.within(format!("table \"{table}\"")));
             }
             Err(error) => Error::invalid(format!("it cannot be checked that its target is empty: {error}"))
-                .help(format!("let the pipeline read the target; {advice}")),
+                .help("let the pipeline read the target; --recompute fills a new table without the check"),
         };
         Err(error.about(format!("table \"{table}\" may get rows twice")))
     }

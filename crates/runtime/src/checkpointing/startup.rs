@@ -29,7 +29,7 @@ use highwater_connector::{Context, Delivery, Releaser, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Rewind};
-use highwater_plan::{Plan, Revision, SinkStep};
+use highwater_plan::{Plan, Revision, SinkStep, StepId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -200,7 +200,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         }
         let decision = Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?;
         decision.expect_possible()?;
-        for (id, warning) in decision.check_targets(is_restart(&log, &fingerprint, start_options), context)? {
+        for (id, warning) in decision.check_targets(is_repeated(&log, &fingerprint), context)? {
             warn!(step = plan.steps[id].name, "{warning}");
         }
     }
@@ -459,14 +459,11 @@ fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
     plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
 }
 
-/// True if a supervisor or a server starts the plan with this `fingerprint` again, after a run of it that has taken no checkpoint.
-fn is_restart(log: &Log, fingerprint: &str, start_options: &StartOptions) -> bool {
+/// True if the newest run had the plan with this `fingerprint`, and has taken no checkpoint.
+fn is_repeated(log: &Log, fingerprint: &str) -> bool {
     let mut records = log.records().iter().rev().map(|(_, record)| record);
     let newest = records.find(|record| matches!(record, Record::Start { .. } | Record::Checkpoint { .. }));
-    let Some(Record::Start { fingerprint: started, by, .. }) = newest else { return false };
-    let process = |starter: &Starter| (starter.host.clone(), starter.process, starter.start_ticks);
-    let has_same_supervisor = by.as_ref().map(process) == start_options.starter.as_ref().map(process);
-    started == fingerprint && (has_same_supervisor || start_options.order.attempt.is_some())
+    matches!(newest, Some(Record::Start { fingerprint: started, .. }) if started == fingerprint)
 }
 
 /// True if a run has stopped since the latest checkpoint, and so has published it.
@@ -477,7 +474,14 @@ fn has_stopped_cleanly(log: &Log) -> bool {
 
 /// Tells the sinks that `manifest` has that their [targets exist](highwater_connector::Staging::expect_target).
 pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
-    let restored = plan.sinks().filter(|(_, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table));
+    // earlier releases did not stage such a sink, and so have no progress of it
+    let was_unstaged = |id: StepId, sink: &SinkStep| {
+        sink.sink.staging().is_some_and(|staging| staging.is_required())
+            && (manifest.lineages.is_empty() || manifest.lineages.contains_key(&plan.steps[id].name))
+    };
+    let restored = plan
+        .sinks()
+        .filter(|(id, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table) || was_unstaged(*id, sink));
     restored.filter_map(|(_, sink)| sink.sink.staging()).for_each(|staging| staging.expect_target());
 }
 

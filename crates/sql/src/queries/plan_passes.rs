@@ -25,6 +25,7 @@ pub(crate) mod random_queries;
 pub(crate) mod row_casts;
 mod single_rows;
 mod subqueries;
+mod subquery_exprs;
 mod volatile_calls;
 
 use crate::names::catalog::Catalog;

@@ -36,6 +36,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Number of bytes that are passed to the operating system at once.
@@ -247,7 +248,7 @@ impl FilePublisher {
                 self.published = Some(newest.epoch);
                 self.delete_markers_before(newest.epoch)?;
             }
-            None if markers.iter().any(|marker| own(&marker)) => {}
+            None if markers.iter().any(|marker| own(&marker)) || self.sink.keeps_parts.load(Relaxed) => {}
             None if self.sink.rolling.is_none() => {
                 if self.sink.path.exists() {
                     self.sink.refuse(&self.sink.path)?;
@@ -366,7 +367,8 @@ impl FilePublisher {
         open.sort();
         open.iter().try_for_each(|directory| self.close(directory))?;
         // After the first marker, the existing files are those of this run.
-        let replace = self.sink.overwrite && self.published.is_none();
+        let overwrites = self.sink.overwrite && !self.sink.keeps_parts.load(Relaxed);
+        let replace = overwrites && self.published.is_none();
         let marker = Marker {
             pipeline: self.shard.pipeline.clone(),
             table: self.shard.table.clone(),

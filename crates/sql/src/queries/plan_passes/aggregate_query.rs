@@ -2,7 +2,7 @@
 //!
 //! A query without FROM counts as an aggregate without columns: both have one row, whatever the outer row is.
 
-use super::subqueries::subquery_of;
+use super::subquery_exprs::subquery_of;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::Expr;

@@ -16,7 +16,7 @@ mod sort_keys;
 
 use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
 use super::guards;
-use super::subqueries::{has_subquery, subquery_mut, subquery_of};
+use super::subquery_exprs::{has_subquery, subquery_mut, subquery_of};
 use crate::names::fallible::without_failure;
 use crate::names::row_key::row_key;
 use crate::queries::{columns_of, filtered, project};

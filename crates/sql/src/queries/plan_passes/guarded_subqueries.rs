@@ -2,7 +2,7 @@
 //!
 //! A subquery becomes a join, which is computed before its expression. The passes that move it there take its guards along.
 
-use super::subqueries::{has_subquery, subquery_of};
+use super::subquery_exprs::{has_subquery, subquery_of};
 use crate::names::fallible::can_fail;
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};

@@ -4,7 +4,7 @@
 //! an expression out of its condition: pushed filters, common subexpressions and join keys. Expressions that cannot fail pass unchanged.
 
 use super::guarded_subqueries::{Role, map_subqueries};
-use super::subqueries::has_subquery;
+use super::subquery_exprs::has_subquery;
 use crate::names::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
 use crate::names::simplifier::{changed, keep, kept_value, map_expressions};
 use crate::names::temporal::TemporalJoin;

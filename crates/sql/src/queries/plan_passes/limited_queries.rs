@@ -3,7 +3,7 @@
 //! The optimiser can make a join of such a query only without its LIMIT. So the rows of each `b.k` are numbered in that order, and a filter
 //! keeps the first ones.
 
-use super::subqueries::subquery_of;
+use super::subquery_exprs::subquery_of;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};
 use datafusion_expr::expr::Sort;

@@ -5,7 +5,7 @@
 //! Of those it gets only the aggregates right, so HAVING moves to the outer query.
 
 use super::aggregate_query::AggregateQuery;
-use super::subqueries::{has_subquery, rows_of};
+use super::subquery_exprs::{has_subquery, rows_of};
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
 use crate::text::settings::Dialect;

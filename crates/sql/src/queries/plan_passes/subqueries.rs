@@ -9,13 +9,14 @@
 
 use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
 use super::guards::{reads_only, reads_other_query};
+use super::subquery_exprs::subquery_of;
 use crate::names::fallible::without_failure;
 use crate::names::join_conditions::{is_correlated_with, move_above_join};
 use crate::names::nodes::with_parts;
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, internal_err, plan_err};
-use datafusion_expr::expr::{Exists, InSubquery, SetComparison};
+use datafusion_expr::expr::{Exists, InSubquery};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
@@ -115,37 +116,6 @@ fn with_filter_for_both_sides(node: LogicalPlan) -> Result<Transformed<LogicalPl
     move_above_join(node, |condition| {
         has_part(condition, |part| sides.iter().all(|side| is_correlated_with(part, side)))
     })
-}
-
-/// The subquery whose rows `expr` tests.
-pub(super) fn rows_of(expr: &Expr) -> Option<&Subquery> {
-    match expr {
-        Expr::Exists(Exists { subquery, .. })
-        | Expr::InSubquery(InSubquery { subquery, .. })
-        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
-        _ => None,
-    }
-}
-
-/// The subquery of `expr`, of whichever kind.
-pub(super) fn subquery_of(expr: &Expr) -> Option<&Subquery> {
-    if let Expr::ScalarSubquery(subquery) = expr { Some(subquery) } else { rows_of(expr) }
-}
-
-/// As [`subquery_of`].
-pub(super) fn subquery_mut(expr: &mut Expr) -> Option<&mut Subquery> {
-    match expr {
-        Expr::ScalarSubquery(subquery)
-        | Expr::Exists(Exists { subquery, .. })
-        | Expr::InSubquery(InSubquery { subquery, .. })
-        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
-        _ => None,
-    }
-}
-
-/// True if `expr` contains a subquery.
-pub(super) fn has_subquery(expr: &Expr) -> bool {
-    has_part(expr, |part| subquery_of(part).is_some())
 }
 
 /// True if `expr` contains IN or EXISTS with a subquery.

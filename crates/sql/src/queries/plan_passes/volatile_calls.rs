@@ -33,12 +33,12 @@ pub(super) fn lift_volatile_calls(plan: LogicalPlan) -> Result<Transformed<Logic
 fn call_after_unnest(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Unnest(unnest) = &node else { return Ok(Transformed::no(node)) };
     let LogicalPlan::Projection(selected) = unnest.input.as_ref() else { return Ok(Transformed::no(node)) };
-    if !unnest.struct_type_columns.is_empty() {
+    if node.schema().fields().len() != selected.expr.len() || !unnest.struct_type_columns.is_empty() {
         return Ok(Transformed::no(node));
     }
     let (mut below, mut above) = (Vec::new(), Vec::new());
-    for (value, column) in selected.expr.iter().zip(selected.schema.columns()) {
-        if !calls_random(value) || unnest.exec_columns.contains(&column) {
+    for ((value, own), column) in selected.expr.iter().zip(selected.schema.columns()).zip(columns_of(&node)) {
+        if !calls_random(value) || unnest.exec_columns.contains(&own) {
             below.push(value.clone());
             above.push(Expr::Column(column));
             continue;

@@ -4,7 +4,7 @@ use super::outer_columns::{of_nested_subqueries, outer_columns};
 use crate::queries::plan_passes::aggregate_query::is_correlated;
 use crate::queries::plan_passes::grouping_sets::has_grouping_sets;
 use crate::queries::plan_passes::limited_queries::own_side;
-use crate::queries::plan_passes::subqueries::has_subquery;
+use crate::queries::plan_passes::subquery_exprs::has_subquery;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Column, Result};
 use datafusion_expr::logical_plan::{Distinct, FetchType, Filter, Join, LogicalPlan, SkipType};

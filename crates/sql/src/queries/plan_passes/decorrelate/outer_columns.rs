@@ -1,7 +1,7 @@
 //! The outer references of a plan, at any depth of subqueries. A reference belongs to the nearest enclosing query that has its column.
 
 use crate::queries::plan_passes::aggregate_query::is_correlated;
-use crate::queries::plan_passes::subqueries::{subquery_mut, subquery_of};
+use crate::queries::plan_passes::subquery_exprs::{subquery_mut, subquery_of};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;

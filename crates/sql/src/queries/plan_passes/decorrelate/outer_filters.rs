@@ -11,7 +11,7 @@ use crate::names::fallible::{can_fail, without_failure};
 use crate::queries::plan_passes::grouping_sets::has_grouping_sets;
 use crate::queries::plan_passes::guarded_subqueries::query_can_fail;
 use crate::queries::plan_passes::guards::{equates_tables, reads_only};
-use crate::queries::plan_passes::subqueries::subquery_of;
+use crate::queries::plan_passes::subquery_exprs::subquery_of;
 use crate::queries::{columns_of, filtered};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{JoinType, Result};

@@ -5,13 +5,14 @@
 
 use super::domain::outer_reference;
 use super::outer_columns::{is_lateral, outer_columns, rebind_plan, rebind_subquery};
+use super::refusals;
 use crate::queries::plan_passes::optimizer::coerce_types;
-use crate::queries::plan_passes::subqueries::{has_subquery, subquery_mut};
+use crate::queries::plan_passes::subquery_exprs::{has_subquery, subquery_mut};
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::tree_node::Transformed;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
-use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
+use datafusion_expr::{Expr, ExprSchemable};
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub(crate) fn retype_outer_references(plan: LogicalPlan, options: &ConfigOptions
         && is_lateral(join)?
     {
         let left = retype(LogicalPlan::clone(&join.left))?;
-        let right = rebind_plan(&join.right, &coerced_columns(&[&left], &outer_columns(&join.right)?, options)?)?;
+        let right = rebind_plan(&join.right, &coerced_columns(&[&left], &join.right, options)?)?;
         return Ok(LogicalPlan::Join(Join { left: Arc::new(left), right: Arc::new(retype(right)?), ..join.clone() }));
     }
     let plan = plan.map_children(|input| retype(input).map(Transformed::yes))?.data;
@@ -31,27 +32,41 @@ pub(crate) fn retype_outer_references(plan: LogicalPlan, options: &ConfigOptions
     }
     let in_subquery = |mut part: Expr| {
         let Some(query) = subquery_mut(&mut part) else { return Ok(Transformed::no(part)) };
-        *query = rebind_subquery(query, &coerced_columns(&plan.inputs(), &outer_columns(&query.subquery)?, options)?)?;
+        *query = rebind_subquery(query, &coerced_columns(&plan.inputs(), &query.subquery, options)?)?;
         query.subquery = Arc::new(retype(LogicalPlan::clone(&query.subquery))?);
         Ok(Transformed::yes(part))
     };
     Ok(plan.clone().map_expressions(|expr| expr.transform_up(&in_subquery))?.data)
 }
 
-/// References to those of `columns` that `inputs` have, with their types after coercion.
+/// References to the columns of `inputs` that `query` reads, with their types after coercion.
 fn coerced_columns(
     inputs: &[&LogicalPlan],
-    columns: &[Column],
+    query: &LogicalPlan,
     options: &ConfigOptions,
 ) -> Result<Vec<(Column, Expr)>> {
+    let columns = outer_columns(query)?;
     let mut bindings = Vec::new();
     for input in inputs {
         let own: Vec<&Column> = columns.iter().filter(|column| input.schema().has_column(column)).collect();
         // an error is reported when the whole plan is coerced
         let Some(Ok(coerced)) = (!own.is_empty()).then(|| coerce_types((*input).clone(), options)) else { continue };
         for column in own.into_iter().filter(|column| coerced.schema().has_column(column)) {
+            let value = Expr::Column(column.clone());
+            if value.get_type(coerced.schema())? != value.get_type(input.schema())? && is_in_values(column, query)? {
+                return Err(refusals::mixed_type_in_values(column));
+            }
             bindings.push((column.clone(), outer_reference(&coerced, column)?));
         }
     }
     Ok(bindings)
+}
+
+/// True if a VALUES in `query` reads the outer `column`. DataFusion has cast its rows already, and those casts look like written ones.
+fn is_in_values(column: &Column, query: &LogicalPlan) -> Result<bool> {
+    let end = query.apply_with_subqueries(|node| {
+        let is_found = matches!(node, LogicalPlan::Values(_)) && outer_columns(node)?.contains(column);
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    Ok(end? == TreeNodeRecursion::Stop)
 }

@@ -8,7 +8,7 @@ use super::domain::Names;
 use super::forms::{conditions_in, correlated_parts, has_subquery_above_condition, is_key};
 use crate::queries::plan_passes::aggregate_query::is_correlated;
 use crate::queries::plan_passes::limited_queries::own_side;
-use crate::queries::plan_passes::subqueries::{has_subquery, subquery_of};
+use crate::queries::plan_passes::subquery_exprs::{has_subquery, subquery_of};
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, JoinType, Result};

@@ -8,7 +8,7 @@ use crate::queries::plan_passes::aggregate_query::{AggregateQuery, is_correlated
 use crate::queries::plan_passes::dependencies::correct_dependencies;
 use crate::queries::plan_passes::limited_queries::own_side;
 use crate::queries::plan_passes::optimizer::has_lost_column;
-use crate::queries::plan_passes::subqueries::subquery_of;
+use crate::queries::plan_passes::subquery_exprs::subquery_of;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, NullEquality, Result};
 use datafusion_expr::logical_plan::{LogicalPlan, Subquery};
@@ -138,6 +138,15 @@ pub(super) fn unavailable_column(column: &Column) -> DataFusionError {
     refusal(
         format!("a subquery reads column '{column}', which the outer query does not have at that place"),
         "after GROUP BY it can read only the keys, in the ORDER BY of a DISTINCT or UNION only selected columns, and in the ON of an outer join only one side: make it a column of a subquery in FROM",
+    )
+}
+
+pub(super) fn mixed_type_in_values(column: &Column) -> DataFusionError {
+    refusal(
+        format!(
+            "VALUES cannot read column '{column}' of the outer query, whose CASE or UNION has parts of different types"
+        ),
+        "CAST those parts to one type, or write SELECT … UNION ALL SELECT … in place of VALUES",
     )
 }
 
