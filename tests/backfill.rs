@@ -12,7 +12,7 @@ use highwater::runtime::{Environment, StartOptions};
 use highwater::time::SystemClock;
 use rand::Rng;
 use rand::rngs::StdRng;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -523,21 +523,22 @@ fn a_former_target_gets_no_rows_from_state_again() {
 #[test]
 fn a_folder_that_is_written_at_least_once_keeps_its_rows_over_restarts() {
     let mut world = World::new();
+    let folder = world.folder.path().join("x");
     let declare = format!(
-        "CREATE TABLE a (id BIGINT) WITH ('connector' = 'file', 'path' = '{}/x/', 'format' = 'csv', 'delivery' = 'at-least-once');",
-        world.folder.path().display()
+        "CREATE TABLE a (id BIGINT) WITH ('connector' = 'file', 'path' = '{}/', 'format' = 'csv', 'delivery' = 'at-least-once', 'sink.overwrite' = 'true');",
+        folder.display()
     );
-    for has_markers in [true, false, true] {
-        world
-            .run(&format!("{declare} INSERT INTO a SELECT id FROM events;"), StartOptions::default(), &[(1, 1)])
-            .stop();
-        // as earlier releases left it
-        if !has_markers {
-            fs::remove_dir_all(world.folder.path().join("x/.highwater")).unwrap();
-        }
+    let copy = "INSERT INTO a SELECT id FROM events;";
+    // as earlier releases left it: a checkpoint without the sink's progress, and a part without a marker
+    let unstaged = format!("CREATE TABLE a (id BIGINT) WITH ('connector' = 'blackhole'); {copy}");
+    world.run(&unstaged, StartOptions::default(), &[(1, 1)]).stop();
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join("part-0-0.csv"), "0\n").unwrap();
+    for _ in 0..2 {
+        world.run(&format!("{declare} {copy}"), StartOptions::default(), &[(1, 1)]).stop();
     }
     let read = "CREATE TABLE out (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM a;";
-    assert_eq!(Run::start(&(declare + read), 1, None).finish().into_iter().collect::<BTreeSet<_>>().len(), 3);
+    assert_eq!(Run::start(&(declare + read), 1, None).finish(), ["0", "1", "2"]);
 }
 
 #[test]
