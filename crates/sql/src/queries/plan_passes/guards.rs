@@ -308,7 +308,9 @@ fn guard_correlated(query: &mut Subquery, guards: &[Expr], outer: &DFSchema) -> 
         }
         for condition in &mut conditions {
             let values = match condition {
-                Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => vec![left.as_mut(), right.as_mut()],
+                Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::IsNotDistinctFrom, right }) => {
+                    vec![left.as_mut(), right.as_mut()]
+                }
                 other => vec![other],
             };
             for value in values.into_iter().filter(|value| fails(value)) {

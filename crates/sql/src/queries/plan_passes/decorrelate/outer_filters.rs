@@ -5,7 +5,7 @@
 use super::domain::Names;
 use super::forms::Usage;
 use super::outer_columns::{is_lateral, outer_columns};
-use super::{lateral_without_domain, without_domain};
+use super::{lateral_without_domain, parses_or_divides_outer_value, without_domain};
 use crate::names::clock::reads_step_clock;
 use crate::names::fallible::{can_fail, without_failure};
 use crate::queries::plan_passes::grouping_sets::has_grouping_sets;
@@ -73,8 +73,11 @@ fn has_failing_subquery(node: &LogicalPlan) -> Result<bool> {
     }
     let is_failing = |part: &Expr| {
         let Some(query) = subquery_of(part).filter(|_| node.inputs().len() == 1) else { return Ok(false) };
-        let is_correlated = !outer_columns(&query.subquery)?.is_empty();
-        Ok(is_correlated && fails(&query.subquery) && without_domain(query, Usage::of(part), &names)?.is_none())
+        if outer_columns(&query.subquery)?.is_empty() || !fails(&query.subquery) {
+            return Ok(false);
+        }
+        // a subquery that divides by an outer value gets a domain if another subquery guards it
+        Ok(parses_or_divides_outer_value(query) || without_domain(query, Usage::of(part), &names)?.is_none())
     };
     node.expressions().iter().try_fold(false, |found, expr| Ok(found || expr.exists(is_failing)?))
 }
