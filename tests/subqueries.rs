@@ -254,7 +254,7 @@ impl Generator<'_> {
         )
     }
 
-    /// As [`Generator::rows`] with two columns, or a query without a table.
+    /// A two-column query for LATERAL: one from [`Generator::rows`], or a FROM-less SELECT, VALUES or unnest over the outer row.
     fn lateral(&mut self, outer: &[String]) -> String {
         let forms = [
             "SELECT @ AS a, # AS b",

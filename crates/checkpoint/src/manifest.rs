@@ -92,8 +92,8 @@ impl Targets {
         self.present.is_empty() && self.former.is_empty()
     }
 
-    /// Notes that a run stops cleanly after the checkpoint, and so publishes its records.
-    pub fn note_stop(&mut self) {
+    /// Marks the staged records of all sinks as published, as they are after a clean stop. A single file is published only at the end of the input.
+    pub fn mark_published(&mut self) {
         self.present.values_mut().for_each(|target| target.is_published = !target.waits_for_end);
     }
 }

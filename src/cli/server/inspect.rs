@@ -124,7 +124,7 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     let mut manifest = checkpoint_to_restore(&store, &from)?;
     // if the stop fails to publish, the start refuses the change, and the server goes back
     if let Some(manifest) = manifest.as_mut().filter(|_| arguments.stops_first && from == StartFrom::Latest) {
-        manifest.targets.note_stop();
+        manifest.targets.mark_published();
     }
     let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;

@@ -626,7 +626,8 @@ pub(super) fn directory(path: &Path) -> &Path {
 pub(super) fn unwritable(path: &Path, error: io::Error) -> Error {
     let message = format!("cannot write it: {error}");
     let failure = if error.kind() == io::ErrorKind::NotADirectory {
-        Error::invalid(message).help("a part of its path is a file: choose another 'path'")
+        Error::invalid(message)
+            .help("a part of its path is a file, not a directory: move that file, or choose another 'path'")
     } else {
         Error::unavailable(message)
     };

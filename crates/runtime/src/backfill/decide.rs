@@ -299,7 +299,7 @@ impl Decider<'_> {
     fn new_sink(&mut self, id: StepId, sink: &SinkStep, change: &SinkChange) -> Result<()> {
         let is_appended = !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating;
         if is_appended && self.options.from_now {
-            // not even the rows that state has: its target may have them
+            // no backfill from operator state either: the target may already have those rows
             let supplies = Supplies([(id, Supply::gone("it gets only the rows to come".to_owned()))].into());
             self.fill(id, &supplies, "gets its past");
             return Ok(());
@@ -320,15 +320,17 @@ impl Decider<'_> {
             )));
             return Ok(());
         }
-        let advice =
-            format!("{}{remedy}; or empty the target; --recompute writes the past anyway", self.if_moved(sink));
+        let advice = format!(
+            "{}{remedy}; or empty the target; --recompute writes the past anyway",
+            self.advice_on_moved_targets(sink)
+        );
         let advice = Some(advice).filter(|_| !self.options.recompute);
         self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
         Ok(())
     }
 
-    /// The beginning of an advice for the new `sink`, if this change leaves targets that may have been moved to its own.
-    fn if_moved(&self, sink: &SinkStep) -> String {
+    /// A prefix for the help text of the new `sink`. It names the removed sinks whose targets may have been renamed to this one.
+    fn advice_on_moved_targets(&self, sink: &SinkStep) -> String {
         let left = self.suppliers.manifest.targets.present.iter().filter(|(_, old)| old.is_left_by(self.plan));
         let left = left.filter(|(_, old)| old.connector == sink.connector);
         let steps: Vec<String> = left.map(|(step, _)| format!("\"{step}\"")).collect();

@@ -31,8 +31,8 @@ impl EmptyTarget {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 return Err(error.within(format!("table \"{table}\"")));
             }
-            Err(error) => Error::invalid(format!("it cannot be checked that its target is empty: {error}"))
-                .help("let the pipeline read the target; --recompute fills a new table without the check"),
+            Err(error) => Error::invalid(format!("cannot check whether its target '{}' is empty: {error}", target.name))
+                .help("grant the pipeline read access to the target, such as SELECT on a table; for a new table, --recompute writes the earlier rows without this check"),
         };
         Err(error.about(format!("table \"{table}\" may get rows twice")))
     }

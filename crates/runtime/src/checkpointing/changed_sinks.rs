@@ -146,7 +146,7 @@ impl SinkChanges {
     }
 }
 
-/// The only local path of the `old` targets that `plan` leaves and that is gone. A new target may be that one, with its markers.
+/// The removed target whose local path no longer exists, if there is exactly one. It may have been renamed to a new sink's path, with its commit markers.
 fn moved_folder<'a>(old: &'a Targets, plan: &Plan) -> Option<&'a StoredTarget> {
     let is_gone = |path: &str| !path.contains("://") && !Path::new(path).exists();
     let paths = old.present.values().filter(|target| target.marker_name.is_some());

@@ -424,7 +424,7 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
         StartFrom::Latest => {
             let mut found = log.latest_checkpoint().map(of_record).transpose()?;
             if let Some(found) = found.as_mut().filter(|_| has_stopped_cleanly(log)) {
-                found.manifest.targets.note_stop();
+                found.manifest.targets.mark_published();
             }
             Ok(found)
         }

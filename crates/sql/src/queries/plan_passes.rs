@@ -66,7 +66,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let is_correlated = catalog.revision >= Revision::Third && has_expression(&plan, Expr::contains_outer);
     let plan = if is_correlated { decorrelate::retype_outer_references(plan, catalog.options())? } else { plan };
     // A LATERAL query without FROM becomes a projection. Before the clock's passes, which give it the time of the row.
-    let plan = if is_correlated { lateral_aggregates::lift_lateral_values(plan)? } else { plan };
+    let plan = if is_correlated { lateral_aggregates::inline_lateral_projections(plan)? } else { plan };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.

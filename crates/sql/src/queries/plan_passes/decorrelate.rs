@@ -199,7 +199,7 @@ fn rewrite_lateral(join: &Join, names: &Names) -> Result<LogicalPlan> {
         return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() }));
     }
     let left = barrier::with_barrier(LogicalPlan::clone(&join.left))?;
-    // those of an inner join are below it already
+    // `filter_outer_rows` has already pushed down the ON predicates of an inner join
     let on = join.filter.iter().filter(|_| join.join_type == JoinType::Left).flat_map(split_conjunction);
     let of_left = on.filter(|part| part.any_column_refs() && guards::reads_only(part, left.schema()));
     let guards: Vec<Expr> = of_left.filter(|part| !has_subquery(part)).cloned().collect();

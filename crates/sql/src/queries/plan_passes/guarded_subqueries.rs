@@ -1,6 +1,6 @@
 //! The guards of a subquery: the conditions of AND, OR, CASE, `coalesce` and FILTER under which its value is needed.
 //!
-//! A subquery becomes a join, which is computed before its expression. The passes that move it there take its guards along.
+//! Decorrelation turns a subquery into a join below its expression, which loses short-circuit evaluation. So the passes apply the guards to that join.
 
 use super::subquery_exprs::{has_subquery, subquery_of};
 use crate::names::fallible::can_fail;

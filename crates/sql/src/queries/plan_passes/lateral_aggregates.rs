@@ -18,8 +18,8 @@ pub(super) fn lift_lateral_aggregates(plan: LogicalPlan) -> Result<LogicalPlan> 
     lift_all(plan, |query| query.has_aggregate())
 }
 
-/// Rewrites the joins with a LATERAL query without FROM in `plan`.
-pub(super) fn lift_lateral_values(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Replaces each lateral join with a FROM-less SELECT, such as `LATERAL (SELECT a + 1)`, by a projection of its left side.
+pub(super) fn inline_lateral_projections(plan: LogicalPlan) -> Result<LogicalPlan> {
     lift_all(plan, |query| !query.has_aggregate())
 }
 

@@ -97,7 +97,7 @@ pub(super) fn lift_scalar_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     computed.map(|computed| computed.data)
 }
 
-/// The scalar subquery `value` as a column of `rows`. If it reads them and can fail, it keeps those of its `guards` that these decide.
+/// Wraps the scalar subquery `value` in a CASE on those `guards` that read only `rows`, if it is correlated with them and can fail.
 fn under_guards(value: Expr, guards: &[Expr], rows: &LogicalPlan) -> Result<Expr> {
     let schema = rows.schema();
     let usable = guards.iter().filter(|guard| reads_only(guard, schema) && !reads_other_query(guard));

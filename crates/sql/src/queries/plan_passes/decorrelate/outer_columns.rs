@@ -90,13 +90,13 @@ pub(super) fn rebind_input(node: &LogicalPlan, number: usize, bindings: &Binding
     rebind_plan(node.inputs()[number], &visible.cloned().collect::<Vec<_>>())
 }
 
-/// `query` with `bindings` applied.
+/// Substitutes the outer references in `query` by `bindings`, and updates its `outer_ref_columns`.
 pub(super) fn rebind_subquery(query: &Subquery, bindings: &Bindings) -> Result<Subquery> {
     let rows = rebind_plan(&query.subquery, bindings)?;
     Ok(Subquery { outer_ref_columns: rows.all_out_ref_exprs(), ..query.with_plan(Arc::new(rows)) })
 }
 
-/// `plan` with `bindings` applied.
+/// Substitutes the outer references in `plan` and its subqueries by `bindings`.
 pub(super) fn rebind_plan(plan: &LogicalPlan, bindings: &Bindings) -> Result<LogicalPlan> {
     if outer_columns(plan)?.is_empty() {
         return Ok(plan.clone());

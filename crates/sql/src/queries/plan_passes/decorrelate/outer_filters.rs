@@ -23,23 +23,23 @@ use highwater_functions::volatile::{has_expression, has_external_call, has_part}
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
-/// Does so for each filter, inner join and left join in `plan`.
+/// Pushes down copies of the predicates of each filter, inner join and left join in `plan`.
 pub(super) fn filter_outer_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
     let restricted = rewrite_plan(plan, |node| {
         let parts = |condition| split_conjunction(condition).into_iter().cloned().collect::<Vec<_>>();
         match &node {
             LogicalPlan::Filter(Filter { predicate, .. }) => {
                 let conditions = parts(predicate);
-                node.map_children(|input| restrict(input, &conditions))
+                node.map_children(|input| push_down_copies(input, &conditions))
             }
             LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) => {
                 let conditions = parts(on);
-                restrict(node, &conditions)
+                push_down_copies(node, &conditions)
             }
             LogicalPlan::Join(join @ Join { join_type: JoinType::Left, filter: Some(on), right, .. }) => {
                 let mut conditions = parts(on);
                 conditions.retain(|condition| reads_only(condition, right.schema()));
-                let right = Arc::new(restrict(LogicalPlan::clone(right), &conditions)?.data);
+                let right = Arc::new(push_down_copies(LogicalPlan::clone(right), &conditions)?.data);
                 Ok(Transformed::yes(LogicalPlan::Join(Join { right, ..join.clone() })))
             }
             _ => Ok(Transformed::no(node)),
@@ -48,8 +48,8 @@ pub(super) fn filter_outer_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(restricted?.data)
 }
 
-/// `plan`, whose rows matter only if they meet `conditions`, with these before each of its subqueries that can fail.
-fn restrict(plan: LogicalPlan, conditions: &[Expr]) -> Result<Transformed<LogicalPlan>> {
+/// Pushes copies of `conditions`, which filter the output of `plan`, down to the outer input of each fallible subquery in it.
+fn push_down_copies(plan: LogicalPlan, conditions: &[Expr]) -> Result<Transformed<LogicalPlan>> {
     if conditions.is_empty() || !plan.exists(has_failing_subquery)? {
         return Ok(Transformed::no(plan));
     }
@@ -59,7 +59,7 @@ fn restrict(plan: LogicalPlan, conditions: &[Expr]) -> Result<Transformed<Logica
         let below: Vec<Expr> = below.filter(can_be_copied).collect();
         let is_outer = number == 0 && has_failing_subquery(&plan)?;
         number += 1;
-        let input = restrict(input, &below)?.data;
+        let input = push_down_copies(input, &below)?.data;
         Ok(Transformed::yes(if is_outer { with_conditions(input, below)? } else { input }))
     })
 }
@@ -87,7 +87,7 @@ fn can_be_copied(condition: &Expr) -> bool {
         !outer_columns(rows).is_ok_and(|outer| outer.is_empty())
             || query_can_fail(rows)
             || has_expression(rows, is_nondeterministic)
-            || has_ties(rows)
+            || depends_on_tie_breaking(rows)
     };
     condition.any_column_refs()
         && !condition.contains_outer()
@@ -99,14 +99,14 @@ fn is_nondeterministic(expr: &Expr) -> bool {
     expr.is_volatile() || has_external_call(expr) || reads_step_clock(expr)
 }
 
-/// True if two copies of `rows` may choose other rows.
-fn has_ties(rows: &LogicalPlan) -> bool {
+/// True if `rows` has a LIMIT, a window function or a DISTINCT ON, so that two evaluations may break ties differently.
+fn depends_on_tie_breaking(rows: &LogicalPlan) -> bool {
     use LogicalPlan as P;
     let chooses = |node: &P| Ok(matches!(node, P::Limit(_) | P::Window(_) | P::Distinct(Distinct::On(_))));
     rows.exists(chooses).unwrap_or(true)
 }
 
-/// `condition`, which is over the rows of `node`, over those of its input `number`. None if it does not commute with `node`.
+/// Rewrites `condition` from the output columns of `node` to those of its input `number`. None if it does not commute with `node`.
 fn over_input(condition: &Expr, node: &LogicalPlan, number: usize) -> Option<Expr> {
     use LogicalPlan as P;
     let input = node.inputs()[number];
@@ -120,7 +120,7 @@ fn over_input(condition: &Expr, node: &LogicalPlan, number: usize) -> Option<Exp
         P::Join(join) => {
             let is_preserved =
                 matches!((join.join_type, number), (JoinType::Inner, _) | (JoinType::Left, 0) | (JoinType::Right, 1));
-            // the row that the join pads in place of a removed one must not pass either
+            // on the null-supplying side the predicate has to be null-rejecting
             let rejects_null =
                 || is_restrict_null_predicate(condition.clone(), condition.column_refs()).unwrap_or_default();
             let commutes = reads_only(condition, input.schema()) && (is_preserved || rejects_null());

@@ -130,7 +130,7 @@ impl Results<'_> {
         Expr::Column(self.rows.schema().qualified_field(self.width).into())
     }
 
-    /// The domain's columns, with the key.
+    /// The domain's key, followed by the columns that replace the outer references.
     pub fn of_domain(&self) -> Vec<Expr> {
         columns_of(&self.rows).skip(self.width).map(Expr::Column).collect()
     }
