@@ -252,6 +252,14 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
             "has to keep all rows of table 't'",
         ),
         (format!("CREATE MATERIALIZED {recent};"), "no row leaves the view as time passes"),
+        (
+            "CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FILTER (WHERE CAST(ts AS DATE) = current_date) AS n FROM a GROUP BY k;".into(),
+            "no row leaves the view",
+        ),
+        (
+            "CREATE MATERIALIZED VIEW v AS SELECT k, count(CASE WHEN ts > now() THEN 1 END) AS n FROM a GROUP BY k;".into(),
+            "no row leaves the view",
+        ),
         (format!("CREATE {recent}; SELECT n FROM v;"), "SET 'state_ttl'"),
     ] {
         let said = plan(&(tables("") + &sql)).map_or_else(|error| error.to_string(), |plan| plan.warnings.concat());

@@ -215,6 +215,7 @@ fn write_instead_of_serving(plan: &mut Plan, view: &str) {
         options: Default::default(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
+        always_backfills: false,
     });
 }
 

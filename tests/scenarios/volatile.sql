@@ -31,6 +31,9 @@ SELECT 100 * x FROM w WHERE id IN (SELECT id FROM w WHERE now() >= TIMESTAMP '19
 CREATE VIEW labelled AS SELECT x, uuid() AS id FROM arrivals;
 INSERT INTO clocked SELECT 10 * x FROM (SELECT id FROM labelled WHERE now() >= TIMESTAMP '1970-01-01 00:00:00') AS s JOIN labelled USING (id);
 
+CREATE TABLE apart (x BIGINT) WITH ('connector' = 'memory');
+INSERT INTO apart SELECT a.x FROM (SELECT x, uuid() AS id FROM later) a JOIN (SELECT x, uuid() AS id FROM later) b ON a.x = b.x WHERE a.id <> b.id;
+
 TEST 'a row meets the watermark of the epoch before';
 
 INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:05:00');
@@ -65,3 +68,8 @@ TEST 'a reader that uses the clock gets the random values of the others';
 INSERT INTO arrivals VALUES (1), (2);
 END;
 ASSERT TABLE clocked IS VALUES (1), (2), (10), (20), (100), (200);
+
+TEST 'the sides of a join have their own random values';
+
+INSERT INTO later VALUES (1, TIMESTAMP '2026-01-01 00:00:00');
+ASSERT TABLE apart IS VALUES (1);

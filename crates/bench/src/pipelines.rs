@@ -254,6 +254,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         options: Default::default(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
+        always_backfills: false,
     };
     Plan {
         settings,

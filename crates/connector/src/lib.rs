@@ -546,6 +546,10 @@ pub trait Staging: Send + Sync {
     fn shared_commits(&self) -> Option<&dyn commits::SharedCommits> {
         None
     }
+    /// True if records are published only at the end of the input, and not when the pipeline is stopped.
+    fn waits_for_end(&self) -> bool {
+        false
+    }
     /// True if the sink is staged in every pipeline with checkpoints, also where it is to be written at least once. That holds for
     /// shared commits: writing rows as they come would take a commit for each epoch.
     fn is_required(&self) -> bool {
@@ -809,9 +813,26 @@ pub const DELIVERY: OptionSpec = OptionSpec::writing(
     "whether rows leave as they come, or when their checkpoint is committed and then once",
 );
 
+/// The condition under which a table without a key gets the past of a changed pipeline: see [`Sink::has_rows`].
+pub const BACKFILL: OptionSpec = OptionSpec::writing(
+    "backfill",
+    Takes::Choice(&["if-empty", "always"]),
+    Preset::Is("if-empty"),
+    "whether a table without a key that is added to a pipeline gets the earlier rows only if its target is empty and new, or in any case",
+);
+
 /// The options that tables of all connectors have.
-pub const TABLE_OPTIONS: &[&OptionSpec] =
-    &[&CONNECTOR, &IDLE_TIMEOUT, &WHEN_ALL_IDLE, &MAX_FUTURE, &STATE_TTL, &bad::ON_ERROR, &bad::MAX_SHARE, &DELIVERY];
+pub const TABLE_OPTIONS: &[&OptionSpec] = &[
+    &CONNECTOR,
+    &IDLE_TIMEOUT,
+    &WHEN_ALL_IDLE,
+    &MAX_FUTURE,
+    &STATE_TTL,
+    &bad::ON_ERROR,
+    &bad::MAX_SHARE,
+    &DELIVERY,
+    &BACKFILL,
+];
 
 impl ConnectorSpec {
     /// A connector without abilities and options, as the base of a struct update (`..`).

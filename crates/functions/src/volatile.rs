@@ -6,15 +6,19 @@ use crate::arguments::coerce_arguments;
 use crate::rowwise::Rowwise;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::compute::try_binary;
-use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, FieldRef, Float64Type, Int64Type};
 use arrow::error::ArrowError;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Result, internal_err, plan_err};
-use datafusion_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
+use datafusion_expr::{
+    ColumnarValue, Expr, LogicalPlan, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
+};
 use highwater_core::error::Error;
 use highwater_plan::expr::ScalarFunction;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 const RANDOM: [&str; 2] = ["random", "uuid"];
 const WATERMARK: &str = "current_watermark";
@@ -49,6 +53,44 @@ fn scaled(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let numbers: Int32Array =
         try_binary(columns[0].as_primitive::<Int64Type>(), columns[1].as_primitive::<Float64Type>(), scale)?;
     Ok(Arc::new(numbers))
+}
+
+/// If `function` is random, an instance of it that equals no other. Equal plans are computed once, and two calls that were written
+/// separately must not share their values; copies of one call, as in a view with two readers, stay equal.
+pub fn for_new_call(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+    static CALLS: AtomicU64 = AtomicU64::new(0);
+    if !RANDOM.contains(&function.name()) || function.signature().volatility != Volatility::Volatile {
+        return function;
+    }
+    Arc::new(RandomCall { function, number: CALLS.fetch_add(1, Relaxed) }.into())
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct RandomCall {
+    function: Arc<ScalarUDF>,
+    number: u64,
+}
+
+impl ScalarUDFImpl for RandomCall {
+    fn name(&self) -> &str {
+        self.function.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.function.signature()
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        self.function.return_type(arguments)
+    }
+
+    fn return_field_from_args(&self, arguments: ReturnFieldArgs) -> Result<FieldRef> {
+        self.function.return_field_from_args(arguments)
+    }
+
+    fn invoke_with_args(&self, arguments: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        self.function.invoke_with_args(arguments)
+    }
 }
 
 /// A user-defined function may have one of these names, but is not volatile then.

@@ -720,6 +720,8 @@ pub struct SinkStep {
     pub key_trusted: bool,
     /// Delivery guarantee over restarts.
     pub delivery: Delivery,
+    /// True if it gets its past although its target may have rows: see [`BACKFILL`](highwater_connector::BACKFILL).
+    pub always_backfills: bool,
 }
 
 impl SinkStep {
@@ -903,11 +905,17 @@ impl Plan {
             Action::Sink(sink) if sink.sink.changes() == Changes::AppendOnly => {
                 if let Some(updating) = step.inputs.iter().find(|input| self.steps[input.from].emit == Emit::Updating) {
                     let updating = &self.steps[retraction_origin(&self.steps, updating.from)];
+                    let of_ttl = match self.settings.state_ttl {
+                        Some(_) => {
+                            "; 'state_ttl' retracts rows as they expire, while 'table.exec.state.ttl' only frees their state"
+                        }
+                        None => "",
+                    };
                     return Err(Error::invalid(format!(
                         "table \"{}\" takes append-only rows, but step \"{}\" updates its results",
                         sink.table, updating.name
                     ))
-                    .help("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic or a table with a PRIMARY KEY, or in 'format' = 'debezium-json'"));
+                    .help(format!("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic or a table with a PRIMARY KEY, or in 'format' = 'debezium-json'{of_ttl}")));
                 }
             }
             Action::Sink(sink) => self.check_key(step, sink)?,

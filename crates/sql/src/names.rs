@@ -24,6 +24,7 @@ pub(crate) mod late;
 pub(crate) mod match_recognize;
 pub(crate) mod nodes;
 pub(crate) mod operands;
+pub(crate) mod probes;
 pub(crate) mod processing_time;
 pub(crate) mod rephrase;
 pub(crate) mod row_key;

@@ -7,7 +7,7 @@ use crate::nested::maps::map_of;
 use crate::rowwise::type_mismatch;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, Int64Array, ListArray, MapArray, RecordBatch,
-    RecordBatchOptions, StructArray,
+    RecordBatchOptions, StructArray, new_empty_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{cast, take};
@@ -147,6 +147,18 @@ impl AggregateUDFImpl for OfMultiset {
 
     fn accumulator(&self, call: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         Ok(Box::new(SingleGroup(self.multisets(&call)?)))
+    }
+
+    /// The result over no rows, which a correlated subquery has without a partner.
+    fn default_value(&self, returns: &DataType) -> Result<ScalarValue> {
+        match self.kind {
+            Kind::Collect => {
+                let (entries, _, no_entries, ..) = new_empty_array(returns).as_map().clone().into_parts();
+                let empty = MapArray::try_new(entries, OffsetBuffer::new_zeroed(1), no_entries, None, false)?;
+                Ok(ScalarValue::Map(Arc::new(empty)))
+            }
+            Kind::Mode | Kind::Percentile => ScalarValue::try_from(returns),
+        }
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {

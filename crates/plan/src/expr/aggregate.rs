@@ -249,6 +249,12 @@ impl AggregateUDFImpl for AggregateFunction {
         Ok(Box::new(SingleGroup(self.groups())))
     }
 
+    /// The result over no rows, which a correlated subquery has without a partner.
+    fn default_value(&self, returns: &DataType) -> datafusion_common::Result<ScalarValue> {
+        // an external function cannot be called while a query is planned
+        if self.is_external { ScalarValue::try_from(returns) } else { SingleGroup(self.groups()).evaluate() }
+    }
+
     fn groups_accumulator_supported(&self, _call: AccumulatorArgs) -> bool {
         true
     }

@@ -148,6 +148,7 @@ impl Catalog {
                 Arc::new(CoreFunctionPlanner::default()),
                 Arc::new(datafusion_functions_nested::planner::NestedFunctionPlanner),
                 Arc::new(ElementOfAggregate),
+                Arc::new(super::probes::WrappedNames),
                 Arc::new(datafusion_functions_nested::planner::FieldAccessPlanner),
                 Arc::new(datafusion_functions::datetime::planner::DatetimeFunctionPlanner),
                 Arc::new(datafusion_functions::unicode::planner::UnicodeFunctionPlanner),
@@ -388,7 +389,9 @@ impl ContextProvider for Catalog {
             return self.casts_as_flink().then(functions::cast::narrowing::to_integer);
         }
         let written = || calls::hidden(name).and_then(functions::hidden);
-        self.scalars.get(name).cloned().or_else(written).or_else(|| (self.marks)(name))
+        let function = self.scalars.get(name).cloned().or_else(written).or_else(|| (self.marks)(name))?;
+        // the planner asks once for each call in the text
+        Some(if self.revision < Revision::Third { function } else { functions::volatile::for_new_call(function) })
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {

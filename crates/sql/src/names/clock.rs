@@ -89,7 +89,7 @@ fn cast(value: ast::Expr, data_type: ast::DataType) -> ast::Expr {
     ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
 }
 
-/// True if a WHERE or HAVING in `query` compares the clock, by `<`, `>` or BETWEEN, with something that reads a column.
+/// True if a WHERE, a HAVING or an aggregate in `query` chooses rows by comparing the clock with something that reads a column.
 pub(crate) fn filters_by_clock(query: &ast::Query) -> bool {
     walk(query, &mut ClockFilters).is_break()
 }
@@ -103,14 +103,27 @@ impl Visitor for ClockFilters {
         let found = select.selection.iter().chain(&select.having).any(compares_with_clock);
         if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
+
+    /// An aggregate chooses its rows by FILTER, or by a CASE as its argument.
+    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
+        let ast::Expr::Function(ast::Function { filter, args: ast::FunctionArguments::List(list), .. }) = expr else {
+            return ControlFlow::Continue(());
+        };
+        let branches = list.args.iter().flat_map(|argument| match crate::text::calls::unnamed(argument) {
+            Some(ast::Expr::Case { conditions, .. }) => conditions.as_slice(),
+            _ => &[],
+        });
+        let found = branches.map(|branch| &branch.condition).chain(filter.as_deref()).any(compares_with_clock);
+        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
 }
 
 fn compares_with_clock(condition: &ast::Expr) -> bool {
-    use ast::BinaryOperator::{And, Gt, GtEq, Lt, LtEq, Or};
+    use ast::BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, Or};
     match condition {
         ast::Expr::Nested(inner) | ast::Expr::UnaryOp { expr: inner, .. } => compares_with_clock(inner),
         ast::Expr::BinaryOp { left, op: And | Or, right } => compares_with_clock(left) || compares_with_clock(right),
-        ast::Expr::BinaryOp { op: Gt | GtEq | Lt | LtEq, .. } | ast::Expr::Between { .. } => {
+        ast::Expr::BinaryOp { op: Eq | Gt | GtEq | Lt | LtEq, .. } | ast::Expr::Between { .. } => {
             let mut reads = Reads::default();
             let _ = walk(condition, &mut reads);
             reads.clock && reads.column

@@ -2,7 +2,7 @@
 //!
 //! `tests/library_errors.rs` provokes each text, and those that [`rephrase`](super::rephrase) rewords.
 
-use datafusion_common::{DataFusionError, SchemaError};
+use datafusion_common::{Column, DataFusionError, SchemaError};
 
 /// True for the errors about two columns of a SELECT with the same name.
 pub(crate) fn is_name_clash(error: &DataFusionError) -> bool {
@@ -19,6 +19,12 @@ pub(crate) fn is_name_clash(error: &DataFusionError) -> bool {
 /// True for the error about a name that several tables have.
 pub(crate) fn is_ambiguous(error: &DataFusionError) -> bool {
     matches!(error.find_root(), DataFusionError::SchemaError(error, _) if matches!(**error, SchemaError::AmbiguousReference { .. }))
+}
+
+/// The column, if the error says that no table has it.
+pub(crate) fn unknown_column(error: &DataFusionError) -> Option<&Column> {
+    let DataFusionError::SchemaError(error, _) = error.find_root() else { return None };
+    if let SchemaError::FieldNotFound { field, .. } = error.as_ref() { Some(field) } else { None }
 }
 
 /// The name before `.*`, if the error says that no table has it.

@@ -59,6 +59,19 @@ pub(crate) fn operation_can_fail(expr: &Expr, schema: &DFSchema) -> Result<bool>
     })
 }
 
+/// The dividend and the divisor, if `expr` is a division or a remainder. Some of those of decimals are calls.
+pub(crate) fn division(expr: &Expr) -> Option<[&Expr; 2]> {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide | Operator::Modulo, right }) => Some([left, right]),
+        Expr::ScalarFunction(ScalarFunction { func, args })
+            if func.name() == "divide" && func.inner().is::<Rowwise>() =>
+        {
+            Some([args.first()?, args.get(1)?])
+        }
+        _ => None,
+    }
+}
+
 fn is_positive_integer(expr: &Expr) -> bool {
     match expr {
         Expr::Literal(value, _) => value.to_string().parse::<u64>().is_ok_and(|value| value > 0),

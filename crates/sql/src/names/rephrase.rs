@@ -46,6 +46,9 @@ fn find_error(error: &DataFusionError) -> Option<Error> {
     }
 }
 
+/// The stem of the columns that `(a, b) IN (SELECT …)` is rewritten with. Advice does not list them.
+pub(crate) const ROW_VALUE: &str = "row value";
+
 /// A message, and advice if there is any.
 type Rephrased = (String, Option<String>);
 
@@ -127,6 +130,9 @@ const RULES: &[Rule] = &[
     (r"Invalid qualifier (\S+\.\S+)", |c| {
         (format!("'{}' is no table", &c[1]), "the fields of a ROW are selected one by one")
     }),
+    (r"Invalid qualifier (\S+)", |c| {
+        (format!("the FROM of this SELECT has no table '{}'", &c[1]), "list the columns of an outer query one by one")
+    }),
     (r"Field (\S+) not found in struct", |c| (format!("unknown field '{}'", &c[1]), "")),
     (r"'(\w+)' does not support zero arguments", |c| (format!("function '{}' needs arguments", &c[1]), "")),
     (r"Function '(\w+)' expects (\d+) arguments? but received (\d+)", |c| {
@@ -157,6 +163,9 @@ fn rephrase(error: &DataFusionError) -> Rephrased {
                     Some(near) => format!("did you mean '{near}'?"),
                     None if WINDOW_COLUMNS.contains(&field.name()) => {
                         "this column comes from a window function: FROM tumble(table, time, INTERVAL '1' MINUTE)".into()
+                    }
+                    None if names.iter().any(|name| name.starts_with(ROW_VALUE)) => {
+                        "check its spelling, or put the table's name or alias before it".into()
                     }
                     None if names.is_empty() => "no columns are in scope here".into(),
                     None => format!("the columns here are {}", names.join(", ")),

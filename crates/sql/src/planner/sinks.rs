@@ -4,7 +4,7 @@ use super::stream::Stream;
 use super::{Planner, Target, connector_name};
 use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema};
-use highwater_connector::{self as connector, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
+use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Planner<'_> {
                 table.name
             ));
         }
-        let action = Action::Sink(SinkStep {
+        let sink = SinkStep {
             table: table.name.clone(),
             connector,
             sink,
@@ -67,7 +67,14 @@ impl Planner<'_> {
                 .collect(),
             key_trusted: table.key_trusted,
             delivery,
-        });
+            always_backfills: table.options.choice(&BACKFILL)? == "always",
+        };
+        if sink.replaces_by_key() && table.options.is_given(&BACKFILL) {
+            let wrong = table
+                .options
+                .wrong(&BACKFILL, "rows replace each other by their key here, so the table always gets its past");
+            return Err(wrong.help("leave the option out"));
+        }
         // in Flink the columns of a PRIMARY KEY are NOT NULL, whether or not they say so
         let keys_are_required = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
         let is_nullable = |column: usize| {
@@ -78,7 +85,7 @@ impl Planner<'_> {
         let written = Arc::new(Schema::new(written.collect::<Fields>()));
         self.step(
             format!("sink {}", table.name),
-            action,
+            Action::Sink(sink),
             vec![Input { from: stream.base, route }],
             written,
             stream.emit,

@@ -40,6 +40,7 @@ use datafusion_expr::planner::ContextProvider;
 use highwater_functions::volatile::has_expression;
 use highwater_plan::Revision;
 
+pub(super) use decorrelate::sees_left_side;
 pub(super) use optimizer::coerce_types;
 
 /// The first half: gives the plan from DataFusion's planner the meaning of the query. Types are as written, not yet coerced.

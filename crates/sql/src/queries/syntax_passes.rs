@@ -1,6 +1,7 @@
 //! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
 
 mod aggregate_syntax;
+mod ambiguous_names;
 mod array_calls;
 pub(super) mod cast_labels;
 mod column_names;
@@ -9,8 +10,10 @@ mod expressions;
 mod group_windows;
 mod matched_queries;
 mod named_windows;
+mod ordinals;
 pub(crate) mod refuse;
 mod relation_names;
+mod row_lists;
 pub(super) mod row_wildcards;
 mod shift_defaults;
 pub(super) mod unnest;
@@ -23,6 +26,7 @@ use datafusion_common::Result;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_plan::Revision;
 use sqlparser::ast::{Expr, Query};
+use using_joins::Scope;
 
 /// The passes for every query. A form that a pass does not support stays as it is, and [`refuse`] names it afterwards.
 pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
@@ -32,6 +36,12 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     clock::replace_clock_calls(query, catalog.revision);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
     named_windows::inline_named_windows(query);
+    // Ordinals in DISTINCT ON and grouping sets become their columns. Before the passes that look for expressions among these keys.
+    if catalog.revision >= Revision::Third {
+        ordinals::resolve_ordinals(query);
+    }
+    // `(a, b) IN (SELECT …)` becomes EXISTS.
+    row_lists::rewrite_row_lists(query, catalog);
     // GROUP BY () becomes a grouping set.
     empty_groups::rewrite_empty_groups(query);
     // GROUP BY TUMBLE(…) becomes the window function in FROM.
@@ -75,10 +85,15 @@ pub(super) fn plan_with_repairs(
         if !has_using {
             return plan(query);
         }
-        using_joins::qualify_merged_columns(&mut query, false);
+        using_joins::qualify_merged_columns(&mut query, Scope::Where);
         using_joins::expand_wildcards(&mut query);
         let planned = plan(query.clone())?;
         if using_joins::expand_remaining_wildcards(&mut query, &planned)? { plan(query) } else { Ok(planned) }
+    };
+    // A name that is ambiguous in a subquery does not bind to an outer query's column.
+    let plan = &|query| match catalog.revision < Revision::Third {
+        true => plan(query),
+        false => ambiguous_names::plan_by_nearest_scope(query, plan),
     };
     let mut query = query.clone();
     // "b.t" beside `t` gets another name. Here, because hints have looked for the written one by now.
@@ -89,7 +104,16 @@ pub(super) fn plan_with_repairs(
         planned = plan(query.clone());
     }
     // The columns of USING get the name of a table outside of WHERE, too.
-    if planned.as_ref().is_err_and(error_texts::is_ambiguous) && using_joins::qualify_merged_columns(&mut query, true) {
+    let is_unresolved = |error: &_| error_texts::is_ambiguous(error) || error_texts::unknown_column(error).is_some();
+    if planned.as_ref().is_err_and(is_unresolved) && using_joins::qualify_merged_columns(&mut query, Scope::Select) {
+        planned = plan(query.clone());
+    }
+    // So do those that a subquery reads, one by one: only the planner knows that the subquery has no such column itself.
+    while has_using
+        && let Err(error) = &planned
+        && let Some(place) = ambiguous_names::place_of_unknown(&query, error, plan)
+        && using_joins::qualify_merged_columns(&mut query, Scope::NameAt(place))
+    {
         planned = plan(query.clone());
     }
     // `address.*` of a ROW becomes its fields. Before the repairs of names, as theirs may clash.
@@ -109,6 +133,10 @@ pub(super) fn plan_with_repairs(
         pass(&mut repaired);
         plan(repaired)
     };
+    // A scalar subquery has the name of its column, which DataFusion finds ambiguous beside a table's.
+    if planned.as_ref().is_err_and(error_texts::is_ambiguous) {
+        planned = plan_after(&column_names::name_columns_by_text).or(planned);
+    }
     let has_clash = |planned: &Result<LogicalPlan>| planned.as_ref().is_err_and(error_texts::is_name_clash);
     // Computed columns become EXPR$0, EXPR$1, … if the query uses such a name.
     if planned.is_err() && !has_clash(&planned) && column_names::has_positional_name(&query) {

@@ -220,9 +220,16 @@ impl Highwater {
 
 /// True after the first parenthesis of `((SELECT …) UNION …)`. sqlparser takes that for a subquery only after IN, EXISTS and FROM.
 fn starts_compound_query(parser: &Parser) -> bool {
-    const CONTINUATIONS: [Keyword; 4] = [Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT];
-    *parser.get_current_token() == Token::LParen
-        && matches!(token_after_query(parser), Some(Token::Word(word)) if CONTINUATIONS.contains(&word.keyword))
+    let is_one_of = |token: Option<&Token>, keywords: &[Keyword]| matches!(token, Some(Token::Word(word)) if keywords.contains(&word.keyword));
+    if *parser.get_current_token() != Token::LParen {
+        return false;
+    }
+    let next = token_after_query(parser);
+    let mut before = (0..parser.index() - 1).rev().map(|place| &parser.token_at(place).token);
+    let previous = before.find(|token| !matches!(token, Token::Whitespace(_)));
+    is_one_of(next, &[Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT])
+        // in `array_agg((SELECT …) ORDER BY x)` the ORDER BY is the aggregate's
+        || is_one_of(next, &[Keyword::ORDER]) && is_one_of(previous, &[Keyword::ANY, Keyword::SOME, Keyword::ALL])
 }
 
 /// If a query in parentheses comes next, the token after it.
@@ -249,7 +256,8 @@ fn parse_list_of_queries(parser: &mut Parser, left: &Expr) -> Option<Result<Expr
         let negated = parser.parse_keyword(Keyword::NOT);
         parser.expect_keyword_is(Keyword::IN)?;
         parser.expect_token(&Token::LParen)?;
-        let is_list = token_after_query(parser) == Some(&Token::Comma);
+        // a keyword or a parenthesis may continue or end a subquery; a comma or an operator cannot
+        let is_list = token_after_query(parser).is_some_and(|next| !matches!(next, Token::Word(_) | Token::RParen));
         if is_list { Ok(negated) } else { parser.expected("a list", parser.peek_token()) }
     });
     let negated = negated.ok()??;

@@ -14,10 +14,11 @@ mod push_down;
 mod refusals;
 mod sort_keys;
 
+use super::deferred_columns::is_deferred;
 use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
 use super::guards;
 use super::subquery_exprs::{has_subquery, subquery_mut, subquery_of};
-use crate::names::fallible::without_failure;
+use crate::names::fallible::{division, without_failure};
 use crate::names::row_key::row_key;
 use crate::queries::{columns_of, filtered, project};
 use datafusion_common::tree_node::Transformed;
@@ -25,7 +26,7 @@ use datafusion_common::{JoinConstraint, JoinType, Result};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan, Subquery};
 use datafusion_expr::utils::{conjunction, split_conjunction};
-use datafusion_expr::{BinaryExpr, Expr, LogicalPlanBuilder, Operator};
+use datafusion_expr::{Expr, LogicalPlanBuilder};
 use datafusion_optimizer::decorrelate_lateral_join::DecorrelateLateralJoin;
 use datafusion_optimizer::{OptimizerContext, OptimizerRule};
 use domain::{Domain, Names};
@@ -37,6 +38,7 @@ use push_down::{copies_of_rows, named_as, push_down};
 use std::sync::Arc;
 
 pub(super) use barrier::remove_barriers;
+pub(crate) use outer_columns::sees_left_side;
 pub(super) use outer_types::retype_outer_references;
 pub(super) use refusals::{refuse_lost_columns, refuse_unsupported, skip_row_count_check};
 pub(super) use sort_keys::select_columns_of_sort_keys;
@@ -59,8 +61,17 @@ fn join_nested_laterals(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(node, P::Subquery(_)) || !node.exists(is_opaque)? {
         return Ok(Transformed::no(node));
     }
-    let config = OptimizerContext::new();
-    node.transform_up(|node| Ok(Transformed::yes(DecorrelateLateralJoin::new().rewrite(node, &config)?.data)))
+    node.transform_up(without_lateral)
+}
+
+/// `node` as a plain join, if it is a lateral one in one of the [`forms`].
+fn without_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    Ok(Transformed::yes(DecorrelateLateralJoin::new().rewrite(node, &OptimizerContext::new())?.data))
+}
+
+fn has_deferred_column(node: &LogicalPlan) -> bool {
+    let LogicalPlan::Projection(selected) = node else { return false };
+    selected.expr.iter().any(|value| is_deferred(value, selected.input.schema()))
 }
 
 /// Rewrites the innermost subqueries first. One that reads a query further out waits until that query has pushed its domain down.
@@ -135,7 +146,7 @@ fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> 
 /// True if `query` casts a text of the outer row, or divides by one of its values.
 fn parses_or_divides_outer_value(query: &Subquery) -> bool {
     let is_such = |part: &Expr| match part {
-        Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, right, .. }) => right.contains_outer(),
+        _ if let Some([_, divisor]) = division(part) => divisor.contains_outer(),
         Expr::Cast(cast) => {
             matches!(&*cast.expr, Expr::OuterReferenceColumn(field, _) if field.data_type().is_string())
         }
@@ -196,7 +207,10 @@ fn rewrite_lateral(join: &Join, names: &Names) -> Result<LogicalPlan> {
         return Ok(rows);
     }
     if let Some(right) = pulled {
-        return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() }));
+        let defers = right.exists(|node| Ok(has_deferred_column(node)))?;
+        let join = LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() });
+        // divisions are moved above plain joins only
+        return if defers { without_lateral(join).map(|join| join.data) } else { Ok(join) };
     }
     let left = barrier::with_barrier(LogicalPlan::clone(&join.left))?;
     // `filter_outer_rows` has already pushed down the ON predicates of an inner join

@@ -5,7 +5,7 @@
 //! them fail, and their operands are often larger than their results.
 
 use super::guards::{equates_tables, reads_other_query};
-use crate::names::fallible::{can_fail, operation_can_fail};
+use crate::names::fallible::{can_fail, division, operation_can_fail};
 use crate::names::windows::{WINDOW_COLUMNS, WindowAssign};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, JoinType, Result, ScalarValue};
@@ -13,7 +13,7 @@ use datafusion_expr::expr::{Exists, InSubquery};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Extension, Filter, Join, LogicalPlan, Projection, SubqueryAlias, Union};
 use datafusion_expr::utils::split_conjunction;
-use datafusion_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable, Operator, UserDefinedLogicalNodeCore, lit};
+use datafusion_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable, UserDefinedLogicalNodeCore, lit};
 use highwater_plan::expr::tree::Tree;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -341,10 +341,10 @@ impl Deferral {
 }
 
 /// True if `value`, over `schema`, has a division or a cast of a text that can fail, and gives the same wherever it is computed.
-fn is_deferred(value: &Expr, schema: &DFSchema) -> bool {
+pub(super) fn is_deferred(value: &Expr, schema: &DFSchema) -> bool {
     let fails_for_some = |part: &Expr| {
         let decisive = match part {
-            Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, right, .. }) => right,
+            _ if let Some([_, divisor]) = division(part) => divisor,
             Expr::Cast(Cast { expr, .. }) if expr.get_type(schema)?.is_string() => expr,
             _ => return Ok(false),
         };
@@ -359,6 +359,7 @@ fn is_deferred(value: &Expr, schema: &DFSchema) -> bool {
 fn is_strict(value: &Expr) -> bool {
     match value {
         Expr::Column(_) => true,
+        _ if let Some(operands) = division(value) => operands.into_iter().any(is_strict),
         Expr::Cast(Cast { expr, .. }) | Expr::Negative(expr) => is_strict(expr),
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             op.returns_null_on_null() && (is_strict(left) || is_strict(right))

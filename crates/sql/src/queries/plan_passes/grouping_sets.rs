@@ -66,10 +66,16 @@ fn expanded(aggregate: &Aggregate, totals: Totals) -> Result<LogicalPlan> {
         Totals::ApartIfAlone => sets.len() == 1,
         Totals::Apart => true,
     };
-    let (total, sets): (Vec<_>, Vec<_>) = sets.into_iter().partition(|set| is_apart && set.is_empty());
-    keys.has_total_apart = !total.is_empty();
-    let grouped = (!sets.is_empty()).then(|| keys.grouped(&sets));
-    keys.named(union_of(grouped.into_iter().chain(total.iter().map(|set| keys.grouped_by(set))))?)
+    let (mut together, mut apart) = (Vec::<Vec<Expr>>::new(), Vec::new());
+    for set in sets {
+        let is_total = is_apart && set.is_empty();
+        keys.has_total_apart |= is_total;
+        // a repeated set, as in `k, ROLLUP (k, n)`, gives its rows again; in one aggregate it would count them twice
+        let is_same = |other: &Vec<Expr>| keys.exprs.iter().all(|key| set.contains(key) == other.contains(key));
+        if is_total || together.iter().any(is_same) { apart.push(set) } else { together.push(set) }
+    }
+    let grouped = (!together.is_empty()).then(|| keys.grouped(&together));
+    keys.named(union_of(grouped.into_iter().chain(apart.iter().map(|set| keys.grouped_by(set))))?)
 }
 
 /// True for GROUPING SETS, ROLLUP and CUBE.
@@ -98,14 +104,7 @@ impl<'a> Keys<'a> {
             return plan_err!("grouping sets cannot be combined with other expressions in GROUP BY");
         };
         let exprs: Vec<Expr> = grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
-        let sets = sets_of(set)?;
-        for (number, set) in sets.iter().enumerate() {
-            if sets[..number].iter().any(|other| other.len() == set.len() && set.iter().all(|key| other.contains(key)))
-            {
-                return plan_err!("a GROUP BY has the same grouping set twice");
-            }
-        }
-        Ok((Keys { aggregate, exprs, has_total_apart: false }, sets))
+        Ok((Keys { aggregate, exprs, has_total_apart: false }, sets_of(set)?))
     }
 
     /// `rows`, which have the keys, the grouping id and the results, with the names and the types of the aggregate's columns.

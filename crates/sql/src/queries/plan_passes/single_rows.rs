@@ -5,6 +5,7 @@
 //! Of those it gets only the aggregates right, so HAVING moves to the outer query.
 
 use super::aggregate_query::AggregateQuery;
+use super::deferred_columns::is_deferred;
 use super::subquery_exprs::{has_subquery, rows_of};
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
@@ -17,43 +18,32 @@ use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
-/// A query over an aggregate without GROUP BY.
-struct SingleRow<'a> {
-    query: AggregateQuery<'a>,
+/// `subquery` as a query over an aggregate without GROUP BY, if that aggregate is correlated and no subquery above it is.
+fn liftable<'a>(subquery: &'a Subquery, outer: &DFSchema) -> Result<Option<AggregateQuery<'a>>> {
+    Ok(AggregateQuery::of(&subquery.subquery)?.filter(|query| {
+        let is_correlated = query.can_move_to(outer) || !query.base.all_out_ref_exprs().is_empty();
+        query.has_single_row() && is_correlated && !query.has_correlated_subquery()
+    }))
 }
 
-impl<'a> SingleRow<'a> {
-    fn of(plan: &'a LogicalPlan) -> Result<Option<Self>> {
-        let query = AggregateQuery::of(plan)?.filter(AggregateQuery::has_single_row);
-        Ok(query.map(|query| SingleRow { query }))
-    }
-
-    /// True if the aggregate is correlated, and no subquery above it is.
-    fn can_be_lifted(&self, outer: &DFSchema) -> bool {
-        let is_correlated = self.query.can_move_to(outer) || !self.query.base.all_out_ref_exprs().is_empty();
-        is_correlated && !self.query.has_correlated_subquery()
-    }
-
-    /// `expr` for the query around `subquery`, whose columns are `outer`: each aggregate in it becomes a scalar subquery.
-    fn lift(&self, expr: &Expr, subquery: &Subquery, outer: &DFSchema) -> Result<Expr> {
-        let lifted = expr.clone().transform_up(|part| match part {
-            Expr::Column(_) => {
-                // the outer query may have an aggregate of the same name
-                let plan =
-                    LogicalPlanBuilder::from(self.query.base.clone()).project([part.alias("__result")])?.build()?;
-                let outer_ref_columns = plan.all_out_ref_exprs();
-                Ok(Transformed::yes(Expr::ScalarSubquery(Subquery {
-                    outer_ref_columns,
-                    ..subquery.with_plan(Arc::new(plan))
-                })))
-            }
-            Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => {
-                Ok(Transformed::yes(Expr::Column(column)))
-            }
-            part => Ok(Transformed::no(part)),
-        });
-        Ok(lifted?.data)
-    }
+/// `expr`, over the aggregate `base` of `subquery`, for the query around that, whose columns are `outer`. Each aggregate becomes a scalar subquery.
+fn lift(expr: &Expr, base: &LogicalPlan, subquery: &Subquery, outer: &DFSchema) -> Result<Expr> {
+    let lifted = expr.clone().transform_up(|part| match part {
+        Expr::Column(_) => {
+            // the outer query may have an aggregate of the same name
+            let plan = LogicalPlanBuilder::from(base.clone()).project([part.alias("__result")])?.build()?;
+            let outer_ref_columns = plan.all_out_ref_exprs();
+            Ok(Transformed::yes(Expr::ScalarSubquery(Subquery {
+                outer_ref_columns,
+                ..subquery.with_plan(Arc::new(plan))
+            })))
+        }
+        Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => {
+            Ok(Transformed::yes(Expr::Column(column)))
+        }
+        part => Ok(Transformed::no(part)),
+    });
+    Ok(lifted?.data)
 }
 
 /// Replaces `IN`, `EXISTS`, `ANY` and `ALL` over correlated aggregates without GROUP BY, and scalar subqueries that do more than the
@@ -71,14 +61,17 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
     Ok(rewrite_plan(plan, rewrite)?.data)
 }
 
-/// The value of the scalar `subquery` from its plain aggregates, if it has conditions, subqueries or outer columns above them.
+/// The value of the scalar `subquery` from its plain aggregates, if it has conditions, subqueries, outer columns or divisions above them.
 fn value_for(subquery: &Subquery, outer: &DFSchema) -> Result<Option<Expr>> {
-    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(|row| row.can_be_lifted(outer)) else { return Ok(None) };
-    let AggregateQuery { values, conditions, .. } = &row.query;
-    let needs_lifting = |value: &&Expr| !conditions.is_empty() || value.contains_outer() || has_subquery(value);
+    let Some(AggregateQuery { base, values, conditions }) = liftable(subquery, outer)? else { return Ok(None) };
+    let lift = |expr: &Expr| lift(expr, base, subquery, outer);
+    // the optimiser computes the value over no rows while it plans, and fails at `1 / count(*)`
+    let needs_lifting = |value: &&Expr| {
+        !conditions.is_empty() || value.contains_outer() || has_subquery(value) || is_deferred(value, base.schema())
+    };
     let Some(value) = values.first().filter(needs_lifting) else { return Ok(None) };
-    let guard = |result: Expr, condition: &Expr| when(row.lift(condition, subquery, outer)?, result).end();
-    conditions.iter().rev().try_fold(row.lift(value, subquery, outer)?, guard).map(Some)
+    let guard = |result: Expr, condition: &Expr| when(lift(condition)?, result).end();
+    conditions.iter().rev().try_fold(lift(value)?, guard).map(Some)
 }
 
 fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
@@ -86,9 +79,9 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
         return value_for(subquery, outer);
     }
     let Some(subquery) = rows_of(expr) else { return Ok(None) };
-    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(|row| row.can_be_lifted(outer)) else { return Ok(None) };
-    let lift = |expr: &Expr| row.lift(expr, subquery, outer);
-    let (with_row, without_row) = match (expr, &row.query.values[..]) {
+    let Some(AggregateQuery { base, values, conditions }) = liftable(subquery, outer)? else { return Ok(None) };
+    let lift = |expr: &Expr| lift(expr, base, subquery, outer);
+    let (with_row, without_row) = match (expr, &values[..]) {
         (Expr::Exists(exists), _) => (lit(!exists.negated), exists.negated),
         (Expr::InSubquery(InSubquery { expr, negated, .. }), [value]) => {
             (binary_expr(*expr.clone(), if *negated { Operator::NotEq } else { Operator::Eq }, lift(value)?), *negated)
@@ -100,7 +93,7 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
     };
     // nested, so that a filter guards what is computed after it
     let guard = |result: Expr, condition: &Expr| when(lift(condition)?, result).otherwise(lit(without_row));
-    row.query.conditions.iter().rev().try_fold(with_row, guard).map(Some)
+    conditions.iter().rev().try_fold(with_row, guard).map(Some)
 }
 
 /// Makes scalar subqueries nullable that may have no row. DataFusion types them as their column, and folds `IS NULL` and `coalesce` by that.
@@ -132,6 +125,7 @@ fn is_wrongly_not_null(expr: &Expr, dialect: Dialect) -> Result<bool> {
     let Expr::ScalarSubquery(Subquery { subquery, .. }) = expr else { return Ok(false) };
     let is_not_null = subquery.schema().fields().first().is_some_and(|field| !field.is_nullable());
     let may_lack_row = dialect == Dialect::Flink
-        || SingleRow::of(subquery)?.is_none_or(|row| !row.query.has_aggregate() || !row.query.conditions.is_empty());
+        || AggregateQuery::of(subquery)?
+            .is_none_or(|query| !query.has_single_row() || !query.has_aggregate() || !query.conditions.is_empty());
     Ok(is_not_null && may_lack_row)
 }

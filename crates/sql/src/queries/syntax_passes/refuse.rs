@@ -1,12 +1,13 @@
 //! Refuses syntax that is not supported, before planning: by name, with its place and a reason.
 
-use super::group_windows;
+use super::{group_windows, ordinals, row_lists};
 use crate::names::catalog::Catalog;
 use crate::names::temporal;
 use crate::text::calls;
 use crate::text::place::Text;
 use crate::text::walk::walk;
 use highwater_core::error::Error;
+use highwater_plan::Revision;
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArguments, GroupByExpr, Join, JoinConstraint, JoinOperator, Query,
     Select, SelectFlavor, SetExpr, SetOperator, SetQuantifier, Spanned, TableFactor, Value, Visit, Visitor, WindowType,
@@ -99,6 +100,10 @@ impl Visitor for SupportCheck<'_> {
         if let Some(view) = select.lateral_views.first() {
             return unsupported(view, "LATERAL VIEW is", "write SELECT unnest(list) AS element FROM …");
         }
+        if let Some(key) = ordinals::unresolved_ordinal(select).filter(|_| self.catalog.revision >= Revision::Third) {
+            let error = Error::invalid(format!("position {key} is not among the listed columns of this SELECT"));
+            return ControlFlow::Break((error.help("name the column; those of a * are not counted here"), key.span()));
+        }
         if let GroupByExpr::All(_) = &select.group_by {
             return unsupported(select, "GROUP BY ALL is", "name the columns");
         }
@@ -156,6 +161,9 @@ impl Visitor for SupportCheck<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> Found {
+        if let Some(error) = row_lists::refusal(expr, self.catalog) {
+            return ControlFlow::Break((error, expr.span()));
+        }
         match expr {
             Expr::Function(function) => self.function(function),
             Expr::Interval(interval) if interval.leading_field.is_none() && has_no_unit(&interval.value) => {

@@ -12,6 +12,7 @@ use sqlparser::ast::{
     ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem,
     SelectItemQualifiedWildcardKind, TableFactor, Visitor, VisitorMut, WildcardAdditionalOptions,
 };
+use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
 use std::ops::ControlFlow;
@@ -149,28 +150,39 @@ impl VisitorMut for Expansion {
     }
 }
 
-/// Qualifies the columns of USING in each WHERE, or `everywhere` in their SELECT. False if there are none.
-pub(super) fn qualify_merged_columns(query: &mut Query, everywhere: bool) -> bool {
-    let mut selects = Selects { everywhere, has_changed: false };
+/// The names that [`qualify_merged_columns`] looks at.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// Those in the WHERE of the SELECT that has the join, outside of subqueries.
+    Where,
+    /// Those in all its clauses, outside of subqueries.
+    Select,
+    /// The one that begins here, also in a subquery.
+    NameAt(Location),
+}
+
+/// Qualifies the columns of USING in `scope`. False if there are none.
+pub(super) fn qualify_merged_columns(query: &mut Query, scope: Scope) -> bool {
+    let mut selects = Selects { scope, has_changed: false };
     let _ = walk_mut(query, &mut selects);
     selects.has_changed
 }
 
 struct Selects {
-    everywhere: bool,
+    scope: Scope,
     has_changed: bool,
 }
 
 impl VisitorMut for Selects {
     type Break = ();
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let mut qualifier =
-            Qualifier { tables: tables_of_merged(select), depth: 0, has_changed: &mut self.has_changed };
-        match (&mut select.selection, self.everywhere) {
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let Selects { scope, has_changed } = self;
+        let mut qualifier = Qualifier { tables: tables_of_merged(select), scope: *scope, depth: 0, has_changed };
+        match scope {
             _ if qualifier.tables.is_empty() => ControlFlow::Continue(()),
-            (_, true) => walk_mut(select, &mut qualifier),
-            (condition, false) => condition.iter_mut().try_for_each(|condition| walk_mut(condition, &mut qualifier)),
+            Scope::Where => select.selection.iter_mut().try_for_each(|condition| walk_mut(condition, &mut qualifier)),
+            Scope::Select | Scope::NameAt(_) => walk_mut(select, &mut qualifier),
         }
     }
 }
@@ -196,6 +208,7 @@ fn tables_of_merged(select: &Select) -> BTreeMap<String, Ident> {
 
 struct Qualifier<'a> {
     tables: BTreeMap<String, Ident>,
+    scope: Scope,
     /// The number of subqueries and relations around the place of the walk. They have names of their own.
     depth: usize,
     has_changed: &'a mut bool,
@@ -225,7 +238,12 @@ impl VisitorMut for Qualifier<'_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let (Expr::Identifier(name), 0) = (&*expr, self.depth)
+        let is_in_scope = |name: &Ident| match self.scope {
+            Scope::Where | Scope::Select => self.depth == 0,
+            Scope::NameAt(place) => name.span.start == place,
+        };
+        if let Expr::Identifier(name) = &*expr
+            && is_in_scope(name)
             && let Some(table) = self.tables.get(&normal(name))
         {
             *expr = Expr::CompoundIdentifier(vec![Ident { span: name.span, ..table.clone() }, name.clone()]);

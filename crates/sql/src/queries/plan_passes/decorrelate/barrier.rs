@@ -50,12 +50,16 @@ impl UserDefinedLogicalNodeCore for Barrier {
 pub(super) fn with_barrier(rows: LogicalPlan) -> Result<LogicalPlan> {
     use LogicalPlan as P;
     let may_differ = |node: &LogicalPlan| {
-        Ok(matches!(
-            node,
-            P::Limit(_) | P::Window(_) | P::Distinct(Distinct::On(_)) | P::Aggregate(_) | P::Extension(_)
-        ) || node.expressions().iter().any(reads_step_clock))
+        Ok(breaks_ties(node)
+            || matches!(node, P::Aggregate(_) | P::Extension(_))
+            || node.expressions().iter().any(reads_step_clock))
     };
     Ok(if rows.exists(may_differ)? { P::Extension(Extension { node: Arc::new(Barrier(rows)) }) } else { rows })
+}
+
+/// True if `node` chooses among equal rows, which two evaluations may do differently.
+pub(super) fn breaks_ties(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::Limit(_) | LogicalPlan::Window(_) | LogicalPlan::Distinct(Distinct::On(_)))
 }
 
 /// The input of `plan`, if that is a barrier.

@@ -54,7 +54,7 @@ pub(super) fn is_lateral(join: &Join) -> Result<bool> {
 }
 
 /// DataFusion marks a LATERAL query by a node, unless only its subqueries read outer columns.
-fn sees_left_side(join: &Join) -> bool {
+pub(crate) fn sees_left_side(join: &Join) -> bool {
     let is_mark = |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::Subquery(_)));
     !is_correlated(&join.right) || join.right.as_ref().exists(is_mark).unwrap_or_default()
 }

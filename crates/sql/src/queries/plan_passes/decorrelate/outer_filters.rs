@@ -2,6 +2,7 @@
 //!
 //! The optimiser pushes such a condition down to the outer rows, too, but by then the domain is a copy of them that it does not reach.
 
+use super::barrier::breaks_ties;
 use super::domain::Names;
 use super::forms::Usage;
 use super::outer_columns::{is_lateral, outer_columns};
@@ -87,7 +88,7 @@ fn can_be_copied(condition: &Expr) -> bool {
         !outer_columns(rows).is_ok_and(|outer| outer.is_empty())
             || query_can_fail(rows)
             || has_expression(rows, is_nondeterministic)
-            || depends_on_tie_breaking(rows)
+            || rows.exists(|node| Ok(breaks_ties(node))).unwrap_or(true)
     };
     condition.any_column_refs()
         && !condition.contains_outer()
@@ -97,13 +98,6 @@ fn can_be_copied(condition: &Expr) -> bool {
 
 fn is_nondeterministic(expr: &Expr) -> bool {
     expr.is_volatile() || has_external_call(expr) || reads_step_clock(expr)
-}
-
-/// True if `rows` has a LIMIT, a window function or a DISTINCT ON, so that two evaluations may break ties differently.
-fn depends_on_tie_breaking(rows: &LogicalPlan) -> bool {
-    use LogicalPlan as P;
-    let chooses = |node: &P| Ok(matches!(node, P::Limit(_) | P::Window(_) | P::Distinct(Distinct::On(_))));
-    rows.exists(chooses).unwrap_or(true)
 }
 
 /// Rewrites `condition` from the output columns of `node` to those of its input `number`. None if it does not commute with `node`.

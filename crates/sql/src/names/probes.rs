@@ -1,0 +1,58 @@
+//! Wraps a name in a query, to find out how DataFusion's planner resolves it.
+
+use crate::text::calls::{HIDDEN, hidden};
+use arrow::datatypes::Field;
+use datafusion_common::{DFSchema, Diagnostic, Result, plan_datafusion_err};
+use datafusion_expr::Expr;
+use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use sqlparser::ast::{self, BinaryOperator, Ident, Value};
+use std::sync::Arc;
+
+/// The key of the number in a field's metadata.
+const NUMBER: &str = "highwater.probe";
+/// The hidden operator of [`required`].
+const REQUIRED: &str = "required";
+
+/// `name` with a `number`, which it has in the plan if it is an outer reference.
+pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
+    with_operator(name, &number.to_string())
+}
+
+/// The number of the outer reference to `field`.
+pub(crate) fn number_of(field: &Field) -> Option<usize> {
+    field.metadata().get(NUMBER)?.parse().ok()
+}
+
+/// `name`, such that the error has its place if no scope resolves it. DataFusion's own has none in WHERE.
+pub(crate) fn required(name: &Ident) -> ast::Expr {
+    with_operator(name, REQUIRED)
+}
+
+/// `name` as the operand of a hidden operator: its planner is the only hook that sees a resolved name.
+fn with_operator(name: &Ident, operator: &str) -> ast::Expr {
+    let op = BinaryOperator::Custom(format!("{HIDDEN}{operator}"));
+    let (left, right) = (ast::Expr::Identifier(name.clone()), ast::Expr::Value(Value::Null.into()));
+    ast::Expr::Nested(Box::new(ast::Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }))
+}
+
+/// Plans a wrapped name as the name itself.
+#[derive(Debug)]
+pub(super) struct WrappedNames;
+
+impl ExprPlanner for WrappedNames {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        let operator = if let BinaryOperator::Custom(op) = &expr.op { hidden(op) } else { None };
+        let Some(operator) = operator else { return Ok(PlannerResult::Original(expr)) };
+        Ok(PlannerResult::Planned(match expr.left {
+            Expr::Column(column) if operator == REQUIRED && !schema.has_column_with_unqualified_name(&column.name) => {
+                let place = Diagnostic::new_error("unresolved", column.spans().first());
+                return Err(plan_datafusion_err!("unknown column '{column}'").with_diagnostic(place));
+            }
+            Expr::OuterReferenceColumn(field, column) => {
+                let metadata = [(NUMBER.to_owned(), operator.to_owned())].into();
+                Expr::OuterReferenceColumn(Arc::new(Field::clone(&field).with_metadata(metadata)), column)
+            }
+            own => own,
+        }))
+    }
+}

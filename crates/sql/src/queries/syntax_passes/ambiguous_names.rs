@@ -1,0 +1,201 @@
+//! Keeps a name that is ambiguous in a subquery from binding to a column of an outer query.
+//!
+//! DataFusion passes over a scope in which a name is ambiguous, so `id IN (SELECT id FROM a JOIN b USING (id))` would compare the outer `id`
+//! with itself. Its plan does not tell `id` from `outer.id`. So a query that may have such a name is planned once more, with a probe that
+//! numbers the unqualified ones.
+
+use crate::names::probes::{number_of, numbered, required};
+use crate::names::{error_texts, rephrase};
+use crate::queries::plan_passes::sees_left_side;
+use crate::text::dialect::normal;
+use crate::text::walk::walk_mut;
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Column, DataFusionError, Diagnostic, Result, SchemaError};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::LogicalPlan;
+use highwater_functions::volatile::has_expression;
+use highwater_plan::expr::tree::Tree;
+use sqlparser::ast::{self, AccessExpr, Ident, Query, Spanned, TableFactor, VisitorMut};
+use sqlparser::tokenizer::{Location, Span};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+/// Plans `query` by `plan`. Such a name stands for the column that USING or NATURAL has merged; otherwise it is refused.
+pub(super) fn plan_by_nearest_scope(
+    mut query: Query,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    let planned = plan(query.clone())?;
+    let names: BTreeSet<String> = shadowed(&planned)?.into_iter().map(|found| found.name).collect();
+    let mut probed = query.clone();
+    if names.is_empty()
+        || replace_names(&mut probed, &names, &mut |number, name| Ok(Some(numbered(name, number))))? == 0
+    {
+        return Ok(planned);
+    }
+    // planning fails if a wrapped name stands where DataFusion expects a bare identifier and not a column
+    let Ok(probed) = plan(probed) else { return Ok(planned) };
+    let shadowed = shadowed(&probed)?;
+    if shadowed.iter().all(|found| found.number.is_none()) {
+        return Ok(planned);
+    }
+    replace_names(&mut query, &names, &mut |number, name| {
+        let Some(found) = shadowed.iter().find(|found| found.number == Some(number)) else { return Ok(None) };
+        let table = found.table.as_ref().ok_or_else(|| ambiguous(name))?;
+        Ok(Some(ast::Expr::CompoundIdentifier(vec![Ident::with_quote_and_span('"', name.span, table), name.clone()])))
+    })?;
+    plan(query)
+}
+
+/// The place of the unqualified name in a subquery that `error` calls unknown. It may be ambiguous in an outer scope.
+pub(super) fn place_of_unknown(
+    query: &Query,
+    error: &DataFusionError,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> Option<Location> {
+    let names = [error_texts::unknown_column(error)?.name.clone()].into();
+    let mut probed = query.clone();
+    replace_names(&mut probed, &names, &mut |_, name| Ok(Some(required(name)))).ok()?;
+    Some(rephrase::known_span(&plan(probed).err()?)?.start)
+}
+
+/// An outer reference whose name is ambiguous in the nearest scope that has it.
+struct Shadowed {
+    name: String,
+    /// Its number, if it is a probe's.
+    number: Option<usize>,
+    /// The table of the column that it stands for. None if it is ambiguous.
+    table: Option<String>,
+}
+
+fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
+    let mut found = Vec::new();
+    if has_expression(plan, Expr::contains_outer) {
+        find_shadowed(plan, &[], &mut found)?;
+    }
+    Ok(found)
+}
+
+/// Searches `node` and all below it. `outer` has the scopes around it, the nearest first.
+fn find_shadowed(node: &LogicalPlan, outer: &[&LogicalPlan], found: &mut Vec<Shadowed>) -> Result<()> {
+    let scopes = [&[scope_of(node)], outer].concat();
+    for expr in node.expressions() {
+        expr.apply(|part| {
+            if let Expr::OuterReferenceColumn(field, Column { name, .. }) = part
+                && let Some(scope) = scopes.iter().find(|scope| scope.schema().has_column_with_unqualified_name(name))
+                && let columns @ [first, _, ..] = &scope.schema().columns_with_unqualified_name(name)[..]
+            {
+                let merged = scope.using_columns()?;
+                let are_merged = columns.iter().all(|column| merged.iter().any(|set| set.contains(column)));
+                let meant = match &node.schema().columns_with_unqualified_name(name)[..] {
+                    // in ORDER BY a selected column comes first
+                    [selected] if matches!(node, LogicalPlan::Sort(_)) => selected.relation.clone(),
+                    _ => first.relation.clone().filter(|_| are_merged),
+                };
+                let table = meant.map(|table| table.table().to_owned());
+                found.push(Shadowed { name: name.clone(), number: number_of(field), table });
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
+    node.apply_subqueries(|query| find_shadowed(query, &scopes, found).map(|()| TreeNodeRecursion::Continue))?;
+    match node {
+        LogicalPlan::Join(join) if sees_left_side(join) => {
+            find_shadowed(&join.left, outer, found)?;
+            find_shadowed(&join.right, &[&[join.left.as_ref()], outer].concat(), found)
+        }
+        _ => node.inputs().into_iter().try_for_each(|input| find_shadowed(input, outer, found)),
+    }
+}
+
+/// The FROM of the SELECT whose expressions `node` has.
+fn scope_of(node: &LogicalPlan) -> &LogicalPlan {
+    use LogicalPlan as P;
+    let mut scope = match (node, &node.inputs()[..]) {
+        (P::Sort(_), [P::Projection(selected)]) => &selected.input,
+        (_, [input]) => *input,
+        _ => node,
+    };
+    while let P::Filter(_) | P::Aggregate(_) | P::Window(_) = scope {
+        scope = scope.inputs()[0];
+    }
+    scope
+}
+
+/// Gets the number of an unqualified name and the name, and returns what takes its place.
+type Replace<'a> = &'a mut dyn FnMut(usize, &Ident) -> Result<Option<ast::Expr>>;
+
+/// Applies `replace` to the unqualified `names` in the nested queries of `query`. Returns how many there are.
+fn replace_names(query: &mut Query, names: &BTreeSet<String>, replace: Replace) -> Result<usize> {
+    let mut walk = Names { names, replace, count: 0, are_columns: Vec::new(), in_paths: Vec::new() };
+    walk_mut(query, &mut walk).break_value().map_or(Ok(walk.count), Err)
+}
+
+struct Names<'a, 'b> {
+    names: &'a BTreeSet<String>,
+    replace: Replace<'b>,
+    count: usize,
+    /// For each query and relation around the place of the walk: true if names in it are replaced. Those in the arguments of a
+    /// table function are read as they are written.
+    are_columns: Vec<bool>,
+    /// The spans of the names in paths such as `t.list[1]`. The parser makes them identifiers, but they are qualified.
+    in_paths: Vec<Span>,
+}
+
+impl VisitorMut for Names<'_, '_> {
+    type Break = DataFusionError;
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<DataFusionError> {
+        self.are_columns.push(!self.are_columns.is_empty());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<DataFusionError> {
+        self.are_columns.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, relation: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        self.are_columns.push(matches!(relation, TableFactor::NestedJoin { .. }));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, _: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        self.are_columns.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<DataFusionError> {
+        if let ast::Expr::CompoundFieldAccess { root, access_chain } = expr {
+            let fields = access_chain
+                .iter()
+                .filter_map(|access| if let AccessExpr::Dot(field) = access { Some(field) } else { None });
+            let table = Some(root.as_ref()).filter(|_| matches!(access_chain.first(), Some(AccessExpr::Dot(_))));
+            self.in_paths.extend(fields.chain(table).map(Spanned::span));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<DataFusionError> {
+        let ast::Expr::Identifier(name) = expr else { return ControlFlow::Continue(()) };
+        if self.are_columns.last() == Some(&true)
+            && self.names.contains(&normal(name))
+            && !self.in_paths.contains(&name.span)
+        {
+            self.count += 1;
+            match (self.replace)(self.count, name) {
+                Ok(Some(other)) => *expr = other,
+                Ok(None) => {}
+                Err(error) => return ControlFlow::Break(error),
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn ambiguous(name: &Ident) -> DataFusionError {
+    let error = SchemaError::AmbiguousReference { field: Box::new(Column::from_name(normal(name))) };
+    let place = datafusion_common::Span::try_from_sqlparser_span(name.span);
+    DataFusionError::SchemaError(Box::new(error), Box::new(None))
+        .with_diagnostic(Diagnostic::new_error("ambiguous", place))
+}
