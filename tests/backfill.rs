@@ -1,9 +1,11 @@
 //! Queries that are added to a pipeline or changed in it, against a run that has had them from the beginning.
 
-use crate::support::landing::{Run, net_rows};
+use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{for_seeds, random_state_memory, texts};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
+use highwater::checkpoint::manifest::Manifest;
+use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::connector::{Changes, Context, Shard, Sink};
@@ -494,6 +496,43 @@ fn a_folder_or_lake_table_that_was_moved_gets_no_row_twice() {
 }
 
 #[test]
+fn a_moved_folder_has_rows_whatever_its_partitions_are() {
+    for (partitions, has_markers) in [(["", "PARTITIONED BY (v)"], true), (["PARTITIONED BY (v)", ""], false)] {
+        let mut world = World::new();
+        let folder = world.folder.path().to_owned();
+        let write = |name: &str, partitions: &str| {
+            format!(
+                "CREATE TABLE {name} (k BIGINT, v BIGINT) {partitions} WITH ('connector' = 'file', 'path' = '{}/{name}/', 'format' = 'csv');
+                 INSERT INTO {name} SELECT id, amount FROM events;",
+                folder.display()
+            )
+        };
+        world.run(&write("a", partitions[0]), StartOptions::default(), &[(1, 1)]).stop();
+        fs::rename(folder.join("a"), folder.join("b")).unwrap();
+        if !has_markers {
+            fs::remove_dir_all(folder.join("b/.highwater")).unwrap();
+        }
+        let error = world.start(&write("b", partitions[1]), StartOptions::default()).error();
+        assert!(error.to_string().contains("may get rows twice"), "{partitions:?}: {error}");
+    }
+}
+
+#[test]
+fn the_refusal_of_a_renamed_source_says_that_its_rows_would_come_twice() {
+    let mut world = World::new();
+    let path = world.folder.path().join("events.csv").display().to_string();
+    let read = |name: &str| {
+        format!(
+            "{COPY} CREATE TABLE {name} (k BIGINT, v BIGINT, n BIGINT) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'csv', 'scan.follow' = 'true');
+             INSERT INTO log SELECT k, v FROM {name};"
+        )
+    };
+    world.run(&read("a"), StartOptions::default(), &[(1, 1)]).stop();
+    let error = world.start(&read("b"), StartOptions::default()).error();
+    assert!(error.advice().is_some_and(|advice| advice.contains("written twice")), "{error}");
+}
+
+#[test]
 fn a_former_target_gets_no_rows_from_state_again() {
     let mut world = World::new();
     let folder = world.folder.path().display().to_string();
@@ -529,16 +568,63 @@ fn a_folder_that_is_written_at_least_once_keeps_its_rows_over_restarts() {
         folder.display()
     );
     let copy = "INSERT INTO a SELECT id FROM events;";
-    // as earlier releases left it: a checkpoint without the sink's progress, and a part without a marker
-    let unstaged = format!("CREATE TABLE a (id BIGINT) WITH ('connector' = 'blackhole'); {copy}");
-    world.run(&unstaged, StartOptions::default(), &[(1, 1)]).stop();
+    world.run(&format!("{} {copy}", declare.replace("/x/", "/former/")), StartOptions::default(), &[(1, 1)]).stop();
+    // another writer's part in the new target is replaced, and the pipeline's own are not
     fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("part-0-0.csv"), "0\n").unwrap();
+    fs::write(folder.join("part-0-0.csv"), "99\n").unwrap();
     for _ in 0..2 {
         world.run(&format!("{declare} {copy}"), StartOptions::default(), &[(1, 1)]).stop();
     }
     let read = "CREATE TABLE out (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM a;";
-    assert_eq!(Run::start(&(declare + read), 1, None).finish(), ["0", "1", "2"]);
+    assert_eq!(Run::start(&(declare + read), 1, None).finish(), ["1", "2"]);
+}
+
+#[test]
+fn a_single_file_that_is_written_at_least_once_appears_at_each_stop_with_the_rows_from_before_a_crash() {
+    let mut world = World::new();
+    let path = world.folder.path().join("x.csv");
+    let statements = format!(
+        "CREATE TABLE a WITH ('connector' = 'file', 'path' = '{}', 'format' = 'csv', 'delivery' = 'at-least-once')
+         AS SELECT id + 0 / amount FROM events;",
+        path.display()
+    );
+    let run = world.run(&statements, StartOptions::default(), &[(1, 1)]);
+    let store = Store::existing(&world.folder.path().join("store").display().to_string(), "pipeline").unwrap();
+    let has_position = |manifest: Manifest| {
+        manifest.sources.iter().flat_map(|source| &source.splits).any(|split| split.start.position > Some(0))
+    };
+    run.wait_until("a checkpoint with the row", || newest_manifest(&store).is_some_and(has_position));
+    world.happen(&[(1, 0)]);
+    run.error();
+    let statements = statements.replace("0 / amount", "0");
+    world.happen(&[(1, 1)]);
+    let run = world.start(&statements, StartOptions::default());
+    wait_for_rows(&run, "source events", 2);
+    run.stop();
+    assert_eq!(fs::read_to_string(&path).unwrap(), "0\n1\n2\n");
+    let error = world.start(&statements, StartOptions::default()).error();
+    assert!(error.to_string().contains("exists already"), "{error}");
+    fs::remove_file(&path).unwrap();
+    world.run(&statements, StartOptions::default(), &[(1, 1), (1, 1)]).stop();
+    assert_eq!(fs::read_to_string(&path).unwrap(), "3\n4\n");
+    world.run(&statements.replace("x.csv", "y.csv"), StartOptions::default(), &[(1, 1)]).stop();
+    assert_eq!(fs::read_to_string(path.with_file_name("y.csv")).unwrap(), "5\n");
+}
+
+#[test]
+fn only_the_table_s_own_option_adds_the_past_to_a_target_with_rows() {
+    let mut world = World::new();
+    let path = world.folder.path().join("x").display().to_string();
+    let declare =
+        |options: &str| format!("CREATE TABLE a (id BIGINT) WITH ('connector' = 'delta', 'path' = '{path}'{options});");
+    Run::start(&(declare("") + "INSERT INTO a VALUES (7);"), 1, None).finish();
+    world.run(COPY, StartOptions::default(), &[(1, 1)]).stop();
+    let added = |options: &str| format!("{COPY} {} INSERT INTO a SELECT id FROM events;", declare(options));
+    let error = world.start(&added(""), with(|options| options.recompute = true)).error();
+    assert!(error.advice().is_some_and(|advice| advice.contains("'backfill' = 'always'")), "{error}");
+    world.run(&added(", 'backfill' = 'always'"), StartOptions::default(), &[(1, 1)]).stop();
+    let read = "CREATE TABLE out (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM a;";
+    assert_eq!(Run::start(&(declare("") + read), 1, None).finish(), ["0", "1", "7"]);
 }
 
 #[test]

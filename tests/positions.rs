@@ -10,6 +10,7 @@ use highwater::connector::{Connectors, Context, Options, Polled, SinkInput, Sour
 use highwater::error::{Error, Result};
 use highwater::time::Clock;
 use rand::Rng;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::fs;
@@ -246,6 +247,21 @@ fn columns_that_are_not_read_do_not_move_positions() {
             assert_eq!(first + rest, all, "{name}");
         }
     });
+}
+
+#[test]
+fn a_split_that_ends_within_the_byte_order_mark_has_the_first_record() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("p=7/in");
+    fs::create_dir(path.parent().unwrap()).unwrap();
+    let text = "\u{feff}{\"n\": 1}\n{\"n\": 2}\n";
+    fs::write(&path, text).unwrap();
+    let source = source_of(&table(&path, "json", &[("split.bytes", "1")]));
+    let mut random = StdRng::seed_from_u64(0);
+    let rows_of = |name: &String| {
+        polled(&mut *open(&*source, SplitStart::whole(name)), &mut random, usize::MAX, text.len() as u64, false).0.len()
+    };
+    assert_eq!(source.splits(&context()).unwrap().iter().map(rows_of).sum::<usize>(), 2);
 }
 
 /// Rows of one column of text.

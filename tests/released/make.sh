@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Writes the stores of a release for the tests of released things: make.sh PATH/OF/highwater VERSION [NAME…]
 #
-# VERSION/stores/NAME.tar.gz is a run of pipelines/NAME.sql that was killed half-way; some have a NAME.spilled.tar.gz with state on disk.
+# VERSION/stores/NAME.tar.gz is a run of pipelines/NAME.sql that was killed or stopped half-way; some have a NAME.spilled.tar.gz with state on disk.
 # whole/NAME.tar.gz is what an undisturbed run writes. An answer does not change, so only the first release with a pipeline has it.
 # Without names it also writes the stores of connectors/make.sh and server/make.sh.
 set -euo pipefail
@@ -14,6 +14,7 @@ make_store() {
   # but it takes more than nine until deltas are folded into a base.
   case $2 in
     endless) killed_at row.200 ;;
+    written_at_least_once) stopped_after 50 ;;
     final) killed_at commit.recorded@2 --workers 2 ;;
     flink_event_time | flink_processing_time | ordered) killed_at commit.recorded@12 --workers 2 --set 'checkpoint_interval=2 epochs' ;;
     *) killed_at commit.recorded@2 --workers 2 --set 'checkpoint_interval=12 epochs' --set 'tick=10 rows' ;;

@@ -8,8 +8,9 @@ use super::archive::{assert_same_rows, list, name_of, of_each_release, read, rel
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The comment of a pipeline whose input does not end.
@@ -79,4 +80,33 @@ fn state_that_f470350_kept_in_memory_opens_whole_with_any_budget() {
     for (name, state_memory) in [("endless", "0"), ("flink_event_time", ""), ("flink_processing_time", "0")] {
         check_store(&releases().join(format!("f470350/stores/{name}.tar.gz")), "2", state_memory);
     }
+}
+
+#[test]
+fn parts_that_f470350_wrote_at_least_once_stay_when_their_folder_is_moved_and_their_table_changed() {
+    let archive = |kind: &str| unpack(&releases().join(format!("f470350/{kind}/written_at_least_once.tar.gz")));
+    let folder = archive("stores");
+    let file = folder.path().join("p.sql");
+    let definition = read(&file);
+    let run = || {
+        let mut command = Command::new(HIGHWATER);
+        command.args(["run", "p.sql", "--no-progress", "--workers", "2"]).current_dir(&folder).stderr(Stdio::piped());
+        command.spawn().unwrap()
+    };
+    let mut first = run();
+    let lines = BufReader::new(first.stderr.take().unwrap()).lines().map(Result::unwrap);
+    for _ in lines.filter(|line| line.contains("goes on from a checkpoint")) {
+        kill(Pid::from_raw(first.id() as i32), Signal::SIGTERM).unwrap();
+    }
+    assert!(first.wait().unwrap().success());
+
+    std::fs::rename(folder.path().join("out"), folder.path().join("moved")).unwrap();
+    std::fs::write(&file, definition.replace("'out/", "'moved/").replace("at-least-once", "exactly-once")).unwrap();
+    let second = run().wait_with_output().unwrap();
+    assert!(second.status.success(), "{}", String::from_utf8_lossy(&second.stderr));
+    assert_same_rows(
+        &written_rows(&folder.path().join("moved")),
+        &written_rows(&archive("whole").path().join("out")),
+        "moved",
+    );
 }

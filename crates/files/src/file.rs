@@ -44,8 +44,8 @@ use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
 use highwater_connector::bad::{OnError, RecordDecoder};
 use highwater_connector::formats::FORMAT;
 use highwater_connector::{
-    Connector, ConnectorSpec, Context, Gives, OptionSpec, Options, Polled, Preset, RowOrder, Sample, Sink, SinkInput,
-    Source, Split, SplitStart, Table, Takes,
+    Connector, ConnectorSpec, Context, DELIVERY, Gives, OptionSpec, Options, Polled, Preset, RowOrder, Sample, Sink,
+    SinkInput, Source, Split, SplitStart, Table, Takes,
 };
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
@@ -215,6 +215,11 @@ pub fn sink(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
 /// Refuses a local `path` that the access policy forbids.
 fn check_access(options: &Options) -> Result<()> {
     access::check_file(options.required(&PATH)?.as_ref()).map_err(|error| options.value_error(&PATH, error))
+}
+
+/// True if the table's options ask for at-least-once delivery.
+pub(crate) fn is_at_least_once(options: &Options) -> bool {
+    options.text_if_given(&DELIVERY) == Some("at-least-once")
 }
 
 /// Reads the format, with the options that only files have.

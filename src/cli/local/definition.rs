@@ -128,7 +128,7 @@ impl Definition {
         let settings = &planned.plan.settings;
         let location = settings.checkpoint_store.as_deref().ok_or_else(|| {
             Error::invalid(format!("{}: the pipeline has no checkpoints", self.file.display()))
-                .help("SET 'checkpoint_store' to the place where its runs keep them")
+                .help("SET 'checkpoint_store' to the place where its runs keep them; for a server's pipeline, pass its store with --set checkpoint_store=…")
         })?;
         let store = Store::existing(location, &settings.name)?;
         let log = Log::read(&store)?;

@@ -5,7 +5,7 @@ use super::commit::{DeltaLog, check_marker_retention};
 use super::files::TableFile;
 use super::layout::Declaration;
 use super::log::Log;
-use crate::file::upload::commits_each_epoch;
+use crate::file::is_at_least_once;
 use crate::lake::sink::{LakeSink, upsert_key};
 use crate::lake::{TableFormat, TableLayout, TableLog};
 use highwater_connector::{Sink, Table};
@@ -19,7 +19,7 @@ pub(super) fn sink_of_rows(table: &Table, updating: bool) -> Result<Arc<dyn Sink
     let key = upsert_key(table, updating, &UPSERT)?;
     let format = DeltaFormat {
         declaration: Arc::new(Declaration::of(table, &key)?),
-        needs_markers: !commits_each_epoch(&table.options),
+        needs_markers: !is_at_least_once(&table.options),
         ignores_key: key != table.primary_key && !table.options.is_given(&UPSERT),
     };
     Ok(Arc::new(LakeSink::new(format, table, key)?))

@@ -182,7 +182,8 @@ impl LinesSplit {
             at = if bytes.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
         }
         let mut records = Records::with_capacity(rows_max.min(bytes.len()), bytes.len());
-        let owned = self.input.record_start_max(self.offset);
+        // the first record is the first split's, also if that ends within the byte order mark
+        let owned = self.input.record_start_max(self.offset).max(at as u64);
         let mut consumed = 0;
         while records.len() < rows_max && at as u64 <= owned {
             let Some((file_split, newlines)) = self.frame(&bytes[at..], at_end) else {

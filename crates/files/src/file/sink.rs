@@ -15,11 +15,11 @@ mod publish;
 
 use super::backlog::Backlog;
 use super::partition::Partition;
-use super::{PATH, check_access, check_changelog_columns, format_of, partition_of, place_of};
+use super::{PATH, check_access, check_changelog_columns, format_of, is_at_least_once, partition_of, place_of};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{
-    Changes, Context, DELIVERY, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager,
-    Staging, Table, Takes,
+    Changes, Context, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging,
+    Table, Takes,
 };
 use highwater_core::access;
 use highwater_core::batch::Batch;
@@ -86,7 +86,7 @@ pub(super) const OVERWRITE: OptionSpec = OptionSpec::writing(
     "sink.overwrite",
     Takes::Flag,
     Preset::Is("false"),
-    "whether what is there is replaced; otherwise that is an error",
+    "whether what a first run finds there is replaced; otherwise that is an error",
 );
 
 pub(super) const COMPRESSION: OptionSpec = OptionSpec::writing(
@@ -112,9 +112,10 @@ pub struct FileSink {
     pub(super) overwrite: bool,
     changes: Changes,
     shuffles: bool,
+    /// The table asks for at-least-once delivery. With checkpoints it is still staged, but a single file appears at each stop.
     is_at_least_once: bool,
-    /// Set if parts without a marker are the pipeline's own: earlier releases wrote those at least once.
-    pub(super) keeps_parts: Arc<AtomicBool>,
+    /// Set if the run goes on with a directory that is written at least once. Earlier releases left its parts without markers.
+    pub(super) continues_unmarked: Arc<AtomicBool>,
 }
 
 /// When a part is complete, and how many may be open.
@@ -200,8 +201,8 @@ impl FileSink {
             rolling,
             overwrite: options.flag(&OVERWRITE)?,
             changes,
-            is_at_least_once: options.text_if_given(&DELIVERY) == Some("at-least-once"),
-            keeps_parts: Arc::default(),
+            is_at_least_once: is_at_least_once(options),
+            continues_unmarked: Arc::default(),
         })
     }
 
@@ -293,9 +294,13 @@ impl Sink for FileSink {
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
-        // without markers the files are another writer's, which the sink replaces or refuses itself
-        let has_markers = !self.single() && self.path.join(MARKERS).exists();
-        Ok(has_markers && !find_parts(&self.path, self.partition.depth())?.is_empty())
+        if self.single() || !self.path.is_dir() {
+            return Ok(false);
+        }
+        // without markers, opening the sink replaces or refuses the parts at its own partition depth, but not the others
+        let has_markers = self.path.join(MARKERS).exists();
+        let stays = |part: &Found| has_markers || part.directory.matches('/').count() != self.partition.depth();
+        Ok(find_parts(&self.path, None)?.iter().any(stays))
     }
 }
 
@@ -305,12 +310,16 @@ impl Staging for FileSink {
     }
 
     fn expect_target(&self) {
-        self.keeps_parts.store(self.is_at_least_once && !self.single(), Relaxed);
+        self.continues_unmarked.store(self.is_at_least_once && !self.single(), Relaxed);
+    }
+
+    fn waits_for_end(&self) -> bool {
+        self.single() && !self.is_at_least_once
     }
 
     fn is_required(&self) -> bool {
-        // an open part is lost in a crash, and a restart would number its parts like those that are there
-        !self.single()
+        // an open file is lost in a crash, and a restart would number its parts like those that are there
+        true
     }
 
     fn records(&self) -> SchemaRef {
@@ -318,6 +327,10 @@ impl Staging for FileSink {
     }
 
     fn stager(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Stager>> {
+        // the file of the previous stop is refused here: a publisher cannot do it on opening, since a finished pipeline opens one, too
+        if self.single() && !self.waits_for_end() && self.path.exists() {
+            self.refuse(&self.path)?;
+        }
         Ok(Box::new(FileStager::new(self)?))
     }
 
@@ -436,7 +449,7 @@ impl FileShard {
             let part_counts = self.part_counts.get(&found.directory).copied().unwrap_or_default();
             is_orphan || (found.shard == self.shard && found.number.is_none_or(|number| number >= part_counts))
         };
-        let existing = find_parts(&self.sink.path, self.sink.partition.depth())?;
+        let existing = find_parts(&self.sink.path, Some(self.sink.partition.depth()))?;
         let mut found: Vec<PathBuf> = existing.into_iter().filter(old).map(|found| found.path).collect();
         found.sort();
         Ok(found)
@@ -583,18 +596,16 @@ pub(super) struct Found {
     number: Option<usize>,
 }
 
-/// Finds the parts in `root` and in the directories of partitions below it.
-pub(super) fn find_parts(root: &Path, depth: usize) -> Result<Vec<Found>> {
-    fn search(root: &Path, directory: &str, depth: usize, found: &mut Vec<Found>) -> Result<()> {
+/// Finds the parts below `root` that are in directories of partitions, `depth` levels down; at any level if that is none.
+pub(super) fn find_parts(root: &Path, depth: Option<usize>) -> Result<Vec<Found>> {
+    fn search(root: &Path, directory: &str, depth: Option<usize>, found: &mut Vec<Found>) -> Result<()> {
         let folder = root.join(directory);
         for entry in fs::read_dir(&folder).map_err(|error| unwritable(&folder, error))? {
             let path = entry.map_err(|error| unwritable(&folder, error))?.path();
             let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
-            if depth > 0 {
-                if name.contains('=') && path.is_dir() {
-                    search(root, &format!("{directory}{name}/"), depth - 1, found)?;
-                }
-            } else if let Some((shard, number)) = part_numbers(name) {
+            if depth != Some(0) && name.contains('=') && path.is_dir() {
+                search(root, &format!("{directory}{name}/"), depth.map(|depth| depth - 1), found)?;
+            } else if let Some((shard, number)) = part_numbers(name).filter(|_| matches!(depth, None | Some(0))) {
                 found.push(Found { directory: directory.to_owned(), path, shard, number });
             }
         }

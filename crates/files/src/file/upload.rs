@@ -11,7 +11,7 @@ mod shard;
 mod upserts;
 
 pub(crate) use publisher::UploadPublisher;
-pub(crate) use shard::{UploadShard, commits_each_epoch};
+pub(crate) use shard::UploadShard;
 pub(crate) use upserts::{Key, UpsertBuffer};
 
 use super::backlog::Backlog;

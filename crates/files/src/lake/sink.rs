@@ -7,8 +7,9 @@ use super::columns::{Columns, keys_of};
 use super::committer::TableCommitter;
 use super::writer::Uploads;
 use super::{DataFile, TableFormat, TableLayout};
+use crate::file::is_at_least_once;
 use crate::file::sink::{Rolling, SHUFFLE};
-use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard, UpsertBuffer, commits_each_epoch};
+use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard, UpsertBuffer};
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{FieldRef, SchemaRef};
 use highwater_connector::commits::{Committer, ShardWriter, SharedCommits};
@@ -71,7 +72,7 @@ impl<T: TableFormat> LakeSink<T> {
             key,
             rolling: Rolling::of_uploads(&table.options, true)?,
             shuffles: table.options.flag(&SHUFFLE)?,
-            is_at_least_once: commits_each_epoch(&table.options),
+            is_at_least_once: is_at_least_once(&table.options),
             layout: OnceLock::new(),
             committer: Mutex::default(),
         })

@@ -44,7 +44,7 @@ impl Decision {
         let lineages = lineages_with(plan, &states);
         let null_columns = null_columns(manifest, plan, comparison, &states, &lineages);
         if manifest.lineages.is_empty() {
-            let mut decision = Decision::without_lineages(plan, &states, options);
+            let mut decision = Decision::without_lineages(manifest, plan, &states, options);
             decision.backfill.null_columns = null_columns;
             return Ok(decision);
         }
@@ -88,7 +88,12 @@ impl Decision {
     }
 
     /// A checkpoint without lineages does not tell a new sink from an old one, nor a new query from a step that a release has added.
-    fn without_lineages(plan: &Plan, states: &BTreeMap<StepId, String>, options: BackfillOptions) -> Decision {
+    fn without_lineages(
+        manifest: &Manifest,
+        plan: &Plan,
+        states: &BTreeMap<StepId, String>,
+        options: BackfillOptions,
+    ) -> Decision {
         let mut decision = Decision::default();
         let why = "the checkpoint is of an earlier release";
         let is_new = |id: &StepId| {
@@ -99,6 +104,13 @@ impl Decision {
             decision.pasts.insert(id, format!("begins now: {why}"));
             decision.incomplete.insert(id);
             decision.backfill.outdated.insert(id, KnownKeys::default());
+        }
+        // only a warning: such a checkpoint does not list the sinks that are written at least once, so a missing one need not be new
+        for (id, _) in plan.sinks().filter(|(_, sink)| manifest.sinks.iter().all(|saved| saved.table != sink.table)) {
+            let note = format!(
+                "gets no earlier rows if it is new: {why}; a table gets its past if it is added after a run of the unchanged definition"
+            );
+            decision.outdated.insert(id, note);
         }
         if options.recompute {
             let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {why}"));
@@ -281,7 +293,7 @@ impl Decider<'_> {
             let advice = format!(
                 "if '{former}' was moved there, change nothing but the target, without --recompute; otherwise empty it first"
             );
-            self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice: Some(advice) });
+            self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
             return self.new_step(id);
         }
         let mut note = format!("{moved}: it gets the rows to come");
@@ -309,22 +321,21 @@ impl Decider<'_> {
             return Ok(());
         }
         let remedy = if is_appended { "--from-now gives it only the rows to come" } else { "name another target" };
-        if *change == SinkChange::Returned && !self.options.recompute {
+        if *change == SinkChange::Returned && !sink.always_backfills {
             let SinkStep { table, target, .. } = sink;
             let error = format!(
                 "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
                 target.name
             );
             self.decision.refusals.push(Error::invalid(error).help(format!(
-                "{remedy}; or delete the rows in the target, and start with --recompute to write them all again"
+                "{remedy}; or delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again"
             )));
             return Ok(());
         }
         let advice = format!(
-            "{}{remedy}; or empty the target; --recompute writes the past anyway",
+            "{}{remedy}; or empty the target; the table's option 'backfill' = 'always' adds the past to what is there",
             self.advice_on_moved_targets(sink)
         );
-        let advice = Some(advice).filter(|_| !self.options.recompute);
         self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
         Ok(())
     }

@@ -10,8 +10,8 @@ use highwater_plan::SinkStep;
 /// A sink that is to be filled, and whose target has to be empty for that.
 pub(super) struct EmptyTarget {
     pub sink: SinkStep,
-    /// The ways on if it is not. None if the user has asked to fill it anyway.
-    pub advice: Option<String>,
+    /// The ways on if it is not.
+    pub advice: String,
 }
 
 impl EmptyTarget {
@@ -22,17 +22,17 @@ impl EmptyTarget {
         let has_rows = sink.has_rows(context);
         let not_empty = format!("its target '{}' is not empty", target.name);
         let may_repeat = is_repeated && self.sink.delivery == Delivery::AtLeastOnce;
-        let Some(advice) = self.advice.as_ref().filter(|_| !may_repeat) else {
+        if may_repeat || self.sink.always_backfills {
             return Ok(has_rows.unwrap_or_default().then(|| format!("may get rows twice: {not_empty}")));
-        };
+        }
         let error = match has_rows {
             Ok(false) => return Ok(None),
-            Ok(true) => Error::invalid(not_empty).help(advice),
+            Ok(true) => Error::invalid(not_empty).help(&self.advice),
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 return Err(error.within(format!("table \"{table}\"")));
             }
             Err(error) => Error::invalid(format!("cannot check whether its target '{}' is empty: {error}", target.name))
-                .help("grant the pipeline read access to the target, such as SELECT on a table; for a new table, --recompute writes the earlier rows without this check"),
+                .help("grant the pipeline read access to the target, such as SELECT on a table; the table's option 'backfill' = 'always' writes the earlier rows without this check"),
         };
         Err(error.about(format!("table \"{table}\" may get rows twice")))
     }

@@ -164,7 +164,7 @@ pub(crate) fn targets_of(plan: &Plan) -> Targets {
             name,
             address,
             marker_name,
-            waits_for_end: is_path && sink.sink.single(),
+            waits_for_end: sink.sink.staging().is_some_and(|staging| staging.waits_for_end()),
             is_published: false,
         }
     };

@@ -29,7 +29,7 @@ use highwater_connector::{Context, Delivery, Releaser, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Rewind};
-use highwater_plan::{Plan, Revision, SinkStep, StepId};
+use highwater_plan::{Plan, Revision, SinkStep};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -475,13 +475,12 @@ fn has_stopped_cleanly(log: &Log) -> bool {
 /// Tells the sinks that `manifest` has that their [targets exist](highwater_connector::Staging::expect_target).
 pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
     // earlier releases did not stage such a sink, and so have no progress of it
-    let was_unstaged = |id: StepId, sink: &SinkStep| {
-        sink.sink.staging().is_some_and(|staging| staging.is_required())
-            && (manifest.lineages.is_empty() || manifest.lineages.contains_key(&plan.steps[id].name))
+    let was_unstaged = |sink: &SinkStep| {
+        manifest.lineages.is_empty() && sink.sink.staging().is_some_and(|staging| staging.is_required())
     };
     let restored = plan
         .sinks()
-        .filter(|(id, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table) || was_unstaged(*id, sink));
+        .filter(|(_, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table) || was_unstaged(sink));
     restored.filter_map(|(_, sink)| sink.sink.staging()).for_each(|staging| staging.expect_target());
 }
 

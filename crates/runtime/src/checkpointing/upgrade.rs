@@ -3,7 +3,7 @@
 use super::changed_inputs::ChangedInput;
 use super::changed_sinks::SinkChanges;
 use highwater_checkpoint::decide::{Match, Verdict, match_steps_preferring};
-use highwater_checkpoint::manifest::{FailingRows, Manifest};
+use highwater_checkpoint::manifest::{FailingRows, Manifest, SourceState};
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
@@ -24,6 +24,8 @@ pub struct Comparison {
     /// The entries of `dropped` about failing rows whose retractions would not match them.
     unmatched_retractions: Vec<String>,
     changed_inputs: Vec<ChangedInput>,
+    /// The former and the present name of each table that is read under another name.
+    renamed_sources: Vec<(String, String)>,
     pub(crate) sinks: SinkChanges,
     pub(crate) is_same_plan: bool,
     epoch: Epoch,
@@ -83,12 +85,15 @@ impl Comparison {
                 Verdict::Kept | Verdict::New => {}
             }
         }
-        let removed =
-            manifest.sources.iter().filter(|stored| plan.sources().all(|(_, source)| source.table != stored.table));
-        dropped.extend(removed.map(|source| format!("table \"{}\"", source.table)));
+        dropped.extend(removed_sources(manifest, plan).map(|source| format!("table \"{}\"", source.table)));
+        let renamed_sources = renamed_sources(manifest, plan);
+        if !renamed_sources.is_empty() {
+            advice = "read positions are stored by table name: keep the old name, and add the new one with CREATE VIEW; \
+                      with --allow-dropped-state the renamed table reads its input again, and those rows are counted and written twice";
+        }
         let sinks = SinkChanges::new(manifest, plan);
         let unpublished = sinks.unpublished(manifest, plan);
-        let is_published_at_stop = |step| manifest.targets.present.get(step).is_some_and(|old| !old.waits_for_end);
+        let is_published_at_stop = |step| manifest.targets.present.get(step).is_none_or(|old| !old.waits_for_end);
         if dropped.is_empty() && unpublished.iter().any(is_published_at_stop) {
             advice = "stop the pipeline under its old definition first, which publishes them; --allow-dropped-state gives them up";
         }
@@ -106,6 +111,7 @@ impl Comparison {
             advice,
             unmatched_retractions,
             changed_inputs,
+            renamed_sources,
             sinks,
             is_same_plan,
             epoch: manifest.epoch,
@@ -173,12 +179,36 @@ impl Comparison {
         for step in &self.unmatched_retractions {
             warn!("results may be wrong from now on: retractions will not match the rows that they retract in {step}");
         }
+        for (former, present) in &self.renamed_sources {
+            warn!(
+                "table \"{present}\" has the input of the removed table \"{former}\", but not its positions: rows that are read again are counted and written twice"
+            );
+        }
         for changed in &self.changed_inputs {
             info!("state dropped: {changed}");
             changed.drop_positions(manifest);
         }
         Ok(self.matches)
     }
+}
+
+/// The tables of `manifest` that `plan` lacks, each with a new table of `plan` that names the same input.
+fn renamed_sources(manifest: &Manifest, plan: &Plan) -> Vec<(String, String)> {
+    let is_new = |source: &&SourceStep| manifest.sources.iter().all(|stored| stored.table != source.table);
+    let with_successor = |stored: &SourceState| {
+        let mut new = plan.sources().map(|(_, source)| source).filter(is_new);
+        let successor = new.find(|new| match &stored.input {
+            Some(_) => new.source.input() == stored.input,
+            // earlier releases stored only the names of the splits
+            None => stored.splits.iter().any(|split| new.source.is_of_input(&split.start.name) == Some(true)),
+        })?;
+        Some((stored.table.clone(), successor.table.clone()))
+    };
+    removed_sources(manifest, plan).filter_map(with_successor).collect()
+}
+
+fn removed_sources<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a SourceState> {
+    manifest.sources.iter().filter(|stored| plan.sources().all(|(_, source)| source.table != stored.table))
 }
 
 /// The source of step `id`, if that keeps the newest row of each key and no reader needs earlier ones.

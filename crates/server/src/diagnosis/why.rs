@@ -285,7 +285,7 @@ impl Analyzer<'_> {
                 return None;
             }
             let text = format!("{} has rows in a file that appears only when it is complete", step.name);
-            let help = "a 'path' that ends in / and 'sink.rolling.interval' = '1 min' complete a file each minute";
+            let help = "in a directory, 'sink.rolling.interval' = '1 min' completes a file each minute; a single file appears at the end";
             Some(Cause::new(Reason::FileOpen, text).since(since).step(id).help(help))
         });
         open.collect()

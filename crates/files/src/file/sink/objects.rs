@@ -8,7 +8,7 @@ mod markers;
 use super::publish::{FileStager, MARKERS};
 use super::{FileSink, OVERWRITE, Rolling};
 use crate::file::PATH;
-use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard, commits_each_epoch};
+use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard};
 use crate::storage::{Location, Storage, unique_token};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{
@@ -26,6 +26,7 @@ use std::sync::Arc;
 pub(crate) struct ObjectSink {
     files: Arc<FileSink>,
     location: Location,
+    /// True with at-least-once delivery: a checkpoint may follow any flush, so each flush commits. Otherwise parts can grow.
     each_epoch: bool,
 }
 
@@ -34,7 +35,7 @@ impl ObjectSink {
         let options = &table.options;
         let location = Location::of(options, &PATH)?;
         let mut files = FileSink::from_options(table)?.of_rows(updating);
-        let each_epoch = commits_each_epoch(options);
+        let each_epoch = files.is_at_least_once;
         if !files.single() {
             files.rolling = Some(Rolling::of_uploads(options, files.partition.depth() > 0)?);
         } else if location.key.is_empty() {
@@ -110,6 +111,10 @@ impl Sink for ObjectSink {
 impl Staging for ObjectSink {
     fn how(&self) -> &'static str {
         self.files.how()
+    }
+
+    fn waits_for_end(&self) -> bool {
+        self.single()
     }
 
     fn records(&self) -> SchemaRef {

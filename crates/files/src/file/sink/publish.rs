@@ -5,6 +5,7 @@
 //! ```text
 //! <incarnation>-<shard>-<epoch>      marker: lists the files that it publishes; the newest one says what is published
 //! <incarnation>-<shard>.<token>/     staging directory of one publisher, in which no other writes
+//! <incarnation>.adopted              empty: the parts that no marker lists are the pipeline's own, from an earlier release
 //! ```
 //! Rows are written to temporary files in the staging directory. To publish them, the publisher makes them durable, moves a
 //! marker that lists them from there to its place, and then gives them their names. The move of the marker is the commit: before it
@@ -248,21 +249,34 @@ impl FilePublisher {
                 self.published = Some(newest.epoch);
                 self.delete_markers_before(newest.epoch)?;
             }
-            None if markers.iter().any(|marker| own(&marker)) || self.sink.keeps_parts.load(Relaxed) => {}
+            None if markers.iter().any(|marker| own(&marker)) || self.adoption_path().exists() => {}
             None if self.sink.rolling.is_none() => {
                 if self.sink.path.exists() {
                     self.sink.refuse(&self.sink.path)?;
                 }
             }
             None => {
-                let existing = find_parts(&self.root, self.sink.partition.depth())?;
-                if let Some(old) = existing.iter().map(|found| &found.path).min() {
-                    self.sink.refuse(old)?;
+                let existing = find_parts(&self.root, Some(self.sink.partition.depth()))?;
+                match existing.iter().map(|found| &found.path).min() {
+                    Some(_) if markers.is_empty() && self.sink.continues_unmarked.load(Relaxed) => self.adopt()?,
+                    Some(old) => self.sink.refuse(old)?,
+                    None => {}
                 }
             }
         }
         self.has_pending_marker = false;
         self.clear_staging_dir()
+    }
+
+    /// Notes that the parts in the directory are the pipeline's own. The note stays with them if the table or the directory is renamed.
+    fn adopt(&self) -> Result<()> {
+        let path = self.adoption_path();
+        File::create(&path).map_err(|error| unwritable(&path, error))?;
+        sync(&self.metadata_dir)
+    }
+
+    fn adoption_path(&self) -> PathBuf {
+        self.metadata_dir.join(format!("{}.adopted", self.shard.incarnation))
     }
 
     /// The path of a file that a marker names. Markers lie among the files of pipelines, so a pipeline may have written this one.
@@ -367,8 +381,7 @@ impl FilePublisher {
         open.sort();
         open.iter().try_for_each(|directory| self.close(directory))?;
         // After the first marker, the existing files are those of this run.
-        let overwrites = self.sink.overwrite && !self.sink.keeps_parts.load(Relaxed);
-        let replace = overwrites && self.published.is_none();
+        let replace = self.sink.overwrite && self.published.is_none() && !self.adoption_path().exists();
         let marker = Marker {
             pipeline: self.shard.pipeline.clone(),
             table: self.shard.table.clone(),
@@ -456,7 +469,7 @@ impl FilePublisher {
                 shard == self.shard.shard || (removed && !own.contains(&shard))
             };
             paths.extend(others.filter(|marker| is_replaced(marker.shard)).map(|marker| marker.path.clone()));
-            let existing = find_parts(&self.root, self.sink.partition.depth())?;
+            let existing = find_parts(&self.root, Some(self.sink.partition.depth()))?;
             paths.extend(existing.into_iter().filter(|found| is_replaced(found.shard)).map(|found| found.path));
         } else {
             paths.extend(others.map(|marker| marker.path.clone()));
@@ -548,10 +561,11 @@ impl Publisher for FilePublisher {
                     continue;
                 }
                 has_rows = true;
-                if publisher.sink.rolling.is_none() && publisher.published.is_some() {
-                    return Err(
-                        Error::internal("rows come after the file was complete").within(place(&publisher.sink.path))
-                    );
+                // rows that come after a single file was published start a new one under the same name
+                let follows_file =
+                    publisher.sink.rolling.is_none() && publisher.published.is_some() && publisher.is_empty();
+                if follows_file && publisher.sink.path.exists() {
+                    publisher.sink.refuse(&publisher.sink.path)?;
                 }
                 publisher.since.get_or_insert(publisher.clock.monotonic());
                 for (directory, rows) in publisher.sink.partition.distribute(&rows, &publisher.sink.table)? {
@@ -581,11 +595,10 @@ impl Publisher for FilePublisher {
         self.run_unless_broken(|publisher| match publisher.sink.rolling {
             Some(_) if !publisher.is_empty() => publisher.commit(epoch),
             Some(_) if ended && publisher.sink.overwrite && publisher.published.is_none() => publisher.commit(epoch),
+            None if (ended || publisher.sink.is_at_least_once) && !publisher.is_empty() => publisher.commit(epoch),
             None if ended && publisher.published.is_none() => {
-                if publisher.is_empty() {
-                    // There is a file even if there are no rows.
-                    publisher.begin("")?;
-                }
+                // There is a file even if there are no rows.
+                publisher.begin("")?;
                 publisher.commit(epoch)
             }
             _ => Ok(()),

@@ -2,7 +2,7 @@
 
 use super::{Destination, Parts};
 use crate::storage::retry_pause;
-use highwater_connector::{DELIVERY, Options, Shard};
+use highwater_connector::Shard;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
@@ -12,12 +12,6 @@ use tracing::warn;
 
 /// Number of retries of an upload or commit before the run fails: about ten minutes.
 const RETRIES_MAX: u32 = 80;
-
-/// True if the table asks for at-least-once delivery. A checkpoint may then follow any flush, so each flush must commit.
-/// Otherwise shards are opened only in pipelines without checkpoints, and their parts can grow.
-pub(crate) fn commits_each_epoch(options: &Options) -> bool {
-    options.text_if_given(&DELIVERY) == Some("at-least-once")
-}
 
 /// A shard whose destination can repeat a failed upload or commit.
 pub(crate) struct UploadShard {

@@ -169,7 +169,9 @@ export class NewPipeline extends Component {
     try {
       const { problems, explain } = await send("POST", "check", this.draft, signal);
       const mistakes = problems.flatMap(each);
-      this.setState({ mistakes, explained: explain ?? null, checked: mistakes.length ? "" : "No mistakes found." });
+      // a check knows no name, so the plan begins with a default one
+      const explained = explain?.replace(/^pipeline [^,]*, /, "") ?? null;
+      this.setState({ mistakes, explained, checked: mistakes.length ? "" : "No mistakes found." });
     } catch (error) {
       if (signal.aborted) return;
       // a server without this route checks when the definition is submitted
