@@ -55,11 +55,16 @@ fn scaled(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(numbers))
 }
 
+/// True for `random` and `uuid`.
+pub fn is_random(function: &ScalarUDF) -> bool {
+    RANDOM.contains(&function.name()) && function.signature().volatility == Volatility::Volatile
+}
+
 /// If `function` is random, an instance of it that equals no other. Equal plans are computed once, and two calls that were written
 /// separately must not share their values; copies of one call, as in a view with two readers, stay equal.
 pub fn for_new_call(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
-    if !RANDOM.contains(&function.name()) || function.signature().volatility != Volatility::Volatile {
+    if !is_random(&function) {
         return function;
     }
     Arc::new(RandomCall { function, number: CALLS.fetch_add(1, Relaxed) }.into())
@@ -129,7 +134,7 @@ pub fn has_random_values(plan: &LogicalPlan) -> bool {
 }
 
 fn is_random_call(expr: &Expr) -> bool {
-    RANDOM.iter().any(|name| is_call(expr, name))
+    matches!(expr, Expr::ScalarFunction(call) if is_random(&call.func))
 }
 
 /// True if `plan` or one of its subqueries has an expression that `is_wanted`.

@@ -322,6 +322,12 @@ impl Catalog {
             || self.higher_order.contains_key(name)
     }
 
+    /// True if each call of the function `name` has its own value.
+    pub fn is_random_function(&self, name: &str) -> bool {
+        // `rand_integer` is rewritten to a call of `random`
+        self.scalars.get(name).map_or(name == "rand_integer", |function| functions::volatile::is_random(function))
+    }
+
     /// True if `name` is a function that can be called with OVER.
     pub fn has_window_function(&self, name: &str) -> bool {
         self.windows.contains_key(name) || self.aggregates.contains_key(name)

@@ -106,7 +106,7 @@ const RULES: &[Rule] = &[
         ("unnest takes a list".into(), "split_words(text) and string_to_array(text, ',') turn a string into a list")
     }),
     (r"Too many columns! The subquery", |_| {
-        let help = "to compare several columns, write EXISTS (SELECT 1 FROM … WHERE x = a AND y = b)";
+        let help = "to compare several columns, write (a, b) IN (SELECT x, y FROM …)";
         ("a subquery that is compared with a value must return one column".into(), help)
     }),
     (r"annot access field at argument \d+: type (.+) is not Struct", |c| {

@@ -38,7 +38,7 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     named_windows::inline_named_windows(query);
     // Ordinals in DISTINCT ON and grouping sets become their columns. Before the passes that look for expressions among these keys.
     if catalog.revision >= Revision::Third {
-        ordinals::resolve_ordinals(query);
+        ordinals::resolve_ordinals(query, catalog);
     }
     // `(a, b) IN (SELECT …)` becomes EXISTS.
     row_lists::rewrite_row_lists(query, catalog);

@@ -1,9 +1,11 @@
 //! Calls in sqlparser's trees, those of hidden functions included.
 
+use super::walk::walk;
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, Visitor,
 };
 use sqlparser::tokenizer::Span;
+use std::ops::ControlFlow;
 
 /// The prefix of hidden functions' names. No name in a text can have it, not even a quoted one.
 pub(crate) const HIDDEN: &str = "\0";
@@ -50,4 +52,20 @@ pub(crate) fn function_call(name: Ident, args: Vec<Expr>) -> Expr {
         over: None,
         within_group: Vec::new(),
     })
+}
+
+/// True if `expr` calls a function whose name, in lower case, `is_wanted`.
+pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    walk(expr, &mut Calls(is_wanted)).is_break()
+}
+
+struct Calls<'a>(&'a dyn Fn(&str) -> bool);
+
+impl Visitor for Calls<'_> {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        let is_found = matches!(expr, Expr::Function(call) if self.0(&call.name.to_string().to_lowercase()));
+        if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
 }

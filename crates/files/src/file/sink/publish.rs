@@ -258,7 +258,7 @@ impl FilePublisher {
             None => {
                 let existing = find_parts(&self.root, Some(self.sink.partition.depth()))?;
                 match existing.iter().map(|found| &found.path).min() {
-                    Some(_) if markers.is_empty() && self.sink.continues_unmarked.load(Relaxed) => self.adopt()?,
+                    Some(_) if self.sink.continues_unmarked.load(Relaxed) => self.adopt()?,
                     Some(old) => self.sink.refuse(old)?,
                     None => {}
                 }

@@ -15,7 +15,9 @@ use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_functions::volatile::has_expression;
 use highwater_plan::expr::tree::Tree;
-use sqlparser::ast::{self, AccessExpr, Ident, Query, Spanned, TableFactor, VisitorMut};
+use sqlparser::ast::{
+    self, AccessExpr, Distinct, Ident, OrderByExpr, OrderByKind, Query, SetExpr, Spanned, TableFactor, VisitorMut,
+};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -27,15 +29,18 @@ pub(super) fn plan_by_nearest_scope(
 ) -> Result<LogicalPlan> {
     let planned = plan(query.clone())?;
     let names: BTreeSet<String> = shadowed(&planned)?.into_iter().map(|found| found.name).collect();
-    let mut probed = query.clone();
-    if names.is_empty()
-        || replace_names(&mut probed, &names, &mut |number, name| Ok(Some(numbered(name, number))))? == 0
-    {
+    if names.is_empty() {
         return Ok(planned);
     }
-    // planning fails if a wrapped name stands where DataFusion expects a bare identifier and not a column
-    let Ok(probed) = plan(probed) else { return Ok(planned) };
-    let shadowed = shadowed(&probed)?;
+    let (mut probed, mut first) = (query.clone(), None);
+    replace_names(&mut probed, &names, &mut |number, name| {
+        first.get_or_insert_with(|| name.clone());
+        Ok(Some(numbered(name, number)))
+    })?;
+    let Some(first) = first else { return Ok(planned) };
+    let _ = walk_mut(&mut probed, &mut DistinctOnAsSort);
+    // the probe fails where two outer references have to be equal; then the name cannot be checked
+    let shadowed = shadowed(&plan(probed).map_err(|_| ambiguous(&first))?)?;
     if shadowed.iter().all(|found| found.number.is_none()) {
         return Ok(planned);
     }
@@ -45,6 +50,27 @@ pub(super) fn plan_by_nearest_scope(
         Ok(Some(ast::Expr::CompoundIdentifier(vec![Ident::with_quote_and_span('"', name.span, table), name.clone()])))
     })?;
     plan(query)
+}
+
+/// Moves the keys of each DISTINCT ON into its ORDER BY, which resolves names alike. With different numbers the two would not match.
+struct DistinctOnAsSort;
+
+impl VisitorMut for DistinctOnAsSort {
+    type Break = ();
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let SetExpr::Select(select) = query.body.as_mut()
+            && let Some(OrderByKind::Expressions(order)) = query.order_by.as_mut().map(|order| &mut order.kind)
+            && let Some(Distinct::On(keys)) = select.distinct.take_if(|distinct| matches!(distinct, Distinct::On(_)))
+        {
+            order.extend(keys.into_iter().map(|expr| OrderByExpr {
+                expr,
+                options: Default::default(),
+                with_fill: None,
+            }));
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// The place of the unqualified name in a subquery that `error` calls unknown. It may be ambiguous in an outer scope.
@@ -111,12 +137,13 @@ fn find_shadowed(node: &LogicalPlan, outer: &[&LogicalPlan], found: &mut Vec<Sha
 /// The FROM of the SELECT whose expressions `node` has.
 fn scope_of(node: &LogicalPlan) -> &LogicalPlan {
     use LogicalPlan as P;
-    let mut scope = match (node, &node.inputs()[..]) {
-        (P::Sort(_), [P::Projection(selected)]) => &selected.input,
-        (_, [input]) => *input,
-        _ => node,
+    let [mut scope] = node.inputs()[..] else { return node };
+    let is_of_same_select = |below: &P| match below {
+        P::Filter(_) | P::Aggregate(_) | P::Window(_) => true,
+        P::Projection(_) | P::Distinct(_) | P::Unnest(_) => matches!(node, P::Sort(_)),
+        _ => false,
     };
-    while let P::Filter(_) | P::Aggregate(_) | P::Window(_) = scope {
+    while is_of_same_select(scope) {
         scope = scope.inputs()[0];
     }
     scope
@@ -125,10 +152,10 @@ fn scope_of(node: &LogicalPlan) -> &LogicalPlan {
 /// Gets the number of an unqualified name and the name, and returns what takes its place.
 type Replace<'a> = &'a mut dyn FnMut(usize, &Ident) -> Result<Option<ast::Expr>>;
 
-/// Applies `replace` to the unqualified `names` in the nested queries of `query`. Returns how many there are.
-fn replace_names(query: &mut Query, names: &BTreeSet<String>, replace: Replace) -> Result<usize> {
+/// Applies `replace` to the unqualified `names` in the nested queries of `query`.
+fn replace_names(query: &mut Query, names: &BTreeSet<String>, replace: Replace) -> Result<()> {
     let mut walk = Names { names, replace, count: 0, are_columns: Vec::new(), in_paths: Vec::new() };
-    walk_mut(query, &mut walk).break_value().map_or(Ok(walk.count), Err)
+    walk_mut(query, &mut walk).break_value().map_or(Ok(()), Err)
 }
 
 struct Names<'a, 'b> {

@@ -3,17 +3,19 @@
 //! DataFusion takes an ordinal in `DISTINCT ON`, `ROLLUP`, `CUBE` and `GROUPING SETS` for a constant, and wants the keys of `DISTINCT ON` in
 //! the order of `ORDER BY`.
 
+use crate::names::catalog::Catalog;
+use crate::text::calls::has_call;
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
 use sqlparser::ast::{
-    Distinct, Expr, Function, FunctionArguments, GroupByExpr, OrderByExpr, OrderByKind, Query, Select, SelectItem,
-    SetExpr, Spanned, Value, VisitorMut,
+    Distinct, Expr, GroupByExpr, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr, Spanned, Value,
+    VisitorMut,
 };
 use std::ops::ControlFlow;
 
 /// Replaces these ordinals by their columns, and aligns each `DISTINCT ON` with its `ORDER BY`.
-pub(super) fn resolve_ordinals(query: &mut Query) {
-    let _ = walk_mut(query, &mut Resolver);
+pub(super) fn resolve_ordinals(query: &mut Query, catalog: &Catalog) {
+    let _ = walk_mut(query, &mut Resolver(catalog));
 }
 
 /// An ordinal in `select` that [`resolve_ordinals`] has left: it is out of range, or follows a `*`.
@@ -27,9 +29,9 @@ pub(super) fn unresolved_ordinal(select: &Select) -> Option<&Expr> {
     distinct_on.iter().chain(in_sets.flatten()).find(|key| ordinal(key).is_some())
 }
 
-struct Resolver;
+struct Resolver<'a>(&'a Catalog);
 
-impl VisitorMut for Resolver {
+impl VisitorMut for Resolver<'_> {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
@@ -58,7 +60,7 @@ impl VisitorMut for Resolver {
             order.iter_mut().for_each(|sort| name_column(&mut sort.expr, items));
             align(keys, order, items);
         } else {
-            order.iter_mut().for_each(|sort| number_random_column(&mut sort.expr, items));
+            order.iter_mut().for_each(|sort| number_random_column(&mut sort.expr, items, self.0));
         }
         ControlFlow::Continue(())
     }
@@ -72,10 +74,11 @@ fn name_column(key: &mut Expr, items: &[SelectItem]) {
     }
 }
 
-/// In `SELECT random() … ORDER BY random()` both are one value, as in PostgreSQL. So a selected call without arguments becomes its ordinal.
-fn number_random_column(key: &mut Expr, items: &[SelectItem]) {
-    let is_bare_call = matches!(key, Expr::Function(Function { args: FunctionArguments::List(list), over: None, .. }) if list.args.is_empty());
-    if is_bare_call && let Some(index) = items.iter().map_while(expression_of).position(|expr| expr == key) {
+/// In `SELECT random() … ORDER BY random()` both are one value, as in PostgreSQL. So such a key becomes the ordinal of its column.
+fn number_random_column(key: &mut Expr, items: &[SelectItem], catalog: &Catalog) {
+    if has_call(key, &|name| catalog.is_random_function(name))
+        && let Some(index) = items.iter().map_while(expression_of).position(|expr| expr == key)
+    {
         *key = Expr::Value(Value::Number((index + 1).to_string(), false).with_span(key.span()));
     }
 }

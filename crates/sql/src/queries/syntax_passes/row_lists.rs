@@ -2,10 +2,11 @@
 
 use crate::names::catalog::Catalog;
 use crate::names::rephrase::ROW_VALUE;
+use crate::text::calls::has_call;
 use crate::text::dialect::DIALECT;
-use crate::text::walk::{walk, walk_mut};
+use crate::text::walk::walk_mut;
 use highwater_core::error::Error;
-use sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, SetExpr, Visitor, VisitorMut};
+use sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, SetExpr, VisitorMut};
 use sqlparser::parser::Parser;
 use std::ops::ControlFlow;
 
@@ -81,9 +82,10 @@ impl<'a> RowTest<'a> {
             let error = format!("{} values are compared with the {width} columns of a query", self.values.len());
             return Some(Error::invalid(error).help("select a column for each value"));
         }
-        let has_aggregate = self.values.iter().any(|value| walk(value, &mut Aggregates(catalog)).is_break());
-        has_aggregate.then(|| {
-            Error::invalid("an aggregate or a window function in a row before IN is not yet supported")
+        // the values are copied into subqueries, where these would be computed anew
+        let cannot_move = |name: &str| catalog.has_window_function(name) || catalog.is_random_function(name);
+        self.values.iter().any(|value| has_call(value, &cannot_move)).then(|| {
+            Error::invalid("an aggregate, a window function or a random value in a row before IN is not yet supported")
                 .help("make it a column of a subquery in FROM")
         })
     }
@@ -146,18 +148,5 @@ fn width(rows: &SetExpr) -> Option<usize> {
         SetExpr::Query(query) => width(&query.body),
         SetExpr::SetOperation { left, .. } => width(left),
         _ => None,
-    }
-}
-
-/// Breaks at the first call of an aggregate or a window function.
-struct Aggregates<'a>(&'a Catalog);
-
-impl Visitor for Aggregates<'_> {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-        let is_found =
-            matches!(expr, Expr::Function(call) if self.0.has_window_function(&call.name.to_string().to_lowercase()));
-        if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
