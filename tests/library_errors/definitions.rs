@@ -54,7 +54,7 @@ fn an_error_that_follows_from_another_is_left_out() {
 #[test]
 fn errors_of_datafusion_are_reworded() {
     for (select, words) in [
-        ("SELECT a FROM t WHERE a IN (SELECT a, b FROM t)", "write EXISTS"),
+        ("SELECT a FROM t WHERE a IN (SELECT a, b FROM t)", "write (a, b) IN"),
         ("SELECT INTERVAL '1:2:3' HOUR TO MINUTE FROM t", "HOUR TO MINUTE"),
         ("SELECT s COLLATE de FROM t", "(Collate) is not supported"),
         ("SELECT (r).lower(s) FROM t", "value['field']"),

@@ -225,7 +225,7 @@ fn starts_compound_query(parser: &Parser) -> bool {
         return false;
     }
     let next = token_after_query(parser);
-    let mut before = (0..parser.index() - 1).rev().map(|place| &parser.token_at(place).token);
+    let mut before = (0..parser.get_current_index()).rev().map(|place| &parser.token_at(place).token);
     let previous = before.find(|token| !matches!(token, Token::Whitespace(_)));
     is_one_of(next, &[Keyword::UNION, Keyword::EXCEPT, Keyword::INTERSECT, Keyword::LIMIT])
         // in `array_agg((SELECT …) ORDER BY x)` the ORDER BY is the aggregate's
