@@ -13,7 +13,7 @@ const NUMBER: &str = "highwater.probe";
 /// The hidden operator of [`required`].
 const REQUIRED: &str = "required";
 
-/// `name` with a `number`, which it has in the plan if it is an outer reference.
+/// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
     with_operator(name, &number.to_string())
 }
@@ -23,7 +23,7 @@ pub(crate) fn number_of(field: &Field) -> Option<usize> {
     field.metadata().get(NUMBER)?.parse().ok()
 }
 
-/// `name`, such that the error has its place if no scope resolves it. DataFusion's own has none in WHERE.
+/// Wraps `name` so that failing to resolve it gives an error with its span. DataFusion's own error has none in WHERE.
 pub(crate) fn required(name: &Ident) -> ast::Expr {
     with_operator(name, REQUIRED)
 }

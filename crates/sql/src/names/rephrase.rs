@@ -46,7 +46,7 @@ fn find_error(error: &DataFusionError) -> Option<Error> {
     }
 }
 
-/// The stem of the columns that `(a, b) IN (SELECT …)` is rewritten with. Advice does not list them.
+/// Prefix of the column aliases that the rewrite of a row-valued IN generates. Help texts do not show them.
 pub(crate) const ROW_VALUE: &str = "row value";
 
 /// A message, and advice if there is any.

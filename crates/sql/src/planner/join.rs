@@ -254,7 +254,7 @@ impl Planner<'_> {
         let (one, other) = (&self.steps[left.base], &self.steps[right.base]);
         let equal = match (&one.action, &other.action) {
             (Action::Transform(stages), Action::Transform(others)) => {
-                // random calls that were written separately look alike here
+                // distinct volatile calls have the same Debug text, but must not be merged
                 (self.settings.revision() < Revision::Third || !stages.iter().any(highwater_plan::is_volatile))
                     && one.inputs == other.inputs
                     && one.schema == other.schema

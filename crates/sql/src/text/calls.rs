@@ -54,7 +54,7 @@ pub(crate) fn function_call(name: Ident, args: Vec<Expr>) -> Expr {
     })
 }
 
-/// True if `expr` calls a function whose name, in lower case, `is_wanted`.
+/// True if `expr` contains a function call whose lower-case name satisfies `is_wanted`.
 pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
     walk(expr, &mut Calls(is_wanted)).is_break()
 }

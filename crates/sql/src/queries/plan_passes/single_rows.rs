@@ -65,7 +65,7 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
 fn value_for(subquery: &Subquery, outer: &DFSchema) -> Result<Option<Expr>> {
     let Some(AggregateQuery { base, values, conditions }) = liftable(subquery, outer)? else { return Ok(None) };
     let lift = |expr: &Expr| lift(expr, base, subquery, outer);
-    // the optimiser computes the value over no rows while it plans, and fails at `1 / count(*)`
+    // DataFusion's fix for the count bug constant-folds the value over empty input, so `1 / count(*)` would fail in planning
     let needs_lifting = |value: &&Expr| {
         !conditions.is_empty() || value.contains_outer() || has_subquery(value) || is_deferred(value, base.schema())
     };

@@ -74,7 +74,7 @@ fn name_column(key: &mut Expr, items: &[SelectItem]) {
     }
 }
 
-/// In `SELECT random() … ORDER BY random()` both are one value, as in PostgreSQL. So such a key becomes the ordinal of its column.
+/// Replaces a volatile sort key that is also in the select list by its ordinal, so that it is evaluated once, as in PostgreSQL.
 fn number_random_column(key: &mut Expr, items: &[SelectItem], catalog: &Catalog) {
     if has_call(key, &|name| catalog.is_random_function(name))
         && let Some(index) = items.iter().map_while(expression_of).position(|expr| expr == key)
@@ -83,7 +83,7 @@ fn number_random_column(key: &mut Expr, items: &[SelectItem], catalog: &Catalog)
     }
 }
 
-/// If `order` begins with `keys` in any order, or has only some of them, makes it begin with all of them in their order. DataFusion asks for that.
+/// Makes the DISTINCT ON `keys` a prefix of `order`, as DataFusion requires: permutes the keys, and appends missing ones to `order`.
 fn align(keys: &mut [Expr], order: &mut Vec<OrderByExpr>, items: &[SelectItem]) {
     let is_same = |key: &Expr, sort: &OrderByExpr| match (dereferenced(key, items), dereferenced(&sort.expr, items)) {
         (Expr::Identifier(name), Expr::CompoundIdentifier(path))

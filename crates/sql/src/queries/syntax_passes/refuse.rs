@@ -102,7 +102,10 @@ impl Visitor for SupportCheck<'_> {
         }
         if let Some(key) = ordinals::unresolved_ordinal(select).filter(|_| self.catalog.revision >= Revision::Third) {
             let error = Error::invalid(format!("position {key} is not among the listed columns of this SELECT"));
-            return ControlFlow::Break((error.help("name the column; those of a * are not counted here"), key.span()));
+            return ControlFlow::Break((
+                error.help("write the column's name in place of the number; a position cannot point at or past a *"),
+                key.span(),
+            ));
         }
         if let GroupByExpr::All(_) = &select.group_by {
             return unsupported(select, "GROUP BY ALL is", "name the columns");

@@ -1,4 +1,4 @@
-//! `(a, b) IN (SELECT x, y …)`, which DataFusion does not plan, becomes `EXISTS`.
+//! Rewrites a row-valued IN subquery, `(a, b) IN (SELECT x, y …)`, to a correlated `EXISTS`. DataFusion supports only one column.
 
 use crate::names::catalog::Catalog;
 use crate::names::rephrase::ROW_VALUE;
@@ -80,22 +80,24 @@ impl<'a> RowTest<'a> {
     fn refusal(&self, catalog: &Catalog) -> Option<Error> {
         if let Some(width) = width(&self.rows.body).filter(|width| *width != self.values.len()) {
             let error = format!("{} values are compared with the {width} columns of a query", self.values.len());
-            return Some(Error::invalid(error).help("select a column for each value"));
+            return Some(
+                Error::invalid(error).help("make the subquery select as many columns as there are values before IN"),
+            );
         }
         // the values are copied into subqueries, where these would be computed anew
         let cannot_move = |name: &str| catalog.has_window_function(name) || catalog.is_random_function(name);
         self.values.iter().any(|value| has_call(value, &cannot_move)).then(|| {
             Error::invalid("an aggregate, a window function or a random value in a row before IN is not yet supported")
-                .help("make it a column of a subquery in FROM")
+                .help("compute that value in a subquery in FROM, and use its column before IN")
         })
     }
 
-    /// A template that is true if a row equals the values.
+    /// An EXISTS template: the comparison with some row is TRUE.
     fn is_found(&self) -> String {
         self.exists(|column, value| format!("{column} = {value}"))
     }
 
-    /// A template that is true if a row differs from the values in NULLs at most.
+    /// An EXISTS template: the comparison with some row is TRUE or UNKNOWN.
     fn may_be_found(&self) -> String {
         self.exists(|column, value| format!("({column} = {value} OR {column} IS NULL OR {value} IS NULL)"))
     }
