@@ -75,7 +75,13 @@ impl Tls {
         let config = Arc::new(config.unwrap());
         let address = serve(move |socket| {
             prelude(socket)?;
-            ServerConnection::new(Arc::clone(&config)).unwrap().complete_io(socket).map(drop)
+            let mut connection = ServerConnection::new(Arc::clone(&config)).unwrap();
+            while connection.read_tls(socket)? > 0 && connection.process_new_packets().is_ok() {
+                connection.write_tls(socket)?;
+            }
+            // as over a network, the alert comes after the client's first request; Cassandra's driver loses an earlier one
+            thread::sleep(std::time::Duration::from_millis(200));
+            connection.write_tls(socket).map(drop)
         });
         Tls { address, pem: identity.cert.pem() }
     }
