@@ -11,11 +11,17 @@ static PASSWORD: LazyLock<Regex> = LazyLock::new(|| {
     let gap = r"(?:\s|/\*(?s:.*?)\*/|--.*)*";
     let quoted = r"'((?:[^']|'')*)";
     let within_jaas = r#"(?:password|[sS]ecret)\s*=\s*(?:\\"(.*?)\\"|"((?:[^"\\]|\\.)*)|''([^']+)'')"#.to_owned();
-    let in_sql = format!(r#"(?:{NAME}['"`]|(?i:password)){gap}={gap}{quoted}"#);
+    // a name without quotes may be a column that is compared with another
+    let option = format!(r#"(?:{NAME}['"`]|(?:,|(?i:WITH|OPTIONS){gap}\(){gap}[\w.-]*{NAME})"#);
+    let value = format!(
+        r#"(?:(?i:E)'((?:[^'\\]|''|\\.)*)|\$\$((?s:.*?))\$\$|(?i:U&|N)?{quoted}|"((?:[^"]|"")*)|`((?:[^`]|``)*)|([^\s,;)'"`]+))"#
+    );
+    let in_sql = format!("{option}{gap}={gap}{value}|(?i:password){gap}={gap}{quoted}");
     let in_yaml =
         format!(r#"{NAME}["']?[ \t]*:[ \t]*(?:{quoted}|"((?:[^"\\]|\\.)*)|([^\s,}}]+(?: +[^\s,}}#][^\s,}}]*)*))"#);
     let within_text = r#"password=([^\s;'"]+)|(?:user|host|dbname) ?=[^'\n]*password ?= ?([^\s;'"]+)"#.to_owned();
-    let in_url = r#"://[^\s:/@'"]*:((?:[^\s/'"]|'')+)@|https?://([^\s:/@'"]+)@"#.to_owned();
+    let in_url =
+        r#""[\w:+]+://[^\s:/@'"]*:([^\s/"]+)@|://[^\s:/@'"]*:((?:[^\s/'"]|'')+)@|https?://([^\s:/@'"]+)@"#.to_owned();
     let in_query = r#"[?&][\w-]*(?i:token|key|secret|sig|signature)=([^\s&'"{][^\s&'"]*)"#.to_owned();
     Regex::new(&[within_jaas, in_sql, in_yaml, within_text, in_url, in_query].join("|")).expect("it is a pattern")
 });
@@ -43,8 +49,7 @@ fn mask_yaml_blocks(text: &str) -> String {
     let mut lines = text.split_inclusive('\n').peekable();
     while let Some(line) = lines.next() {
         let option = YAML_OPTION.captures(line.trim_end());
-        let Some(option) =
-            option.filter(|found| !line[found[0].len()..].trim_start_matches(['\'', '"']).starts_with("${"))
+        let Some(option) = option.filter(|found| !is_reference(line[found[0].len()..].trim_start_matches(['\'', '"'])))
         else {
             masked.push_str(line);
             continue;
@@ -59,11 +64,16 @@ fn mask_yaml_blocks(text: &str) -> String {
     masked
 }
 
+/// True if `value` begins as a reference does, also one of an unknown kind.
+fn is_reference(value: &str) -> bool {
+    value.strip_prefix("${").is_some_and(|rest| rest.trim_start_matches(char::is_alphabetic).starts_with(':'))
+}
+
 fn replace_passwords(text: &str, replacement: fn(&str) -> String) -> String {
     let mut hidden = String::new();
     let mut end = 0;
     let passwords = PASSWORD.captures_iter(text).filter_map(|found| found.iter().skip(1).flatten().next());
-    for password in passwords.filter(|password| !password.as_str().starts_with("${")) {
+    for password in passwords.filter(|password| !is_reference(password.as_str())) {
         hidden.push_str(&text[end..password.start()]);
         hidden.push_str(&replacement(password.as_str()));
         end = password.end();
@@ -105,6 +115,10 @@ mod tests {
             "'url' = 'host=db user=u password = hunter dbname=stays'",
             "'url' = 'https://hunter@stays/x?page=1&api_key=hunter'",
             "'url' = 'redis://u:a''hunter@stays'",
+            "'password' = \"a\"\"hunter\", 's3.secret-key' = `a hunter`, x = 'stays'",
+            "('password' = hunter, password = 1hunter, s3.secret-key = 'hunter', 'token' = U&'a hunter') stays",
+            "WITH (token = E'a\\' hunter', secret = $$a hunter$$, 'password' = '${x}hunter') WHERE (token = stays)",
+            "'url' = \"mysql://u:a'hunter@stays\"",
             "password : ab,hunter\nuser: stays",
             "  - s3.secret-key: >- # c\r\n      a\r\n\r\n      hunter\r\n    user: stays",
             "  password: # c\n    hunter\n  other.password: '${env:stays}'",
