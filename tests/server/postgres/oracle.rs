@@ -237,7 +237,12 @@ async fn copy_gives_the_same_bytes() {
     for sql in sources.iter().flat_map(|source| options.map(|options| format!("COPY {source} TO STDOUT {options}"))) {
         assert_eq!(copied(&ours, &sql).await, copied(&theirs, &sql).await, "{sql}");
     }
-    for sql in ["COPY totals TO STDOUT", "COPY public.orders (customer, id) TO STDOUT CSV", "COPY nothing TO STDOUT"] {
+    for sql in [
+        "COPY totals TO STDOUT",
+        "COPY (TABLE totals) TO STDOUT",
+        "COPY public.orders (customer, id) TO STDOUT CSV",
+        "COPY nothing TO STDOUT",
+    ] {
         let sorted = async |client| copied(client, sql).await.map(std::collections::BTreeSet::from_iter);
         assert_eq!(sorted(&ours).await, sorted(&theirs).await, "{sql}");
     }

@@ -17,7 +17,10 @@ impl Words<'_> {
     /// Reads what follows the token `copy`: the format, and the query that gives the rows.
     pub(super) fn copy(&mut self, copy: &TokenWithSpan) -> Result<(CopyFormat, Vec<TokenWithSpan>)> {
         let query = match self.parenthesized()? {
-            Some(query) => query.0.to_vec(),
+            Some(mut query) => {
+                let select = if query.take("table") { query.query_of_table(copy)? } else { Vec::new() };
+                [&select, query.0].concat()
+            }
             None => self.query_of_table(copy)?,
         };
         if self.take("from") {
