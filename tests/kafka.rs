@@ -113,6 +113,7 @@ fn suite(bootstrap: &str) {
             ("bounded", a_bounded_read_gives_every_partition_once),
             ("start modes", reading_starts_where_it_is_told),
             ("unbounded", an_unbounded_read_goes_on_and_knows_when_it_has_caught_up),
+            ("aborted", a_topic_with_only_aborted_records_has_no_rows),
             ("transactions", aborted_records_are_skipped_and_markers_do_not_hang_a_bounded_read),
             ("open transaction", an_open_transaction_blocks_and_is_not_idle),
             ("compressed", every_compression_is_read),
@@ -442,6 +443,25 @@ fn aborted_records_are_skipped_and_markers_do_not_hang_a_bounded_read(bootstrap:
         ("scan.bounded.specific-offsets", "partition:0,offset:2"),
     ];
     assert_eq!(read_all(&source(bootstrap, &topic, &markers)), [[""; 0]]);
+}
+
+fn a_topic_with_only_aborted_records_has_no_rows(bootstrap: &str) {
+    let topic = create_topic(bootstrap, "aborted", 3);
+    let sink = KafkaSink::new(&lines(bootstrap, &topic, &[])).unwrap();
+    let has_rows = || sink.has_rows(&context()).unwrap();
+    let writer = transactional(bootstrap);
+    let begin = |partitions: &[i32]| {
+        writer.begin_transaction().unwrap();
+        partitions.iter().for_each(|partition| produce(&writer, &topic, *partition, [(Some("a".as_bytes()), 0)]));
+    };
+    begin(&[0, 1]);
+    assert!(has_rows(), "an open transaction may still be committed");
+    writer.abort_transaction(PATIENCE).unwrap();
+    eventually("the abort shows", || !has_rows());
+    begin(&[1]);
+    writer.commit_transaction(PATIENCE).unwrap();
+    eventually("the commit shows", || sink.open_transactions(&context()).unwrap().is_empty());
+    assert!(has_rows());
 }
 
 fn an_open_transaction_blocks_and_is_not_idle(bootstrap: &str) {

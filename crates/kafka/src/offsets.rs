@@ -8,6 +8,9 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The place of the first open transaction in each partition of `topic` that has one: there the last stable offset is below the high watermark.
 pub(crate) fn open_transactions(topic: &str, connection: &Connection, context: &Context) -> Result<Vec<String>> {
@@ -18,11 +21,51 @@ pub(crate) fn open_transactions(topic: &str, connection: &Connection, context: &
     Ok(open.map(|(partition, offset)| format!("topic \"{topic}\", partition {partition}, offset {offset}")).collect())
 }
 
-/// True if `topic` exists, and one of its partitions ends after its beginning.
+/// True if `topic` has a committed record, or may have one in or behind an open transaction. Aborted records and commit markers take
+/// offsets, too, so the topic is read up to its first record.
 pub(crate) fn has_records(topic: &str, connection: &Connection, context: &Context) -> Result<bool> {
-    let ends = offsets(topic, Offset::End, "read_uncommitted", connection, context)?;
+    let mut unread = offsets(topic, Offset::End, "read_uncommitted", connection, context)?;
     let beginnings = offsets(topic, Offset::Beginning, "read_uncommitted", connection, context)?;
-    Ok(beginnings.iter().any(|(partition, beginning)| ends.get(partition).is_some_and(|end| end > beginning)))
+    unread.retain(|partition, end| beginnings.get(partition).is_some_and(|beginning| beginning < end));
+    if unread.is_empty() {
+        return Ok(false);
+    }
+    if !open_transactions(topic, connection, context)?.is_empty() {
+        return Ok(true);
+    }
+    let failed = |error: KafkaError| Error::unavailable(format!("topic \"{topic}\" cannot be read: {error}"));
+    let consumer = committed_reader(connection, context)?;
+    let mut assignment = TopicPartitionList::new();
+    for partition in unread.keys() {
+        assignment.add_partition_offset(topic, *partition, Offset::Beginning).map_err(failed)?;
+    }
+    consumer.assign(&assignment).map_err(failed)?;
+    let deadline = context.clock.monotonic() + REQUEST_TIMEOUT;
+    while !unread.is_empty() && context.clock.monotonic() < deadline {
+        match consumer.poll(POLL_TIMEOUT) {
+            Some(Err(KafkaError::PartitionEOF(partition))) => _ = unread.remove(&partition),
+            // a topic that cannot be read, as by a user who may only write, is not known to be empty
+            Some(Ok(_) | Err(_)) => break,
+            None => {}
+        }
+    }
+    Ok(!unread.is_empty())
+}
+
+/// A consumer of committed records that reports the end of each partition.
+pub(crate) fn committed_reader(connection: &Connection, context: &Context) -> Result<BaseConsumer<ClientMonitor>> {
+    let settings = [
+        // `assign` needs a group, though this client never commits offsets
+        ("group.id", "highwater"),
+        ("enable.auto.commit", "false"),
+        ("enable.auto.offset.store", "false"),
+        ("auto.offset.reset", "error"),
+        ("enable.partition.eof", "true"),
+        ("isolation.level", "read_committed"),
+        ("fetch.queue.backoff.ms", "10"),
+        ("fetch.wait.max.ms", "50"),
+    ];
+    connection.client(context, &settings)?.create_with_context(connection.monitor(context)).map_err(not_created)
 }
 
 /// The offset at `place` in each partition, for a reader with this isolation level.

@@ -8,18 +8,19 @@
 //! The topic is read up to the *high watermark*, which includes aborted and open records. As long as the last stable offset
 //! is behind it, another client's open transaction may hide a committed marker.
 
-use crate::client::{ClientMonitor, ClusterClient, Presence, not_created, refused};
+use crate::client::{ClusterClient, Presence, refused};
 use crate::config::Connection;
 use crate::consume::{PartitionQueue, QueueItem};
 use crate::create::Creation;
 use crate::ids::TopicId;
+use crate::offsets::committed_reader;
 use crate::settings::settings_of;
 use crate::topics::topic_name;
 use highwater_connector::{Context, OptionSpec, Options, Preset, ShardName, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, PollInterval};
 use rdkafka::client::ClientContext;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
 use serde::{Deserialize, Serialize};
@@ -163,7 +164,7 @@ impl Progress<'_> {
         if low >= bound {
             return Ok(None);
         }
-        let consumer = Arc::new(self.consumer()?);
+        let consumer = Arc::new(committed_reader(self.connection, self.context)?);
         let wrong = |reason: String| Error::internal(format!("librdkafka cannot read it: {reason}"));
         let mut queue =
             PartitionQueue::new(&consumer, topic, partition).ok_or_else(|| wrong("no such partition".into()))?;
@@ -218,24 +219,6 @@ impl Progress<'_> {
             }
         }
         Ok(last)
-    }
-
-    fn consumer(&self) -> Result<BaseConsumer<ClientMonitor>> {
-        let config = self.connection.client(
-            self.context,
-            &[
-                // `assign` needs a group, though this client never commits offsets
-                ("group.id", "highwater"),
-                ("enable.auto.commit", "false"),
-                ("enable.auto.offset.store", "false"),
-                ("auto.offset.reset", "error"),
-                ("enable.partition.eof", "true"),
-                ("isolation.level", "read_committed"),
-                ("fetch.queue.backoff.ms", "10"),
-                ("fetch.wait.max.ms", "50"),
-            ],
-        )?;
-        config.create_with_context(self.connection.monitor(self.context)).map_err(not_created)
     }
 }
 
