@@ -3,6 +3,7 @@
 use super::{COPY, Machine};
 use serde_json::Value;
 use std::fs;
+use std::io::Write;
 
 #[test]
 fn a_name_stands_for_the_file_and_the_store() {
@@ -52,4 +53,16 @@ fn a_query_prints_values_as_they_are() {
         Some(machine.ask(&["query", "job", "SELECT * FROM v"])).filter(|shown| shown.lines().count() == 2)
     });
     assert!(shown.contains("123456789012345678901.23") && !shown.contains('\u{1b}'), "{shown}");
+}
+
+#[test]
+fn a_pipeline_that_has_failed_is_removed_with_its_state() {
+    let machine = Machine::new(&[]);
+    machine.append(0..10);
+    machine.submit("copy", COPY, &["--wait"]);
+    machine.wait_for_copies(10);
+    let mut input = fs::OpenOptions::new().append(true).open(machine.path("in.jsonl")).unwrap();
+    input.write_all(b"no JSON\n").unwrap();
+    machine.wait_for_status("copy", "failed");
+    assert!(machine.ask(&["rm", "copy", "--drop-state"]).contains("the state in"));
 }

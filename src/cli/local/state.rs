@@ -89,6 +89,9 @@ struct RmArguments {
     /// Remove all checkpoints and savepoints of the pipeline of FILE or NAME, and drop its replication slots and publications
     #[arg(long, conflicts_with_all = ["savepoint", "pipeline"])]
     all: bool,
+    /// The server that runs this command has seen its attempts end. One that has failed leaves no record of that in the store
+    #[arg(long, hide = true, requires = "all")]
+    attempts_ended: bool,
 }
 
 /// Runs the subcommand.
@@ -291,7 +294,7 @@ fn ls_json(store: &Store, log: &Log, lines: &[Line]) -> Value {
 }
 
 fn rm(arguments: &RmArguments, connectors: &dyn Connectors) -> Result<()> {
-    let Some(name) = &arguments.savepoint else { return rm_all(&arguments.place, connectors) };
+    let Some(name) = &arguments.savepoint else { return rm_all(arguments, connectors) };
     let store = arguments.place.open(connectors)?;
     savepoint::remove(&store, &mut Log::read(&store)?, name)?;
     match arguments.place.wants_json() {
@@ -300,7 +303,7 @@ fn rm(arguments: &RmArguments, connectors: &dyn Connectors) -> Result<()> {
     }
 }
 
-fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
+fn rm_all(RmArguments { place, attempts_ended, .. }: &RmArguments, connectors: &dyn Connectors) -> Result<()> {
     if !Path::new(&place.place).is_file() {
         return Err(Error::invalid(format!("'{}' is not a pipeline", place.place))
             .help("--all needs the pipeline's file, which says how to reach its sources"));
@@ -308,8 +311,10 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
     let definition = Definition { file: PathBuf::from(&place.place), set: place.set.clone() };
     let planned = definition.planned(connectors)?;
     let (store, log) = definition.stored(&planned)?;
-    if let Some(run) =
-        log.running().filter(|run| run.host != host() || start_ticks(run.process) == Some(run.start_ticks))
+    let has_ended = *attempts_ended && matches!(log.newest_start(), Some(Record::Start { attempt: Some(_), .. }));
+    if !has_ended
+        && let Some(run) =
+            log.running().filter(|run| run.host != host() || start_ticks(run.process) == Some(run.start_ticks))
     {
         return Err(Error::invalid(format!("the pipeline has not stopped: process {} on {}", run.process, run.host))
             .help("stop it with `highwater stop`; if it died on another host, remove its state from there"));

@@ -92,7 +92,7 @@ impl Server {
                 .help(format!("stop it with `highwater stop {pipeline}`")));
         }
         let (definition, draft) = self.submitted(pipeline, None)?;
-        let job = Job { read_only: false, ..Job::planning(&["state", "rm", "--all", "--json"]) };
+        let job = Job { read_only: false, ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--json"]) };
         let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
         log_audit(caller, pipeline, "remove state");
         Ok(removed)
