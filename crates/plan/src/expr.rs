@@ -67,6 +67,9 @@ pub const UNSHOWN: [&str; 4] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT, NULLABLE];
 /// The name of the function that fails for the second row of a key, for `ON CONFLICT DO ERROR`.
 pub const IS_ONLY_ROW: &str = "is_only_row";
 
+/// The name of the function that fails for a scalar subquery with several rows.
+pub const SINGLE_VALUE: &str = "single value";
+
 /// A compiled expression: it computes one column from a batch, with a value for each row.
 #[derive(Debug, Clone)]
 pub struct Expr(Arc<dyn PhysicalExpr>);
@@ -182,6 +185,13 @@ impl Expr {
     pub fn collect_columns(&self, found: &mut Vec<usize>) {
         found.extend(self.as_column());
         self.0.children().into_iter().for_each(|part| Expr(Arc::clone(part)).collect_columns(found));
+    }
+
+    /// The digests of the code of the functions in this expression, as far as they have one.
+    pub(crate) fn code_digests(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        deep::with_stack(&self.0, || self.collect_digests(&mut found));
+        found.into_iter().map(|(_, digest)| digest.to_string()).collect()
     }
 
     /// Adds the name and digest of each function in this expression that has a digest, in order.
@@ -517,6 +527,13 @@ impl AggregateCall {
         }
         Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
     }
+
+    /// As [`Expr::code_digests`], for the aggregate, its arguments and its filter.
+    pub(crate) fn code_digests(&self) -> Vec<String> {
+        let own = self.function.fun().inner().downcast_ref::<AggregateFunction>().and_then(AggregateFunction::digest);
+        let of_arguments = self.arguments.iter().chain(&self.filter).flat_map(Expr::code_digests);
+        of_arguments.chain(own.map(|digest| blake3::Hash::from(digest).to_string())).collect()
+    }
 }
 
 impl fmt::Display for AggregateCall {
@@ -545,7 +562,8 @@ impl fmt::Display for AggregateCall {
         }
         f.write_str(")")?;
         let own = self.function.fun().inner().downcast_ref::<AggregateFunction>();
-        if let Some(digest) = own.and_then(AggregateFunction::digest).filter(|_| exact) {
+        // the state of an external aggregate has a declared type, so it outlives a change of the code
+        if let Some(digest) = own.and_then(AggregateFunction::digest).filter(|_| exact && !self.is_external()) {
             write!(f, " [{}]", blake3::Hash::from(digest))?;
         }
         match &self.filter {

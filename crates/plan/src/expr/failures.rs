@@ -7,7 +7,7 @@ use super::function::VALUE_OF;
 use super::guards::{COALESCE, TRUE_OR_FAILING};
 use super::negation::Negation;
 use super::tree::Tree;
-use super::{Expr, IS_ONLY_ROW, NORMALIZED, NULLABLE, UNSHOWN, deep, from_datafusion, literal_text};
+use super::{Expr, IS_ONLY_ROW, NORMALIZED, NULLABLE, SINGLE_VALUE, UNSHOWN, deep, from_datafusion, literal_text};
 use arrow::array::new_null_array;
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, FieldRef, Schema};
@@ -52,9 +52,12 @@ impl Expr {
     ) -> Result<T> {
         evaluation(batch).map_err(|error| {
             // an external function names its row itself, and a search would repeat its effects and its timeout
-            let names_row =
-                self.calls_external() || self.find_call(|call| (call.name() == VALUE_OF).then_some(())).is_some();
-            if matches!(error.find_root(), DataFusionError::External(_)) && names_row {
+            let names_row = self.calls_external();
+            // the planner's own checks say all in their errors, and their arguments would tell a user nothing
+            let is_check = self
+                .find_call(|call| [VALUE_OF, IS_ONLY_ROW, SINGLE_VALUE].contains(&call.name()).then_some(()))
+                .is_some();
+            if matches!(error.find_root(), DataFusionError::External(_)) && (names_row || is_check) {
                 return from_datafusion(error);
             }
             let first = first_failure(batch, |rows| evaluation(rows).map(drop));

@@ -50,6 +50,11 @@ impl OverCall {
         OverCall { arguments, filter, ..self }
     }
 
+    /// As [`Expr::code_digests`], for the arguments and the filter.
+    pub(crate) fn code_digests(&self) -> impl Iterator<Item = String> {
+        self.arguments.iter().chain(&self.filter).flat_map(Expr::code_digests)
+    }
+
     /// True if an argument or the filter is more than a column or a literal.
     pub(crate) fn computes_arguments(&self) -> bool {
         self.arguments.iter().chain(&self.filter).any(Expr::computes)

@@ -24,6 +24,7 @@ mod quantified;
 pub(crate) mod random_queries;
 pub(crate) mod row_casts;
 mod single_rows;
+mod single_values;
 mod subqueries;
 mod subquery_exprs;
 mod volatile_calls;
@@ -122,10 +123,12 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
     let has_correlation = has_expression(&plan, Expr::contains_outer);
-    // Before the passes that hide how many rows a scalar subquery has.
+    // Before the passes that move outer references.
     if has_correlation {
         decorrelate::refuse_unsupported(&plan, catalog.revision)?;
     }
+    // A scalar subquery that may have several rows counts them. Before the passes that hide how many it has.
+    let plan = if catalog.revision < Revision::Third { plan } else { single_values::check_row_counts(plan)? };
     let decorrelates = has_correlation && catalog.revision >= Revision::Third;
     // HAVING and projections of a LATERAL aggregate are pulled above the join.
     let plan = if decorrelates { lateral_aggregates::lift_lateral_aggregates(plan)? } else { plan };

@@ -11,6 +11,7 @@ mod group_windows;
 mod matched_queries;
 mod named_windows;
 mod ordinals;
+mod outer_using;
 pub(crate) mod refuse;
 mod relation_names;
 mod row_lists;
@@ -36,6 +37,10 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     clock::replace_clock_calls(query, catalog.revision);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
     named_windows::inline_named_windows(query);
+    // USING in a RIGHT or FULL JOIN becomes ON. Before the passes that copy columns of the select list, or wrap relations.
+    if catalog.revision >= Revision::Third {
+        outer_using::rewrite_outer_using(query);
+    }
     // Ordinals in DISTINCT ON and grouping sets become their columns. Before the passes that look for expressions among these keys.
     if catalog.revision >= Revision::Third {
         ordinals::resolve_ordinals(query, catalog);

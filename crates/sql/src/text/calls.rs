@@ -1,11 +1,10 @@
 //! Calls in sqlparser's trees, those of hidden functions included.
 
-use super::walk::walk;
+use super::walk::has_expr;
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, Visitor,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
 };
 use sqlparser::tokenizer::Span;
-use std::ops::ControlFlow;
 
 /// The prefix of hidden functions' names. No name in a text can have it, not even a quoted one.
 pub(crate) const HIDDEN: &str = "\0";
@@ -54,18 +53,12 @@ pub(crate) fn function_call(name: Ident, args: Vec<Expr>) -> Expr {
     })
 }
 
-/// True if `expr` contains a function call whose lower-case name satisfies `is_wanted`.
-pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
-    walk(expr, &mut Calls(is_wanted)).is_break()
+/// True if `expr` is a function call whose lower-case name satisfies `is_wanted`.
+pub(crate) fn is_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    matches!(expr, Expr::Function(call) if is_wanted(&call.name.to_string().to_lowercase()))
 }
 
-struct Calls<'a>(&'a dyn Fn(&str) -> bool);
-
-impl Visitor for Calls<'_> {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-        let is_found = matches!(expr, Expr::Function(call) if self.0(&call.name.to_string().to_lowercase()));
-        if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
+/// True if `expr` contains such a call.
+pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    has_expr(expr, &|part| is_call(part, is_wanted))
 }

@@ -59,3 +59,18 @@ forward! {
     pre_visit_expr post_visit_expr Expr;
     pre_visit_value post_visit_value ValueWithSpan;
 }
+
+/// True if an expression in `tree` satisfies `is_wanted`.
+pub(crate) fn has_expr(tree: &impl Visit, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
+    walk(tree, &mut Search(is_wanted)).is_break()
+}
+
+struct Search<'a>(&'a dyn Fn(&Expr) -> bool);
+
+impl Visitor for Search<'_> {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        if self.0(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}

@@ -33,11 +33,13 @@ use domain::{Domain, Names};
 use forms::Usage;
 use highwater_functions::volatile::{calls_external, has_part, has_random_values};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
-use outer_columns::{is_lateral, outer_columns};
+use outer_columns::is_lateral;
 use push_down::{copies_of_rows, named_as, push_down};
 use std::sync::Arc;
 
 pub(super) use barrier::remove_barriers;
+pub(super) use forms::conditions_in;
+pub(super) use outer_columns::outer_columns;
 pub(crate) use outer_columns::sees_left_side;
 pub(super) use outer_types::retype_outer_references;
 pub(super) use refusals::{refuse_lost_columns, refuse_unsupported, skip_row_count_check};

@@ -4,6 +4,7 @@
 //! with itself. Its plan does not tell `id` from `outer.id`. So a query that may have such a name is planned once more, with a probe that
 //! numbers the unqualified ones.
 
+use super::using_joins::names_in_path;
 use crate::names::probes::{number_of, numbered, required};
 use crate::names::{error_texts, rephrase};
 use crate::queries::plan_passes::sees_left_side;
@@ -15,9 +16,7 @@ use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_functions::volatile::has_expression;
 use highwater_plan::expr::tree::Tree;
-use sqlparser::ast::{
-    self, AccessExpr, Distinct, Ident, OrderByExpr, OrderByKind, Query, SetExpr, Spanned, TableFactor, VisitorMut,
-};
+use sqlparser::ast::{self, Distinct, Ident, OrderByExpr, OrderByKind, Query, SetExpr, TableFactor, VisitorMut};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -165,7 +164,7 @@ struct Names<'a, 'b> {
     /// For each query and relation around the place of the walk: true if names in it are replaced. Those in the arguments of a
     /// table function are read as they are written.
     are_columns: Vec<bool>,
-    /// The spans of the names in paths such as `t.list[1]`. The parser makes them identifiers, but they are qualified.
+    /// The places of the [names in paths](names_in_path).
     in_paths: Vec<Span>,
 }
 
@@ -193,13 +192,7 @@ impl VisitorMut for Names<'_, '_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<DataFusionError> {
-        if let ast::Expr::CompoundFieldAccess { root, access_chain } = expr {
-            let fields = access_chain
-                .iter()
-                .filter_map(|access| if let AccessExpr::Dot(field) = access { Some(field) } else { None });
-            let table = Some(root.as_ref()).filter(|_| matches!(access_chain.first(), Some(AccessExpr::Dot(_))));
-            self.in_paths.extend(fields.chain(table).map(Spanned::span));
-        }
+        self.in_paths.extend(names_in_path(expr));
         ControlFlow::Continue(())
     }
 

@@ -1,7 +1,7 @@
 //! Distinguishes `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
 
 use crate::names::catalog::Catalog;
-use crate::text::calls::{call, hidden};
+use crate::text::calls::{call, hidden, is_call};
 use crate::text::walk::walk_mut;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -51,7 +51,7 @@ struct Labels<'a> {
 
 impl Labels<'_> {
     fn is_aggregate(&self, expr: &Expr) -> bool {
-        matches!(expr, Expr::Function(call) if self.catalog.has_window_function(&call.name.to_string().to_lowercase()))
+        is_call(expr, &|name| self.catalog.has_window_function(name))
     }
 }
 

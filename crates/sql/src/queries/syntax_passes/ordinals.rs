@@ -58,9 +58,16 @@ impl VisitorMut for Resolver<'_> {
         let items = &select.projection;
         if let Some(Distinct::On(keys)) = &mut select.distinct {
             order.iter_mut().for_each(|sort| name_column(&mut sort.expr, items));
-            align(keys, order, items);
+            make_keys_a_prefix(keys, order, items);
         } else {
-            order.iter_mut().for_each(|sort| number_random_column(&mut sort.expr, items, self.0));
+            // a random value is to be drawn once, as in PostgreSQL; DISTINCT lacks the columns to compute any value again
+            let is_distinct = matches!(select.distinct, Some(Distinct::Distinct));
+            let is_computed_once = |key: &Expr| match key {
+                Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => false,
+                _ => is_distinct || has_call(key, &|name| self.0.is_random_function(name)),
+            };
+            let keys = order.iter_mut().map(|sort| &mut sort.expr).filter(|key| is_computed_once(key));
+            keys.for_each(|key| sort_by_selected_value(key, items));
         }
         ControlFlow::Continue(())
     }
@@ -74,17 +81,15 @@ fn name_column(key: &mut Expr, items: &[SelectItem]) {
     }
 }
 
-/// Replaces a volatile sort key that is also in the select list by its ordinal, so that it is evaluated once, as in PostgreSQL.
-fn number_random_column(key: &mut Expr, items: &[SelectItem], catalog: &Catalog) {
-    if has_call(key, &|name| catalog.is_random_function(name))
-        && let Some(index) = items.iter().map_while(expression_of).position(|expr| expr == key)
-    {
+/// Replaces a sort key that is also in the select list by its ordinal.
+fn sort_by_selected_value(key: &mut Expr, items: &[SelectItem]) {
+    if let Some(index) = items.iter().map_while(expression_of).position(|expr| expr == key) {
         *key = Expr::Value(Value::Number((index + 1).to_string(), false).with_span(key.span()));
     }
 }
 
 /// Makes the DISTINCT ON `keys` a prefix of `order`, as DataFusion requires: permutes the keys, and appends missing ones to `order`.
-fn align(keys: &mut [Expr], order: &mut Vec<OrderByExpr>, items: &[SelectItem]) {
+fn make_keys_a_prefix(keys: &mut [Expr], order: &mut Vec<OrderByExpr>, items: &[SelectItem]) {
     let is_same = |key: &Expr, sort: &OrderByExpr| match (dereferenced(key, items), dereferenced(&sort.expr, items)) {
         (Expr::Identifier(name), Expr::CompoundIdentifier(path))
         | (Expr::CompoundIdentifier(path), Expr::Identifier(name)) => path.last() == Some(name),

@@ -1,6 +1,6 @@
 //! Refuses syntax that is not supported, before planning: by name, with its place and a reason.
 
-use super::{group_windows, ordinals, row_lists};
+use super::{group_windows, ordinals, outer_using, row_lists};
 use crate::names::catalog::Catalog;
 use crate::names::temporal;
 use crate::text::calls;
@@ -70,15 +70,9 @@ impl Visitor for SupportCheck<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> Found {
-        // DataFusion returns the left side's column, which is NULL for rows of the right side without a match
-        for join in select.from.iter().flat_map(|table| &table.joins) {
-            if let JoinOperator::Right(by) | JoinOperator::RightOuter(by) | JoinOperator::FullOuter(by) =
-                &join.join_operator
-                && matches!(by, JoinConstraint::Using(_) | JoinConstraint::Natural)
-            {
-                let help = "write ON a.key = b.key, and coalesce(a.key, b.key) for the column of both";
-                return unsupported(&join.relation, "USING or NATURAL in a RIGHT or FULL JOIN is", help);
-            }
+        if let Some(join) = outer_using::outer_join_by_names(select) {
+            let help = "write ON a.key = b.key, and coalesce(a.key, b.key) for the column of both";
+            return unsupported(&join.relation, "this form of USING or NATURAL in a RIGHT or FULL JOIN is", help);
         }
         let asof = |join: &&Join| matches!(join.join_operator, JoinOperator::AsOf { .. });
         if let Some(join) = select.from.iter().flat_map(|table| &table.joins).find(asof) {

@@ -9,10 +9,11 @@ use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Result, plan_datafusion_err};
 use datafusion_expr::logical_plan::LogicalPlan;
 use sqlparser::ast::{
-    ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, TableFactor, Visitor, VisitorMut, WildcardAdditionalOptions,
+    AccessExpr, ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query, Select,
+    SelectItem, SelectItemQualifiedWildcardKind, Spanned, TableFactor, VisitMut, Visitor, VisitorMut,
+    WildcardAdditionalOptions,
 };
-use sqlparser::tokenizer::Location;
+use sqlparser::tokenizer::{Location, Span};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
 use std::ops::ControlFlow;
@@ -114,11 +115,7 @@ impl Expansion {
     }
 
     fn wildcards(&self, select: &Select) -> Option<Vec<SelectItem>> {
-        let wildcard = |relation: &TableFactor, merged: Vec<ObjectName>| {
-            let table = SelectItemQualifiedWildcardKind::ObjectName(vec![name_of(relation)?.clone()].into());
-            let opt_exclude = (!merged.is_empty()).then_some(ExcludeSelectItem::Multiple(merged));
-            Some(SelectItem::QualifiedWildcard(table, WildcardAdditionalOptions { opt_exclude, ..Default::default() }))
-        };
+        let wildcard = |relation: &TableFactor, merged| Some(wildcard_without(name_of(relation)?, merged));
         let mut items = Vec::new();
         for table in &select.from {
             items.push(wildcard(&table.relation, Vec::new())?);
@@ -128,6 +125,13 @@ impl Expansion {
         }
         Some(items)
     }
+}
+
+/// `table.*` without the `excluded` columns.
+pub(super) fn wildcard_without(table: &Ident, excluded: Vec<ObjectName>) -> SelectItem {
+    let table = SelectItemQualifiedWildcardKind::ObjectName(vec![table.clone()].into());
+    let opt_exclude = (!excluded.is_empty()).then_some(ExcludeSelectItem::Multiple(excluded));
+    SelectItem::QualifiedWildcard(table, WildcardAdditionalOptions { opt_exclude, ..Default::default() })
 }
 
 impl VisitorMut for Expansion {
@@ -177,13 +181,23 @@ impl VisitorMut for Selects {
     type Break = ();
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let Selects { scope, has_changed } = self;
-        let mut qualifier = Qualifier { tables: tables_of_merged(select), scope: *scope, depth: 0, has_changed };
+        let tables = tables_of_merged(select);
+        let scope = self.scope;
+        let qualify = &mut |name: &Ident, is_nested: bool| {
+            let is_in_scope = match scope {
+                Scope::Where | Scope::Select => !is_nested,
+                Scope::NameAt(place) => name.span.start == place,
+            };
+            let table = tables.get(&normal(name)).filter(|_| is_in_scope)?;
+            self.has_changed = true;
+            Some(Expr::CompoundIdentifier(vec![Ident { span: name.span, ..table.clone() }, name.clone()]))
+        };
         match scope {
-            _ if qualifier.tables.is_empty() => ControlFlow::Continue(()),
-            Scope::Where => select.selection.iter_mut().try_for_each(|condition| walk_mut(condition, &mut qualifier)),
-            Scope::Select | Scope::NameAt(_) => walk_mut(select, &mut qualifier),
+            _ if tables.is_empty() => {}
+            Scope::Where => replace_columns(&mut select.selection, qualify),
+            Scope::Select | Scope::NameAt(_) => replace_columns(select, qualify),
         }
+        ControlFlow::Continue(())
     }
 }
 
@@ -206,15 +220,23 @@ fn tables_of_merged(select: &Select) -> BTreeMap<String, Ident> {
     tables
 }
 
-struct Qualifier<'a> {
-    tables: BTreeMap<String, Ident>,
-    scope: Scope,
-    /// The number of subqueries and relations around the place of the walk. They have names of their own.
-    depth: usize,
-    has_changed: &'a mut bool,
+/// Gets an unqualified name and whether it is in a subquery or a relation, which have names of their own. Returns its replacement.
+type Replace<'a> = &'a mut dyn FnMut(&Ident, bool) -> Option<Expr>;
+
+/// Applies `replace` to the unqualified names in `tree`.
+pub(super) fn replace_columns(tree: &mut impl VisitMut, replace: Replace) {
+    let _ = walk_mut(tree, &mut Columns { replace, depth: 0, in_paths: Vec::new() });
 }
 
-impl VisitorMut for Qualifier<'_> {
+struct Columns<'a> {
+    replace: Replace<'a>,
+    /// The number of subqueries and relations around the place of the walk.
+    depth: usize,
+    /// The places of the [names in paths](names_in_path).
+    in_paths: Vec<Span>,
+}
+
+impl VisitorMut for Columns<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
@@ -237,18 +259,27 @@ impl VisitorMut for Qualifier<'_> {
         ControlFlow::Continue(())
     }
 
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.in_paths.extend(names_in_path(expr));
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let is_in_scope = |name: &Ident| match self.scope {
-            Scope::Where | Scope::Select => self.depth == 0,
-            Scope::NameAt(place) => name.span.start == place,
-        };
         if let Expr::Identifier(name) = &*expr
-            && is_in_scope(name)
-            && let Some(table) = self.tables.get(&normal(name))
+            && !self.in_paths.contains(&name.span)
+            && let Some(replacement) = (self.replace)(name, self.depth > 0)
         {
-            *expr = Expr::CompoundIdentifier(vec![Ident { span: name.span, ..table.clone() }, name.clone()]);
-            *self.has_changed = true;
+            *expr = replacement;
         }
         ControlFlow::Continue(())
     }
+}
+
+/// The places of the names in `expr`, if it is a path such as `t.list[1].id`. The parser makes them identifiers, but they are qualified.
+pub(super) fn names_in_path(expr: &Expr) -> Vec<Span> {
+    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return Vec::new() };
+    let fields =
+        access_chain.iter().filter_map(|access| if let AccessExpr::Dot(field) = access { Some(field) } else { None });
+    let table = Some(root.as_ref()).filter(|_| matches!(access_chain.first(), Some(AccessExpr::Dot(_))));
+    fields.chain(table).map(Spanned::span).collect()
 }

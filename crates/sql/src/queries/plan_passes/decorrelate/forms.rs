@@ -120,7 +120,7 @@ pub(super) fn correlated_parts(filter: &Filter) -> impl Iterator<Item = &Expr> {
 }
 
 /// The correlated conditions in the filters and joins of `plan`. Those of nested subqueries are on rows of their own.
-pub(super) fn conditions_in(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
+pub(crate) fn conditions_in(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
     let mut conditions = Vec::new();
     plan.apply(|node| {
         if let LogicalPlan::Filter(Filter { predicate, .. }) | LogicalPlan::Join(Join { filter: Some(predicate), .. }) =

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) type Bindings = [(Column, Expr)];
 
 /// The columns of enclosing queries that `plan` reads, sorted.
-pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
+pub(crate) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut columns = of_nested_subqueries(plan)?;
     for_each_part(plan, &mut |part| {
         if let Expr::OuterReferenceColumn(_, column) = part {

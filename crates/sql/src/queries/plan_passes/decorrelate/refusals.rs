@@ -1,20 +1,16 @@
 //! The correlated subqueries that cannot be computed, and the errors for them.
 
-use super::forms::conditions_in;
 use super::outer_columns::{for_each_part, is_lateral, outer_columns};
 use crate::names::errors::to_datafusion;
-use crate::names::simplifier::{kept_value, map_expressions};
-use crate::queries::plan_passes::aggregate_query::{AggregateQuery, is_correlated};
-use crate::queries::plan_passes::dependencies::correct_dependencies;
-use crate::queries::plan_passes::limited_queries::own_side;
+use crate::names::simplifier::map_expressions;
+use crate::queries::plan_passes::aggregate_query::is_correlated;
 use crate::queries::plan_passes::optimizer::has_lost_column;
 use crate::queries::plan_passes::subquery_exprs::subquery_of;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, NullEquality, Result};
-use datafusion_expr::logical_plan::{LogicalPlan, Subquery};
-use datafusion_expr::{Expr, ExprSchemable};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::Error;
-use highwater_functions::cast::narrowing::always_fits;
 use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
 
@@ -62,14 +58,6 @@ fn refuse_captured_columns(plan: &LogicalPlan, enclosing: &[&LogicalPlan]) -> Re
 
 fn refuse_expression(expr: &Expr) -> Result<()> {
     match expr {
-        Expr::ScalarSubquery(Subquery { subquery, .. })
-            if !outer_columns(subquery)?.is_empty() && !has_one_row_at_most(subquery)? =>
-        {
-            Err(refusal(
-                "a scalar subquery must return at most one row, and this one may return several",
-                "aggregate it without GROUP BY, as in (SELECT max(x) FROM …), or take its first row: ORDER BY … LIMIT 1",
-            ))
-        }
         // by SQL's rules it aggregates the rows of the outer query
         Expr::AggregateFunction(call) if expr.contains_outer() && !expr.any_column_refs() => Err(refusal(
             format!(
@@ -82,30 +70,8 @@ fn refuse_expression(expr: &Expr) -> Result<()> {
     }
 }
 
-/// True if `query` has no more than one row for an outer row. With GROUP BY, each key has to equal an outer value.
-fn has_one_row_at_most(query: &LogicalPlan) -> Result<bool> {
-    if correct_dependencies(query.clone())?.data.max_rows().is_some_and(|rows| rows <= 1) {
-        return Ok(true);
-    }
-    let Some(AggregateQuery { base, .. }) = AggregateQuery::of(query)? else { return Ok(false) };
-    let LogicalPlan::Aggregate(aggregate) = base else { return Ok(true) };
-    let compared: Vec<Expr> = conditions_in(&aggregate.input)?.into_iter().filter_map(own_side).collect();
-    let determines = |value: &Expr, key: &Expr| match kept_value(value).unwrap_or(value) {
-        Expr::Cast(cast) if *cast.expr == *key => {
-            let to = cast.field.data_type();
-            key.get_type(aggregate.input.schema()).is_ok_and(|from| to.is_string() || always_fits(&from, to))
-        }
-        value => value == key,
-    };
-    let is_fixed = |key: &Expr| match key {
-        Expr::GroupingSet(set) => set.distinct_expr().is_empty(),
-        key => compared.iter().any(|value| determines(value, &key.clone().unalias())),
-    };
-    Ok(aggregate.group_expr.iter().all(is_fixed))
-}
-
 /// Clears `outer_ref_columns` of scalar subqueries, which skips DataFusion's cardinality check. It cannot prove that a rewritten one has at
-/// most one row; [`refuse_unsupported`] has checked that.
+/// most one row; `check_row_counts` has made sure of that.
 pub(crate) fn skip_row_count_check(plan: LogicalPlan) -> Result<LogicalPlan> {
     map_expressions(plan, |expr, _| {
         expr.transform_up(|mut part| {

@@ -1,0 +1,120 @@
+//! Scalar subqueries that are not proven to have at most one row, such as a lookup by a key.
+//!
+//! Each becomes an aggregate that gives its value, or a marker if it has several rows. The marker fails in the outer query, so only for the
+//! rows that read it.
+
+use super::aggregate_query::AggregateQuery;
+use super::decorrelate::{conditions_in, outer_columns};
+use super::dependencies::correct_dependencies;
+use super::limited_queries::own_side;
+use super::subquery_exprs::has_subquery;
+use crate::names::errors::to_datafusion;
+use crate::names::row_key::{decode_value, encode_value};
+use crate::names::simplifier::{changed, kept_value};
+use crate::queries::{columns_of, numbered};
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::DataType;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::logical_plan::{LogicalPlan, Subquery};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlanBuilder, Operator, ScalarUDF, lit, when};
+use datafusion_functions_aggregate::expr_fn::{count, min};
+use highwater_core::error::Error;
+use highwater_functions::Rowwise;
+use highwater_functions::cast::narrowing::always_fits;
+use highwater_plan::expr::SINGLE_VALUE;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::{Arc, LazyLock};
+
+/// The marker. The encoding of a value begins with a byte below 3.
+const SEVERAL_ROWS: &[u8] = b"several rows";
+
+/// Returns an encoded value, and fails for the marker.
+static EXPECT_SINGLE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    Rowwise::new(SINGLE_VALUE, |_| Ok((vec![DataType::Binary], DataType::Binary)), expect_single).partial().planned()
+});
+
+/// Rewrites such subqueries in `plan`, whose types must be coerced.
+pub(super) fn check_row_counts(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = rewrite_plan(plan, |node| {
+        if !node.expressions().iter().any(has_subquery) {
+            return Ok(Transformed::no(node));
+        }
+        let keys = join_keys(&node)?;
+        changed(node, |expr, _| {
+            expr.transform_up(|part| match &part {
+                Expr::ScalarSubquery(query) if !keys.contains(query) && !has_one_row_at_most(&query.subquery)? => {
+                    single_value(query).map(Transformed::yes)
+                }
+                _ => Ok(Transformed::no(part)),
+            })
+        })
+    });
+    Ok(rewritten?.data)
+}
+
+/// True if `query` has no more than one row for an outer row. With GROUP BY, each key has to equal an outer value.
+fn has_one_row_at_most(query: &LogicalPlan) -> Result<bool> {
+    if correct_dependencies(query.clone())?.data.max_rows().is_some_and(|rows| rows <= 1) {
+        return Ok(true);
+    }
+    let Some(AggregateQuery { base, .. }) = AggregateQuery::of(query)? else { return Ok(false) };
+    let LogicalPlan::Aggregate(aggregate) = base else { return Ok(true) };
+    let compared: Vec<Expr> = conditions_in(&aggregate.input)?.into_iter().filter_map(own_side).collect();
+    let determines = |value: &Expr, key: &Expr| match kept_value(value).unwrap_or(value) {
+        Expr::Cast(cast) if *cast.expr == *key => {
+            let to = cast.field.data_type();
+            key.get_type(aggregate.input.schema()).is_ok_and(|from| to.is_string() || always_fits(&from, to))
+        }
+        value => value == key,
+    };
+    let is_fixed = |key: &Expr| match key {
+        Expr::GroupingSet(set) => set.distinct_expr().is_empty(),
+        key => compared.iter().any(|value| determines(value, &key.clone().unalias())),
+    };
+    Ok(aggregate.group_expr.iter().all(is_fixed))
+}
+
+/// The uncorrelated subqueries in conjuncts such as `id = (SELECT …)`. They become keys of a join, whose results over append-only rows
+/// are append-only; those of an aggregate would not be.
+fn join_keys(node: &LogicalPlan) -> Result<Vec<Subquery>> {
+    let LogicalPlan::Filter(filter) = node else { return Ok(Vec::new()) };
+    let is_equality = |part: &&Expr| matches!(part, Expr::BinaryExpr(BinaryExpr { op: Operator::Eq, .. }));
+    let mut keys = Vec::new();
+    for equality in split_conjunction(&filter.predicate).into_iter().filter(is_equality) {
+        equality.apply(|part| {
+            if let Expr::ScalarSubquery(query) = part
+                && outer_columns(&query.subquery)?.is_empty()
+            {
+                keys.push(query.clone());
+            }
+            Ok(if part.short_circuits() { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
+        })?;
+    }
+    Ok(keys)
+}
+
+/// The value of `query`. It is encoded, since `min` neither takes all types nor tells NULL from no row.
+fn single_value(query: &Subquery) -> Result<Expr> {
+    let rows = query.subquery.as_ref();
+    let data_type = rows.schema().field(0).data_type();
+    let column = |plan: &LogicalPlan, index: usize| Expr::from(plan.schema().qualified_field(index));
+    let values = numbered(rows.clone(), columns_of(rows).map(Expr::Column).collect(), "value ")?;
+    let calls = [count(lit(1_i64)), min(encode_value(column(&values, 0), data_type)?)];
+    let totals = LogicalPlanBuilder::from(values).aggregate(Vec::<Expr>::new(), calls)?.build()?;
+    let marker = lit(ScalarValue::Binary(Some(SEVERAL_ROWS.to_vec())));
+    let result = when(column(&totals, 0).gt(lit(1_i64)), marker).otherwise(column(&totals, 1))?;
+    let query = query.with_plan(Arc::new(numbered(totals, vec![result], "subquery ")?));
+    decode_value(EXPECT_SINGLE.call(vec![Expr::ScalarSubquery(query)]), data_type)
+}
+
+fn expect_single(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    if columns[0].as_binary_opt::<i32>().is_some_and(|values| values.iter().any(|value| value == Some(SEVERAL_ROWS))) {
+        let error = Error::data("a scalar subquery returned more than one row");
+        return Err(to_datafusion(
+            error.help("aggregate it, as in (SELECT max(x) FROM …), or take its first row: ORDER BY … LIMIT 1"),
+        ));
+    }
+    Ok(Arc::clone(&columns[0]))
+}

@@ -1,0 +1,164 @@
+//! `USING` in a RIGHT or FULL JOIN becomes `ON`, and each merged column an expression over those of both sides.
+//!
+//! DataFusion would take the left side's column, which is NULL for the rows that only the right side has.
+
+use super::using_joins::{name_of, replace_columns, wildcard_without};
+use crate::text::calls::named;
+use crate::text::dialect::normal;
+use crate::text::walk::walk_mut;
+use sqlparser::ast::{
+    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr,
+    TableWithJoins, VisitMut, VisitorMut,
+};
+use sqlparser::tokenizer::Span;
+use std::ops::ControlFlow;
+
+/// Rewrites each SELECT in `query` that has such a join. One stays as it is if only the tables' schemas tell which of them has a key.
+pub(super) fn rewrite_outer_using(query: &mut Query) {
+    let _ = walk_mut(query, &mut Selects);
+}
+
+/// The first RIGHT or FULL JOIN of `select` that has USING or NATURAL.
+pub(super) fn outer_join_by_names(select: &Select) -> Option<&Join> {
+    use JoinOperator::{FullOuter, Right, RightOuter};
+    select.from.iter().flat_map(|table| &table.joins).find(|join| {
+        let (Right(by) | RightOuter(by) | FullOuter(by)) = &join.join_operator else { return false };
+        matches!(by, JoinConstraint::Using(_) | JoinConstraint::Natural)
+    })
+}
+
+struct Selects;
+
+impl VisitorMut for Selects {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let SetExpr::Select(select) = query.body.as_mut()
+            && let Some(unselected) = rewrite_select(select)
+        {
+            substitute(&mut query.order_by, &unselected);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// For the parts of set operations, which have no ORDER BY.
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        rewrite_select(select);
+        ControlFlow::Continue(())
+    }
+}
+
+/// A column that USING has merged.
+struct Merged {
+    name: Ident,
+    value: Expr,
+    /// The tables whose columns it stands for.
+    tables: Vec<Ident>,
+}
+
+impl Merged {
+    fn is_named(&self, name: &Ident) -> bool {
+        normal(&self.name) == normal(name)
+    }
+}
+
+/// Rewrites `select`, if it can be. Returns the merged columns that no selected one hides from ORDER BY.
+fn rewrite_select(select: &mut Select) -> Option<Vec<Merged>> {
+    outer_join_by_names(select)?;
+    let [table] = select.from.as_slice() else { return None };
+    let mut table = table.clone();
+    let mut merged = Vec::new();
+    for (number, join) in table.joins.iter_mut().enumerate() {
+        rewrite_join(join, name_of(&table.relation).filter(|_| number == 0), &mut merged)?;
+    }
+    let mut items = Vec::new();
+    for item in &select.projection {
+        match item {
+            SelectItem::Wildcard(options) if options.to_string().is_empty() => {
+                items.extend(all_columns(&table, &merged)?)
+            }
+            SelectItem::Wildcard(_) => return None,
+            SelectItem::UnnamedExpr(Expr::Identifier(name)) if merged.iter().any(|column| column.is_named(name)) => {
+                items.push(with_own_name(name));
+            }
+            other => items.push(other.clone()),
+        }
+    }
+    let mut distinct = select.distinct.take();
+    select.projection = items;
+    substitute(select, &merged);
+    let hides = |item: &SelectItem, column: &Merged| match item {
+        SelectItem::ExprWithAlias { alias, .. } => column.is_named(alias),
+        SelectItem::UnnamedExpr(Expr::CompoundIdentifier(path)) => {
+            path.last().is_some_and(|name| column.is_named(name))
+        }
+        _ => false,
+    };
+    merged.retain(|column| !select.projection.iter().any(|item| hides(item, column)));
+    substitute(&mut distinct, &merged);
+    select.distinct = distinct;
+    select.from = vec![table];
+    Some(merged)
+}
+
+/// Turns the USING of `join` into ON, and moves its columns to the front of `merged`. `left` names the left side if that is one table.
+fn rewrite_join(join: &mut Join, left: Option<&Ident>, merged: &mut Vec<Merged>) -> Option<()> {
+    use JoinOperator as J;
+    let (constraint, merge): (_, fn(Expr, Expr) -> Expr) = match &mut join.join_operator {
+        J::Join(by) | J::Inner(by) | J::Left(by) | J::LeftOuter(by) | J::CrossJoin(by) => (by, |left, _| left),
+        J::Right(by) | J::RightOuter(by) => (by, |_, right| right),
+        J::FullOuter(by) => (by, |left, right| named("coalesce", vec![left, right], Span::empty())),
+        _ => return None,
+    };
+    let names = match constraint {
+        JoinConstraint::Using(names) => names,
+        JoinConstraint::Natural => return None,
+        JoinConstraint::On(_) | JoinConstraint::None => {
+            substitute(constraint, merged);
+            return Some(());
+        }
+    };
+    let right = name_of(&join.relation)?;
+    let binary = |left, op, right| Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) };
+    let mut equalities = Vec::new();
+    let mut columns = Vec::new();
+    for name in names.iter() {
+        let name = name.0.first().filter(|_| name.0.len() == 1)?.as_ident()?;
+        let column_of =
+            |table: &Ident| Expr::CompoundIdentifier(vec![Ident { span: name.span, ..table.clone() }, name.clone()]);
+        let mut column = match merged.iter().position(|column| column.is_named(name)) {
+            Some(index) => merged.remove(index),
+            None => Merged { name: name.clone(), value: column_of(left?), tables: vec![left?.clone()] },
+        };
+        equalities.push(binary(column.value.clone(), BinaryOperator::Eq, column_of(right)));
+        column.value = merge(column.value, column_of(right));
+        column.tables.push(right.clone());
+        columns.push(column);
+    }
+    merged.splice(0..0, columns);
+    *constraint =
+        JoinConstraint::On(equalities.into_iter().reduce(|all, next| binary(all, BinaryOperator::And, next))?);
+    Some(())
+}
+
+/// The items for `*`: the merged columns, then the others of each table.
+fn all_columns(table: &TableWithJoins, merged: &[Merged]) -> Option<Vec<SelectItem>> {
+    let mut items: Vec<SelectItem> = merged.iter().map(|column| with_own_name(&column.name)).collect();
+    for relation in [&table.relation].into_iter().chain(table.joins.iter().map(|join| &join.relation)) {
+        let name = name_of(relation)?;
+        let keys = merged.iter().filter(|column| column.tables.contains(name));
+        items.push(wildcard_without(name, keys.map(|column| vec![column.name.clone()].into()).collect()));
+    }
+    Some(items)
+}
+
+/// `name AS name`, which keeps the name when the column is replaced by its value.
+fn with_own_name(name: &Ident) -> SelectItem {
+    SelectItem::ExprWithAlias { expr: Expr::Identifier(name.clone()), alias: name.clone() }
+}
+
+/// Replaces the names of `merged` columns in `tree` by their values.
+fn substitute(tree: &mut impl VisitMut, merged: &[Merged]) {
+    let value_of = |name: &Ident| merged.iter().find(|column| column.is_named(name)).map(|column| column.value.clone());
+    replace_columns(tree, &mut |name, is_nested| value_of(name).filter(|_| !is_nested));
+}
