@@ -120,6 +120,94 @@ fn a_key_ends_with_its_last_row() {
 }
 
 #[test]
+fn behind_a_step_that_waits_for_the_watermark_rows_arrive_in_the_order_of_time() {
+    for_seeds(1, |rng| {
+        let (folder, mut scans) = (tempfile::tempdir().unwrap(), random_scans(rng));
+        // few keys, so that their last rows are out of order
+        scans.iter_mut().for_each(|scan| (scan.id, scan.second) = (scan.id % 2, scan.second + rng.random_range(0..2)));
+        scans.extend([(1, 41), (3, 41), (2, 41), (4, 40)].map(|(step, second)| Scan { id: 2, step, depot: 0, second }));
+        let tables = declare(rng, folder.path(), &scans);
+        scans.sort_by_key(|scan| scan.second);
+        let newest: BTreeMap<i64, i64> = scans.iter().map(|scan| (scan.id, scan.step)).collect();
+        let total = |id: &i64| (*id, scans.iter().filter(|scan| scan.id == *id).map(|scan| scan.step).sum());
+        let totals = newest.keys().map(total).collect();
+        let over = |frame| {
+            format!(
+                "(SELECT *, sum(step) OVER (PARTITION BY id ORDER BY ts {frame} UNBOUNDED PRECEDING) AS total FROM scans)"
+            )
+        };
+        for (dialect, query, expected) in [
+            ("highwater", format!("SELECT abs(id), total FROM {} EMIT ON WINDOW CLOSE", over("ROWS")), &totals),
+            ("flink", format!("SELECT id, last_value(total) FROM {} GROUP BY id", over("ROWS")), &totals),
+            ("flink", format!("SELECT id, step FROM {} WHERE total >= 0", over("RANGE")), &newest),
+            ("flink", EACH_SCAN[7].to_owned(), &newest),
+        ] {
+            let text = format!("SET 'dialect' = '{dialect}'; {tables} INSERT INTO out {query};");
+            assert_eq!(&final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), expected, "{text}");
+        }
+    });
+}
+
+#[test]
+fn the_first_group_of_a_key_keeps_it_while_it_is_updated() {
+    for_seeds(1, |rng| {
+        let (folder, scans) = (tempfile::tempdir().unwrap(), random_scans(rng));
+        let query = "SELECT id, max(depot) FROM scans GROUP BY id, depot ON CONFLICT DO NOTHING";
+        let text = format!("{} INSERT INTO out {query};", declare(rng, folder.path(), &scans));
+        let first = scans.iter().rev().map(|scan| (scan.id, scan.depot)).collect();
+        assert_eq!(final_rows(&text, Shape::Threads(2)).unwrap(), first, "{text}");
+    });
+}
+
+#[test]
+fn a_deletion_ends_a_version_at_its_own_time_or_at_the_watermark_before_it() {
+    for_seeds(4, |rng| {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut changes, mut watermark) = (String::new(), 0);
+        let mut present: BTreeMap<i64, (i64, String)> = BTreeMap::new();
+        // for each key and second, the time of its version
+        let mut expected: BTreeMap<i64, i64> = (0..400).map(|id| (id, -1)).collect();
+        for second in (10..100).step_by(2) {
+            let key = rng.random_range(0..4);
+            let row = format!(r#"{{"k":{key},"second":{second}}}"#);
+            let (change, from, version) = match (present.remove(&key), rng.random_range(0..5)) {
+                (None, _) => (format!(r#""c","after":{row}"#), second, second),
+                (Some(_), 0) => (format!(r#""d","before":{row}"#), second, -1),
+                (Some((since, old)), 1) => (format!(r#""d","before":{old}"#), since.max(watermark), -1),
+                (Some((since, _)), 2) => (format!(r#""d","before":{{"k":{key}}}"#), since.max(watermark), -1),
+                (Some((_, old)), _) => (format!(r#""u","before":{old},"after":{row}"#), second, second),
+            };
+            changes += &format!("{{\"op\":{change}}}\n");
+            expected.extend((from..100).map(|later| (4 * later + key, version)));
+            if version == second {
+                present.insert(key, (second, row));
+                watermark = second - 1;
+            }
+        }
+        // a second reader of the table, which must get its plain retractions
+        expected.insert(400, present.values().map(|(since, _)| *since).max().unwrap_or(-1));
+        fs::write(folder.path().join("versions"), changes).unwrap();
+        fs::write(folder.path().join("probes"), (0..400).map(|id| format!("{id},{}\n", id / 4)).collect::<String>())
+            .unwrap();
+        let time =
+            "`second` BIGINT, ts AS to_timestamp_seconds(`second`), WATERMARK FOR ts AS ts - INTERVAL '1' SECOND";
+        let text = format!(
+            "SET 'tick' = '{}';
+             CREATE TABLE versions (k BIGINT, {time}, PRIMARY KEY (k) NOT ENFORCED)
+               WITH ('connector' = 'file', 'path' = '{folder}/versions', 'format' = 'debezium-json', 'split.bytes' = '{}');
+             CREATE TABLE probes (id BIGINT, {time}) WITH ('connector' = 'file', 'path' = '{folder}/probes', 'format' = 'csv');
+             CREATE TABLE out (id BIGINT, step BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
+             INSERT INTO out SELECT id, v.`second` FROM probes p LEFT JOIN versions FOR SYSTEM_TIME AS OF p.ts AS v ON p.id % 4 = v.k;
+             INSERT INTO out SELECT 400, to_unixtime(max(ts)) FROM versions EMIT FINAL;",
+            ["3 rows", "17 rows", "100 ms"].choose(rng).unwrap(),
+            [300, 1 << 20].choose(rng).unwrap(),
+            folder = folder.path().display(),
+        );
+        assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), expected, "{text}");
+    });
+}
+
+#[test]
 fn on_conflict_chooses_the_row_of_a_key() {
     for_seeds(1, |rng| {
         // append-only rows, and a changelog

@@ -109,6 +109,17 @@ fn bash_takes_the_completions() {
 }
 
 #[test]
+fn a_changelog_pairs_only_the_rows_of_one_key() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("in.csv"), "a\na\na\nb\n").unwrap();
+    let sql = "SET 'tick' = '2 rows';
+        CREATE TABLE t (s STRING) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv');
+        SELECT s, count(*) FROM t GROUP BY s HAVING count(*) < 3;";
+    fs::write(folder.path().join("p.sql"), sql).unwrap();
+    assert_eq!(good(folder.path(), &["run", "p.sql"]), "+I[a, 2]\n-D[a, 2]\n+I[b, 1]\n");
+}
+
+#[test]
 fn rows_and_names_do_not_steer_the_terminal() {
     const TEXT: &str = "x\x1b[2J\r\x7f\u{9b}\u{202e}\nERROR forged";
     let folder = tempfile::tempdir().unwrap();

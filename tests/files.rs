@@ -421,7 +421,7 @@ fn write(
     let mut options = vec![("connector", "file"), ("path", path)];
     options.extend(more);
     let table = table("word s, n i", &options);
-    let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+    let input = SinkInput::new(Arc::clone(&table.schema), false);
     let sink = Builtin::default().sink(&table, &input)?;
     check_options(&table)?;
     assert_eq!(sink.single(), !path.ends_with('/'));
@@ -473,7 +473,7 @@ fn a_sink_that_is_dropped_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("out/").to_str().unwrap().to_owned() + "/";
     let table = table("word s, n i", &[("connector", "file"), ("path", &path), ("format", "csv")]);
-    let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+    let input = SinkInput::new(Arc::clone(&table.schema), false);
     let mut shard = Builtin::default().sink(&table, &input).unwrap().open(0, 1, &context()).unwrap();
     shard.write(rows(0, 10)).unwrap();
     assert!(shard.flush().unwrap());
@@ -520,7 +520,7 @@ fn memory_hands_over_slices_and_keeps_what_is_written() {
     assert!(found[9] == "word 9|9" && found[10] == "word 13|13" && found[19] == "word 12|12", "{found:?}");
 
     let to = table("word s, n i", &[("connector", "memory"), ("name", "copy")]);
-    let to = builtin.sink(&to, &SinkInput { schema: Arc::clone(&to.schema), updating: true }).unwrap();
+    let to = builtin.sink(&to, &SinkInput::new(Arc::clone(&to.schema), true)).unwrap();
     to.open(0, 1, &context()).unwrap().write(rows(0, 3)).unwrap();
     assert_eq!((sink.rows(), sink.batches()), (3, vec![rows(0, 3)]));
 }
@@ -725,7 +725,7 @@ fn rows_are_parted_by_the_names_of_directories_and_come_back() {
             ("sink.rolling.bytes", "300"),
         ];
         let table = table("word s, x i, n i", &options);
-        let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+        let input = SinkInput::new(Arc::clone(&table.schema), false);
         let mut shard = Builtin::default().sink(&table, &input).unwrap().open(1, 2, &context()).unwrap();
         for batch in &batches {
             shard.write(batch.clone()).unwrap();
@@ -771,7 +771,7 @@ fn a_partition_that_cannot_be_is_refused() {
     let failure = |path: &str, by: &str| {
         let options = [("connector", "file"), ("path", path), ("format", "json"), ("partition.by", by)];
         let table = table("word s, n i", &options);
-        let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+        let input = SinkInput::new(Arc::clone(&table.schema), false);
         let error = Builtin::default().sink(&table, &input).err().unwrap();
         format!("{error} / {}", error.advice().unwrap_or_default())
     };
@@ -826,7 +826,7 @@ fn a_part_is_complete_when_it_is_old_even_if_nothing_more_comes() {
     let path = format!("{}/", directory.path().display());
     let options = [("connector", "file"), ("path", &path), ("format", "json"), ("sink.rolling.interval", "10 s")];
     let table = table("word s, n i", &options);
-    let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+    let input = SinkInput::new(Arc::clone(&table.schema), false);
     let clock = Arc::new(Hand::default());
     let context = Context { clock: Arc::clone(&clock) as _, ..context() };
     let mut shard = Builtin::default().sink(&table, &input).unwrap().open(0, 1, &context).unwrap();

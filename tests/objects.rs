@@ -73,7 +73,7 @@ fn read_all(schema: &SchemaRef, path: &str, format: &str, more: &[(&str, &str)])
 }
 
 fn write(table: &Table, batches: &[Batch]) -> Result<()> {
-    let input = SinkInput { schema: Arc::clone(&table.schema), updating: false };
+    let input = SinkInput::new(Arc::clone(&table.schema), false);
     let mut shard = Builtin::default().sink(table, &input)?.open(0, 1, &context())?;
     for batch in batches {
         shard.write(batch.clone())?;
@@ -458,7 +458,7 @@ fn formats_of_files_are_refused_where_there_are_records_and_the_other_way_round(
     assert_eq!(error.to_string(), "option 'path': Parquet and Avro cannot be read from standard input");
 
     let unnamed = self::schema(&[("a b", DataType::Int64)]);
-    let input = SinkInput { schema: Arc::clone(&unnamed), updating: false };
+    let input = SinkInput::new(Arc::clone(&unnamed), false);
     let error = Builtin::default().sink(&table(&unnamed, "x", "avro", &[]), &input).err().unwrap();
     assert_eq!(error.to_string(), "format 'avro' cannot write a column called \"a b\"");
     let long = self::schema(&[("u", DataType::new_list(DataType::UInt64, true))]);

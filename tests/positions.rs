@@ -81,7 +81,7 @@ fn random_file(random: &mut StdRng, directory: &Path) -> (PathBuf, &'static str,
         let more = if format == "parquet" { vec![("parquet.row-group.bytes", "700")] } else { vec![] };
         let all = fixed.into_iter().chain(more).map(|(name, text)| (name.to_owned(), text.into()));
         let out = Table { schema: Arc::clone(&schema), options: Options::new(all), ..table(&path, format, &[]) };
-        let input = SinkInput { schema: Arc::clone(&schema), updating: false };
+        let input = SinkInput::new(Arc::clone(&schema), false);
         let mut shard = Builtin::default().sink(&out, &input).unwrap().open(0, 1, &context()).unwrap();
         let mut from = 0_i64;
         while from < rows {

@@ -260,10 +260,24 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
             "CREATE MATERIALIZED VIEW v AS SELECT k, count(CASE WHEN ts > now() THEN 1 END) AS n FROM a GROUP BY k;".into(),
             "no row leaves the view",
         ),
+        (
+            "SET 'dialect' = 'flink'; SET 'unbounded_state' = 'true'; CREATE MATERIALIZED VIEW j AS
+             SELECT /*+ STATE_TTL('g' = '1 h') */ n, v FROM (SELECT k, count(*) AS n FROM a GROUP BY k) AS g JOIN b ON g.k = b.k;".into(),
+            "forgets rows that may still change",
+        ),
         (format!("CREATE {recent}; SELECT n FROM v;"), "SET 'state_ttl'"),
     ] {
         let said = plan(&(tables("") + &sql)).map_or_else(|error| error.to_string(), |plan| plan.warnings.concat());
         assert!(said.contains(expected), "{sql}: {said}");
+    }
+    for query in [
+        "SELECT sum(v * CASE WHEN ts > now() THEN 1 END) AS n FROM a",
+        "SELECT sum(if(ts > now(), v, 0)) AS n FROM a",
+        "SELECT k FROM a WHERE coalesce(ts > now(), false)",
+        "SELECT a.k FROM a JOIN b ON a.k = b.k AND a.ts > now()",
+    ] {
+        let sql = format!("SET 'unbounded_state' = 'true'; {} CREATE MATERIALIZED VIEW r AS {query};", tables(""));
+        assert!(plan(&sql).unwrap().warnings.concat().contains("no row leaves the view"), "{query}");
     }
     let quiet = "SET 'state_ttl' = '1 h'; CREATE MATERIALIZED VIEW v AS SELECT k, now() AS seen FROM a WHERE ts > TIMESTAMP '2026-01-01 00:00:00';";
     assert_eq!(plan(&(tables("") + quiet)).unwrap().warnings, [""; 0]);

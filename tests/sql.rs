@@ -764,9 +764,9 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
         "map_entries",
     );
     check_error(
-        "SELECT 1 FROM bids AS a FULL JOIN bids AS b USING (ts)",
-        "1:35",
-        "USING or NATURAL in a RIGHT or FULL JOIN is not yet supported",
+        "SELECT 1 FROM bids AS a NATURAL FULL JOIN bids AS b",
+        "1:43",
+        "this form of USING or NATURAL in a RIGHT or FULL JOIN is not yet supported",
         "coalesce(a.key, b.key)",
     );
     check_error(

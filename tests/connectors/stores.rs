@@ -90,7 +90,7 @@ impl Definition {
     }
 
     fn sink(&self) -> Result<Arc<dyn Sink>> {
-        Builtin::default().sink(&self.table(), &SinkInput { schema: rows(0..0).schema(), updating: false })
+        Builtin::default().sink(&self.table(), &SinkInput::new(rows(0..0).schema(), false))
     }
 
     fn publisher(&self, incarnation: u64, shard: usize) -> Result<Box<dyn Publisher>> {

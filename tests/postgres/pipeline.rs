@@ -67,3 +67,41 @@ fn a_pipeline_that_is_killed_writes_what_an_undisturbed_one_writes() {
     assert_eq!(found, expected, "SEED={seed}, after {killed} kills");
     assert!(killed > 1, "SEED={seed}: hardly anything was killed");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_last_spelling_of_a_key_has_its_row() {
+    let server = Server::shared();
+    server.sql("CREATE DATABASE spellings");
+    let url = server.database("spellings");
+    super::server::sql(
+        &url,
+        "CREATE TABLE devices (id uuid PRIMARY KEY, n bigint); CREATE TABLE appended (LIKE devices INCLUDING ALL)",
+    );
+    let folder = tempfile::tempdir().unwrap();
+    let changes = |id: &str, n: i64| -> String {
+        (0..100)
+            .map(|device| {
+                format!(r#"{{"op":"c","after":{{"device":{device},"id":"{id}{device:030}","n":{n}}}}}"#) + "\n"
+            })
+            .collect()
+    };
+    std::fs::write(folder.path().join("changes.json"), changes("ab", 1) + &changes("AB", 2)).unwrap();
+    let text = format!(
+        "SET 'checkpoint_store' = 'store'; SET 'tick' = '100 rows';
+         CREATE TABLE changes (device INT, id STRING, n BIGINT, PRIMARY KEY (device) NOT ENFORCED)
+           WITH ('connector' = 'file', 'path' = 'changes.json', 'format' = 'debezium-json');
+         CREATE TABLE devices (id STRING, n BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+           WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = 'devices');
+         INSERT INTO devices SELECT id, sum(n) FROM changes GROUP BY id;
+         CREATE TABLE appended (id STRING, n BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+           WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = 'appended');
+         INSERT INTO appended VALUES (repeat('a', 32), 1), (repeat('A', 32), 2);"
+    );
+    std::fs::write(folder.path().join("pipeline.sql"), text).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
+    let output = command.args(["run", "pipeline.sql", "--workers", "3"]).current_dir(folder.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(super::server::sql(&url, "SELECT count(*), min(n) FROM devices").trim(), "100|2");
+    assert_eq!(super::server::sql(&url, "SELECT n FROM appended").trim(), "2");
+}

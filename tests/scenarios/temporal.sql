@@ -52,3 +52,27 @@ INSERT INTO sales VALUES (4, 'EUR', TIMESTAMP '2026-01-01 10:03:00');
 END;
 ASSERT TABLE out IS VALUES (1, 5), (2, 5), (4, 12);
 ASSERT TABLE above IS VALUES (4, 12);
+
+TEST 'a deletion ends a version at its own time, also if that is ahead of the watermark';
+
+INSERT INTO rates VALUES ('EUR', 11, TIMESTAMP '2026-01-01 10:00:00'), ('USD', 20, TIMESTAMP '2026-01-01 10:00:00');
+TICK;
+DELETE FROM rates VALUES ('EUR', 11, TIMESTAMP '2026-01-01 10:00:20'), ('USD', 20, TIMESTAMP '2026-01-01 10:00:20');
+TICK;
+-- USD comes back with its old time, as after a reload of its table
+INSERT INTO rates VALUES ('EUR', 12, TIMESTAMP '2026-01-01 10:00:40'), ('USD', 19, TIMESTAMP '2026-01-01 10:00:00');
+INSERT INTO sales VALUES (1, 'EUR', TIMESTAMP '2026-01-01 10:00:19'), (2, 'EUR', TIMESTAMP '2026-01-01 10:00:20'),
+  (3, 'EUR', TIMESTAMP '2026-01-01 10:00:40'), (4, 'USD', TIMESTAMP '2026-01-01 10:00:30');
+ADVANCE WATERMARK TO TIMESTAMP '2026-01-01 10:00:10';
+ADVANCE WATERMARK TO TIMESTAMP '2026-01-01 10:00:25';
+END;
+ASSERT TABLE out IS VALUES (1, 11), (2, CAST(NULL AS BIGINT)), (3, 12), (4, 19);
+ASSERT TABLE above IS VALUES (1, 11), (3, 12), (4, 19);
+
+TEST 'of two versions with one time the later one counts, also if a third replaces it in the same epoch';
+
+INSERT INTO rates VALUES ('EUR', 19, TIMESTAMP '2026-01-01 10:00:10'), ('EUR', 15, TIMESTAMP '2026-01-01 10:00:10'),
+  ('EUR', 17, TIMESTAMP '2026-01-01 10:00:30');
+INSERT INTO sales VALUES (1, 'EUR', TIMESTAMP '2026-01-01 10:00:20');
+END;
+ASSERT TABLE out IS VALUES (1, 15);

@@ -112,6 +112,20 @@ fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
 }
 
 #[test]
+fn a_replay_asks_the_server_for_the_store_of_a_file_that_names_none() {
+    let machine = Machine::new(&[("in.jsonl", &(ORDERS.join("\n") + "\n"))]);
+    let source = "'connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true'";
+    machine.submit("shop", &shop(source, 6), &["--set", "tick=50ms", "--wait"]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[120]]));
+    machine.ask(&["stop", "shop"]);
+    let (code, rows, log) = machine.run(&["replay", "shop.sql", "--output", "json"]);
+    assert!(code == 0 && rows.ends_with("\"who\":\"ann\",\"amount\":100}\n"), "{rows}{log}");
+    assert!(!log.contains("rows may differ"), "{log}");
+    let (code, _, error) = machine.run(&["replay", "shop"]);
+    assert!(code == 2 && error.contains("highwater replay shop.sql"), "{error}");
+}
+
+#[test]
 fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
     let old = "SET 'checkpoint_store' = 'store';
         CREATE TABLE t (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)

@@ -147,7 +147,7 @@ fn measure_sink(options: &[(&str, String)], rows: &[Row], run: usize) -> Result<
     let batches: Vec<Batch> = rows.chunks(BATCH_ROWS).map(batch).collect();
     let options = Options::new(options.iter().map(|(name, text)| ((*name).to_owned(), text.as_str().into())));
     let table = Table { schema: Arc::clone(&schema), primary_key: vec![0], ..Table::of_records("rows", options) };
-    let sink = Builtin::default().sink(&table, &SinkInput { schema, updating: false })?;
+    let sink = Builtin::default().sink(&table, &SinkInput::new(schema, false))?;
     let staging = sink.staging().ok_or_else(|| Error::internal("the sink has no staging"))?;
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let shard = ShardName { pipeline: "bench".into(), incarnation: format!("{run:016x}"), table: table.name, shard: 0 };

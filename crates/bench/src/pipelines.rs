@@ -220,6 +220,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         table: "rows".into(),
         connector: "memory".into(),
         source: source(case).expect("the exchange reads from memory"),
+        format_options: Vec::new(),
         columns,
         positions: false,
         in_sequence: false,

@@ -2,8 +2,8 @@
 //!
 //! `print.format` is `table` (aligned columns under one header; columns only ever get wider), `json` (an object a line) or
 //! `changelog` (a change a line: `+I[a, 1]` inserted, `-U[a, 1]` and `+U[a, 2]` replaced, `-D[a, 2]` deleted), which is the
-//! default of an updating query. A retraction directly before an insertion counts as a replacement, if the table declares no
-//! PRIMARY KEY or both rows have the same key. In JSON the weight of a change is in `__weight`.
+//! default of an updating query. A retraction directly before an insertion counts as a replacement, unless the rows differ in the table's
+//! PRIMARY KEY, or else in the query's unique key. In JSON the weight of a change is in `__weight`.
 //!
 //! Tables and changelogs show control characters as escapes. JSON keeps its bytes, unless it goes to a terminal.
 //!
@@ -121,7 +121,7 @@ impl PrintSink {
             },
             style,
             updating: input.updating,
-            key: table.primary_key.clone(),
+            key: if table.primary_key.is_empty() { input.unique_key.clone() } else { table.primary_key.clone() },
             prefix,
             to_stderr: table.options.flag(&STANDARD_ERROR)?,
         };

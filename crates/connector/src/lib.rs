@@ -495,6 +495,11 @@ pub trait Sink: Send + Sync {
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.wrapped()?.partitioner()
     }
+    /// Says which different keys the target may take for one, such as `ann` and `Ann`. Their changes then go to one shard, the deletions
+    /// of an epoch first, so that the deletion of one does not remove the row of another.
+    fn equivalent_keys(&self) -> Option<&dyn Partitioner> {
+        self.wrapped()?.equivalent_keys()
+    }
     /// The places at which open transactions, of any writer, keep readers from seeing later rows:
     /// `topic "counts", partition 2, offset 17`. Called only while the pipeline is being inspected, on a thread that
     /// may wait for some seconds.
@@ -953,6 +958,15 @@ pub struct SinkInput {
     pub schema: SchemaRef,
     /// True if the query is updating: rows may be retracted later.
     pub updating: bool,
+    /// Columns in which no two of the query's rows are equal, by their indexes; empty if none are known.
+    pub unique_key: Vec<usize>,
+}
+
+impl SinkInput {
+    /// Rows without a known key.
+    pub fn new(schema: SchemaRef, updating: bool) -> Self {
+        SinkInput { schema, updating, unique_key: Vec::new() }
+    }
 }
 
 /// The error for a table whose `connector` this build lacks.

@@ -78,7 +78,7 @@ fn over_table_key(plan: &Plan, id: StepId, values: Vec<Expr>) -> Option<(StepId,
     }
 }
 
-fn readers(plan: &Plan, id: StepId) -> impl Iterator<Item = (StepId, &Step)> {
+pub(crate) fn readers(plan: &Plan, id: StepId) -> impl Iterator<Item = (StepId, &Step)> {
     plan.steps.iter().enumerate().filter(move |(_, step)| step.inputs.iter().any(|input| input.from == id))
 }
 

@@ -145,7 +145,8 @@ impl Action {
         }
     }
 
-    pub(crate) fn window_functions(&self) -> &[OverCall] {
+    /// The calls with OVER that the step computes.
+    pub fn window_functions(&self) -> &[OverCall] {
         match self {
             Action::OverTime(spec) => &spec.calls,
             Action::Reduce(spec) if let Reduction::Over { calls, .. } = &spec.reduction => calls,

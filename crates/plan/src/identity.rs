@@ -185,6 +185,9 @@ impl Plan {
                 self.columns_around(step, &mut text);
             }
         }
+        if self.ends_versions_at_tombstones(step) {
+            text.push_str("  versions with ends\n");
+        }
         written(zone(step, &mut text));
         Ok(text)
     }

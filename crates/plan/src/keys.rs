@@ -16,7 +16,11 @@ pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[u
         || whole(unique_keys(steps, id)).iter().any(|key| same(key, primary)) && drops_keys(steps, id).is_none();
     let gives_pairs = || {
         let origin = &steps[retraction_origin(steps, id)].action;
-        !crate::is_recomputed(steps, id) && matches!(origin, Action::Source(_) | Action::Aggregate(_) | Action::Top(_))
+        // such rows are consolidated before their sink, which sorts them by value
+        let loses_order = matches!(steps[id].action, Action::Transform(_)) && !keeps_keys(steps, id);
+        !crate::is_recomputed(steps, id)
+            && !loses_order
+            && matches!(origin, Action::Source(_) | Action::Aggregate(_) | Action::Top(_))
     };
     // the changes of a key go through the workers of their arguments or values, and may overtake each other
     let is_reordered = crate::upstream(steps, id, crate::stateless_inputs)

@@ -15,6 +15,7 @@ pub mod expr;
 mod expressions;
 mod failing_rows;
 mod fingerprint;
+mod forgotten_rows;
 mod identity;
 mod join;
 mod keys;
@@ -27,6 +28,7 @@ mod position;
 mod ranking;
 mod revision;
 mod target;
+mod timed_deletions;
 mod upstream;
 pub mod views;
 mod zone;
@@ -41,6 +43,7 @@ pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
 pub use expiry::Expiry;
 pub use failing_rows::LeavingOut;
+pub use forgotten_rows::{ForgottenRows, forgetting_joins};
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, TimeBounds, WindowBounds};
@@ -405,6 +408,8 @@ pub struct SourceStep {
     pub connector: String,
     /// The connector, with its options checked.
     pub source: Arc<dyn Source>,
+    /// The options that decide how its records are decoded, each as `name=value`.
+    pub format_options: Vec<String>,
     /// Expressions for the step's columns over the source's: copied and computed ones.
     pub columns: Vec<Expr>,
     /// True if a column with the [`Position`] of each row follows them.

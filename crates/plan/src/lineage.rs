@@ -1,12 +1,15 @@
-//! The lineage of rows: digests of the tables, conditions and expressions that they are made by.
+//! The lineage of rows: digests of the tables, formats, conditions, expressions and functions that they are made by.
 //!
 //! Checkpoints store it for each step with state, and for each sink and view. A step whose lineage has changed holds rows that its query no
 //! longer gives. Each column has a digest of its own, so the lineage depends neither on the columns that other queries read, nor on names.
 
-use crate::expr::{AggregateCall, Expr};
+use crate::expr::{AggregateCall, Expr, OverCall};
 use crate::fingerprint::action;
-use crate::{Action, Aggregation, Grouping, JoinStep, OutputColumn, Plan, SourceStep, Step, StepId, Transform, WEIGHT};
-use std::collections::BTreeMap;
+use crate::{
+    Action, Aggregation, Grouping, JoinKind, JoinScope, JoinStep, KeyFit, OutputColumn, Plan, Reduction, SourceStep,
+    Step, StepId, Transform, WEIGHT, key_fit,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The options that say which table outside a sink writes. Its address may change with a failover.
 const TARGET_OPTIONS: [&str; 4] = ["path", "topic", "table-name", "table"];
@@ -42,6 +45,7 @@ impl Plan {
                 let key =
                     || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
                 let (keys, keys_of_state) = (whole[id].digest_of(key()), from_state[id].digest_of(key()));
+                let keys = self.keys_before_choice(id, &sink.key, &keys, &whole).unwrap_or(keys);
                 let target = TARGET_OPTIONS.iter().filter_map(|option| sink.options.get(*option).cloned());
                 Some((
                     id,
@@ -70,6 +74,18 @@ impl Plan {
         self.steps.iter().enumerate().filter_map(lineage).collect()
     }
 
+    /// The digest of the columns `key` in front of the step that chooses one row of each of the `keys` of sink `id`, if it has such a step.
+    /// That leaves the keys as they are.
+    fn keys_before_choice(&self, id: StepId, key: &[usize], keys: &str, traces: &[Trace]) -> Option<String> {
+        let keys_of = |step: StepId| traces[step].digest_of(BTreeSet::from_iter(key).into_iter().copied());
+        let chooses = |step: &StepId| {
+            let Action::Reduce(spec) = &self.steps[*step].action else { return false };
+            matches!(spec.reduction, Reduction::First { skip: 0, limit: Some(1), .. }) && spec.keys == key
+        };
+        let choice = (0..id).filter(chooses).find(|step| keys_of(*step) == keys)?;
+        Some(keys_of(self.steps[choice].inputs[0].from))
+    }
+
     /// The trace of each step. That of a step which `origin` names begins there.
     fn traces(&self, origin: impl Fn(&Step) -> Option<String>) -> Vec<Trace> {
         let mut traces: Vec<Trace> = Vec::with_capacity(self.steps.len());
@@ -77,7 +93,7 @@ impl Plan {
             let inputs: Vec<&Trace> = step.inputs.iter().map(|input| &traces[input.from]).collect();
             let trace = match origin(step) {
                 Some(name) => Trace::of_state(name, step),
-                None => Trace::of(step, &inputs),
+                None => Trace::of(step, &inputs, &self.steps),
             };
             traces.push(trace);
         }
@@ -86,13 +102,19 @@ impl Plan {
 }
 
 impl Trace {
-    fn of(step: &Step, inputs: &[&Trace]) -> Trace {
+    fn of(step: &Step, inputs: &[&Trace], steps: &[Step]) -> Trace {
         match (&step.action, inputs) {
             (Action::Source(source), _) => Trace::of_source(source, step),
             (Action::Transform(stages), [input]) => stages
                 .iter()
                 .fold((*input).clone(), |trace, stage| trace.after(&stage.transform, stage.schema.fields().len())),
             (Action::Aggregate(spec), [input]) => input.grouped(spec, step),
+            (Action::Join(spec), [left, right]) if only_adds_columns(spec, step, steps) => {
+                let joined = Trace::of_join(spec, step, [left, right]);
+                let own = spec.sides[0].output.iter().map(|column| left.at(*column).to_owned());
+                let added = joined.columns[own.len()..].iter().map(|column| digest([&joined.rows, column]));
+                Trace { rows: left.rows.clone(), columns: own.chain(added).collect() }
+            }
             (Action::Join(spec), [left, right]) => Trace::of_join(spec, step, [left, right]),
             (Action::Upsert { key, .. }, [input]) => {
                 Trace { rows: input.digest_of(key.iter().copied()), columns: input.columns.clone() }
@@ -119,10 +141,10 @@ impl Trace {
     fn of_source(source: &SourceStep, step: &Step) -> Trace {
         let values = source.source.digest().map(|digest| blake3::Hash::from_bytes(digest).to_string());
         let column = |(n, field): (usize, &arrow::datatypes::FieldRef)| {
-            digest([source.columns.get(n).map_or_else(|| field.name().clone(), Expr::to_string)])
+            source.columns.get(n).map_or_else(|| digest([field.name()]), digest_of_expr)
         };
         let columns = step.schema.fields().iter().enumerate().map(column).collect();
-        Trace { rows: digest([&source.table].into_iter().chain(&values)), columns }
+        Trace { rows: digest([&source.table].into_iter().chain(&values).chain(&source.format_options)), columns }
     }
 
     /// The rows of the state called `name`, which `step` has.
@@ -198,16 +220,14 @@ impl Trace {
     /// The digest of `call` over these rows.
     fn call(&self, call: &AggregateCall) -> String {
         let shown = call.with_display_columns(|index, _| self.reference(index)).unwrap_or_else(|_| call.clone());
-        digest([shown.without_label().to_string()])
+        digest([shown.without_label().to_string()].into_iter().chain(call.code_digests()))
     }
 
     /// The digest of `expr` over these rows.
     fn value(&self, expr: &Expr) -> String {
         match expr.as_column() {
             Some(index) => self.at(index).to_owned(),
-            None => {
-                digest([expr.replace_columns(|index, _| self.reference(index)).as_ref().unwrap_or(expr).to_string()])
-            }
+            None => digest_of_expr(expr.replace_columns(|index, _| self.reference(index)).as_ref().unwrap_or(expr)),
         }
     }
 
@@ -230,6 +250,13 @@ impl Trace {
     }
 }
 
+/// True if the join `step` has exactly one result for each row of its left side.
+fn only_adds_columns(spec: &JoinStep, step: &Step, steps: &[Step]) -> bool {
+    spec.kind == JoinKind::Left
+        && spec.scope == JoinScope::Always
+        && key_fit(steps, step.inputs[1].from, &spec.sides[1].keys) == KeyFit::Unique
+}
+
 /// The operator of `step` as text, without the numbers of other steps.
 fn operation(step: &Step) -> String {
     match &step.action {
@@ -238,9 +265,14 @@ fn operation(step: &Step) -> String {
         _ => {
             let mut text = String::new();
             action(step, &mut text).expect("a String takes all, and aggregates that were planned know their states");
+            text.extend(step.action.window_functions().iter().flat_map(OverCall::code_digests));
             text
         }
     }
+}
+
+fn digest_of_expr(expr: &Expr) -> String {
+    digest([expr.to_string()].into_iter().chain(expr.code_digests()))
 }
 
 fn digest(parts: impl IntoIterator<Item = impl AsRef<str>>) -> String {

@@ -4,7 +4,7 @@
 
 use arrow::array::{ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef};
-use highwater_core::time::Epoch;
+use highwater_core::time::{Epoch, Micros};
 use std::sync::Arc;
 
 const PRECISION: u8 = 38;
@@ -24,6 +24,13 @@ impl Position {
     /// The position of row `index` of `split` in `epoch`.
     pub fn new(epoch: Epoch, split: u32, index: u64) -> Self {
         Position((i128::from(epoch) << SPLIT_BITS | i128::from(split)) << INDEX_BITS | i128::from(index))
+    }
+
+    /// The positions of rows that are sorted by event time, in runs of equal `times`.
+    pub fn of_peers<'a>(times: impl Iterator<Item = &'a [Micros]>) -> ArrayRef {
+        let positions =
+            times.flat_map(|peers| (0..).zip(peers).map(|(index, time)| (i128::from(*time) << INDEX_BITS) + index));
+        Arc::new(Decimal128Array::from_iter_values(positions).with_data_type(DataType::Decimal128(PRECISION, 0)))
     }
 
     /// The hidden column that holds positions.

@@ -7,6 +7,7 @@ pub(crate) mod join_filter;
 pub(crate) mod local;
 pub mod operators;
 pub(crate) mod routes;
+mod tombstones;
 mod unknown_deletions;
 
 use crate::checkpointing::committer::committer;
@@ -76,7 +77,7 @@ pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<()> {
     order
         .sort_by_cached_key(|id| (matches!(plan.steps[*id].action, Action::Sink(_)), plan.is_behind_dead_letters(*id)));
     for id in order {
-        dataflow.outputs[id] = dataflow.step(id)?;
+        dataflow.outputs[id] = dataflow.step(id)?.map(|rows| dataflow.without_tombstones(id, rows));
     }
     dataflow.finish()
 }
@@ -101,6 +102,8 @@ struct Dataflow<'scope, 'a> {
     corrections: BTreeMap<StepId, Rows<'scope>>,
     /// For each table that has copies: the deleted keys that it had no row of, and their columns.
     unknown_deletions: BTreeMap<StepId, (Rows<'scope>, SchemaRef)>,
+    /// The whole output of each step that emits tombstones; `outputs` has it without them.
+    with_tombstones: BTreeMap<StepId, Rows<'scope>>,
     /// For each source of changes with a key, the epochs that wait for the state of the step that reads it.
     held_epochs: BTreeMap<StepId, HeldEpochs<'scope>>,
     /// For each source: its own dead letters, and those of the steps behind it.
@@ -148,6 +151,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             past_reports: BTreeMap::new(),
             corrections: BTreeMap::new(),
             unknown_deletions: BTreeMap::new(),
+            with_tombstones: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             held_epochs: BTreeMap::new(),
             screened: BTreeMap::new(),
@@ -231,8 +235,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let backfill = self.local.backfill();
         let may_be_early = first > 0 && (self.plan.is_recomputed(from) || backfill.emits(from));
         let rows = match may_be_early && !self.plan.gets_replay(id) && !backfill.takers.contains(&id) {
-            true => drop_replayed(self.output(from), first),
-            false => self.output(from),
+            true => drop_replayed(self.output_for(id, n), first),
+            false => self.output_for(id, n),
         };
         let rows = self.without_incomplete_rows(id, from, rows);
         self.with_corrections(id, self.with_unknown_deletions(id, rows))

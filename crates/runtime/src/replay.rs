@@ -108,6 +108,8 @@ pub struct RunningReplay {
     pub with_past: BTreeSet<StepId>,
     /// The steps that hold other rows than their queries give, each with that in words.
     pub outdated: BTreeMap<StepId, String>,
+    /// The state that the pipeline would lose under this definition, in words.
+    pub dropped: Vec<String>,
     extras: Extras,
     running: Running,
     results: Receiver<EpochResults>,
@@ -173,7 +175,16 @@ fn launch(plan: Plan, replay: impl FnOnce(Sender<EpochResults>) -> Replay, conte
     let (embedded_broker, replay) = (context.embedded_broker.clone(), Some(Arc::new(replay)));
     let environment = Environment { embedded_broker, replay, ..Environment::new(Arc::clone(&context.clock)) };
     let running = start_with(plan, Workers::Threads(context.workers), environment)?;
-    Ok(RunningReplay { tables, first, with_past, outdated: BTreeMap::new(), extras, running, results })
+    Ok(RunningReplay {
+        tables,
+        first,
+        with_past,
+        outdated: BTreeMap::new(),
+        dropped: Vec::new(),
+        extras,
+        running,
+        results,
+    })
 }
 
 /// A table with all its rows.
@@ -262,8 +273,12 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
         ));
         return Err(error.help(hint));
     }
-    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-    if recorded.has_changes || recorded.fingerprints.iter().any(|known| *known != fingerprint) {
+    // a server names the store by its full path
+    let mut on_server = plan.clone();
+    let full_path = plan.settings.checkpoint_store.as_ref().and_then(|store| std::fs::canonicalize(store).ok());
+    on_server.settings.checkpoint_store = full_path.map(|path| path.display().to_string());
+    let fingerprints = [plan, &on_server].map(|plan| blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string());
+    if recorded.has_changes || recorded.fingerprints.iter().any(|known| !fingerprints.contains(known)) {
         warn!("the definition or a setting is not what it was when these epochs were recorded: rows may differ");
     }
     Ok(states)

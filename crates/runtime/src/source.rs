@@ -6,6 +6,7 @@
 
 pub(crate) mod acknowledgements;
 pub(crate) mod alignment;
+mod deletion_times;
 pub(crate) mod discovery;
 pub(crate) mod follow;
 pub(crate) mod leftovers;
@@ -362,7 +363,7 @@ pub(crate) fn tracked(mut step: SourceStep, local: &Local) -> SourceStep {
 pub(crate) fn row_builder_of(id: StepId, step: &SourceStep, local: &Local) -> RowBuilder {
     let is_rehearsed = step.source.can_reject() || local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
     let rehearsal = is_rehearsed.then(|| Rehearsal::new(&local.plan, id, &local.context));
-    RowBuilder::new(step, &local.plan.steps[id].schema, rehearsal)
+    RowBuilder::new(step, &local.plan.steps[id].schema, rehearsal).with_timed_deletions(local.plan.times_deletions(id))
 }
 
 impl Reader {
@@ -731,6 +732,8 @@ impl Reader {
         refused: &mut Vec<Refused>,
         outbox: &mut Vec<Event>,
     ) -> Result<usize> {
+        let marks = self.splits.as_deref().unwrap_or_default().iter().take(turn + 1).map(|open| open.watermark);
+        let mark = self.row_builder.mark_for_deletions([self.reached].into_iter().chain(marks));
         let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else { return Ok(0) };
         // a batch without bytes counts, too: a turn must end
         let size = bytes.max(1);
@@ -745,7 +748,8 @@ impl Reader {
         self.pacer.iter_mut().for_each(|pacer| pacer.record(self.epoch, records));
         open.empty_since = None;
         let polled = rows.num_rows();
-        let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, self.wall, refused) {
+        let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, mark, self.wall, refused)
+        {
             Err(error) if open.split.reject(&error) => {
                 self.counters.count_read(bytes, records);
                 return Ok(records);

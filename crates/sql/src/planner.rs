@@ -294,7 +294,9 @@ impl<'a> Planner<'a> {
         self.emits_at_end = query.emit_final || query.sorted.is_some();
         let carry = self.demands.of_sink(&query.table.name);
         let (places, append_only) = (query.needs_places(), self.append_only.contains(&query.table.name));
-        self.window_options = WindowOptions { lateness: query.lateness, places, carry, append_only };
+        let groups_arrive_first = query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All;
+        self.window_options =
+            WindowOptions { lateness: query.lateness, places, carry, append_only, groups_arrive_first };
         let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
         self.window_options = WindowOptions::default();
         self.emits_at_end = false;

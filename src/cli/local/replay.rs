@@ -3,22 +3,25 @@
 
 mod as_test;
 
-use super::definition::Definition;
+use super::definition::{Definition, Planned};
 use crate::cli::print_note;
+use crate::cli::remote::client::{Output, ServerArguments};
 use arrow::array::{ArrayRef, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use clap::{Args, ValueEnum};
 use highwater_builtin::print::{FORMAT, PrintSink};
 use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
 use highwater_checkpoint::store::Store;
+use highwater_checkpoint::unnamed::name_from_file;
 use highwater_connector::{self as connector, Context, Options, Shard, Sink, SinkInput};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of};
-use highwater_core::error::{Error, Result, nearest};
+use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::time::{Clock, Epoch, SystemClock};
 use highwater_plan::expr::Expr;
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::replay::{self, Change, EpochResults, Written};
+use highwater_server::model::view::Details;
 use highwater_sql::{self as sql, Text};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -53,6 +56,8 @@ pub struct Arguments {
     /// Worker threads
     #[arg(long, short, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: u16,
+    #[command(flatten)]
+    server: ServerArguments,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -85,7 +90,7 @@ enum Until {
 
 /// Replays recorded epochs and prints the rows that they write.
 pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
-    let planned = arguments.definition.planned(connectors)?;
+    let planned = planned_with_store(arguments, connectors)?;
     planned.plan.check()?;
     let (store, _) = arguments.definition.stored(&planned)?;
     let plan = planned.plan;
@@ -102,9 +107,10 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
+    let format = if arguments.server.output == Output::Json { Some(Format::Json) } else { arguments.format };
     let mut printers: BTreeMap<usize, Printer> = BTreeMap::new();
     for table in &selected_tables {
-        printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, arguments.format, &context)?);
+        printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, format, &context)?);
     }
     let recorded = RecordedEpochs::read(&store, arguments.from.unwrap_or_default(), last)?;
     let (first, last) = (recorded.first(), recorded.last());
@@ -137,6 +143,37 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
         _ => info!(first, last, "these epochs were replayed"),
     }
     Ok(())
+}
+
+/// Plans the definition. If it names no checkpoint store, and a server has its pipeline, it gets the store and the settings that it has there.
+fn planned_with_store(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Planned> {
+    let Arguments { definition, server, .. } = arguments;
+    if let Some((client, name)) = server.pipeline_named(&definition.file, &[])? {
+        let details: Details = client.get(&["pipelines", &name])?;
+        let file = details.present_version().map_or("FILE", |version| &version.file);
+        return Err(Error::invalid(format!(
+            "a replay runs on this machine, so it needs the file of pipeline '{name}'"
+        ))
+        .help(format!(
+            "`highwater replay {file} --set pipeline.name={name}` asks the server for its checkpoint store"
+        )));
+    }
+    let planned = definition.planned(connectors)?;
+    if planned.plan.settings.checkpoint_store.is_some() {
+        return Ok(planned);
+    }
+    let name =
+        if planned.origin.named { planned.plan.settings.name.clone() } else { name_from_file(&planned.origin.file) };
+    let Some(client) = server.client_if_any()? else { return Ok(planned) };
+    let details: Details = match client.get(&["pipelines", &name]) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(planned),
+        answer => answer?,
+    };
+    let mut set: Vec<_> = details.present_version().iter().flat_map(|version| version.settings.clone()).collect();
+    set.extend_from_slice(&definition.set);
+    set.push(("pipeline.name".to_owned(), details.stored_as.unwrap_or(name)));
+    set.push(("checkpoint_store".to_owned(), details.store));
+    Definition { set, ..definition.clone() }.planned(connectors)
 }
 
 /// Refuses a plan that reads the broker of a run, for commands that read its input again.
@@ -281,7 +318,7 @@ impl Printer {
             key_trusted: true,
             options: Options::new(given),
         };
-        let input = SinkInput { schema: Arc::clone(&printed.schema), updating: table.updating };
+        let input = SinkInput::new(Arc::clone(&printed.schema), table.updating);
         let shard = PrintSink::new(&printed, &input)?.open(0, 1, context)?;
         fields.extend(table.updating.then(|| Arc::new(Field::new(WEIGHT, DataType::Int64, false))));
         let schema = Arc::new(Schema::new(fields));

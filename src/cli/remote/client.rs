@@ -112,16 +112,18 @@ impl ServerArguments {
     pub fn pipeline_named(&self, argument: &Path, settings: &[(String, String)]) -> Result<Option<(Client, String)>> {
         let is_name = |text: &&str| *text != "-" && Name::new(text).is_ok() && !argument.is_file();
         let Some(name) = argument.to_str().filter(is_name) else { return Ok(None) };
-        let client = self.client()?;
-        if !self.is_given() && !client.is_reachable() {
-            return Ok(None);
-        }
+        let Some(client) = self.client_if_any()? else { return Ok(None) };
         if let Some((setting, _)) = settings.first() {
             let error =
                 Error::invalid(format!("there is no file '{name}', and --set cannot change '{setting}' on a server"));
             return Err(error.help("leave --set out for the server's pipeline of this name"));
         }
         Ok(Some((client, name.to_owned())))
+    }
+
+    /// A client, unless no server is named and none answers at the default address.
+    pub fn client_if_any(&self) -> Result<Option<Client>> {
+        Ok(Some(self.client()?).filter(|client| self.is_given() || client.is_reachable()))
     }
 
     /// A client for this server. Nothing is sent yet.

@@ -157,7 +157,7 @@ impl Run {
     fn with_clock(table: &Definition, shards: usize, clock: Arc<dyn Clock>) -> Result<Run> {
         let declared = table.lake_table();
         let updating = table.0.get("write.upsert.enabled").is_none_or(|enabled| enabled == "true");
-        let sink = Builtin::default().sink(&declared, &SinkInput { schema: Arc::clone(&declared.schema), updating })?;
+        let sink = Builtin::default().sink(&declared, &SinkInput::new(Arc::clone(&declared.schema), updating))?;
         let context = Context { clock, ..context() };
         let name = |shard| ShardName { pipeline: "p".into(), incarnation: "1".into(), table: "t".into(), shard };
         let committer = sink

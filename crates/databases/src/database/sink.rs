@@ -7,6 +7,7 @@
 use super::at_start;
 use super::connection::{Connect, Connection};
 use super::creation::Creation;
+use super::folded_keys::FoldedKeys;
 use super::mapping::Mapping;
 use super::publish::{StagedColumns, TablePublisher, Turns};
 use super::write::RowWriter;
@@ -15,7 +16,7 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
 use highwater_connector::chunks::write_all;
-use highwater_connector::{Changes, Context, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
+use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
@@ -33,6 +34,7 @@ pub struct TableSink {
     creation: Option<Arc<Creation>>,
     turns: Arc<Turns>,
     has_key: bool,
+    folded_keys: Option<FoldedKeys>,
     /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
     records: SchemaRef,
 }
@@ -60,6 +62,7 @@ impl TableSink {
             creation,
             turns: Arc::default(),
             has_key,
+            folded_keys: FoldedKeys::of(&table.schema, &table.primary_key),
             records: Arc::new(Schema::new(fields)),
         }
     }
@@ -84,6 +87,10 @@ impl Sink for TableSink {
 
     fn deletes_by_key_alone(&self) -> bool {
         true
+    }
+
+    fn equivalent_keys(&self) -> Option<&dyn Partitioner> {
+        Some(self.folded_keys.as_ref()?)
     }
 
     fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {

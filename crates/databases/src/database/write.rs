@@ -15,6 +15,7 @@
 //! two shards do not wait for each other; without one it stays open, because such rows cannot be written twice.
 
 use super::connection::{Change, Connection, Violation};
+use super::folded_keys::FoldedKeys;
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::row::{RowConverter, SortField};
@@ -106,7 +107,14 @@ impl RowWriter {
         let origin = |number| Origin { epoch, number, since, attempts: 0, violation: None };
         let mut records = Records { rows, origins: numbers.into_iter().map(origin).collect() };
         if self.has_key() {
-            let order = newest(&records.rows, &self.connection.mapping().key)?;
+            let mapping = self.connection.mapping();
+            let mut order = newest(&records.rows, &mapping.key)?;
+            if let Some(folded) = FoldedKeys::of(&mapping.schema, &mapping.key)
+                && folded.count_in(&records.rows)? < order.len()
+            {
+                // of two spellings of a key, the one that came last has to be written last
+                order.sort_unstable();
+            }
             records = records.take(order.into_iter().map(|row| row as usize))?;
             self.supersede(&mut records)?;
         }

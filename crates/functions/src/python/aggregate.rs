@@ -34,7 +34,7 @@ impl PythonFunction {
         };
         let name = format!("{}.result", self.name);
         let result = ScalarFunction::external(name, [state], self.returns.clone(), None, outcomes);
-        (states.external(), result.with_digest(self.digest()))
+        (states.external().with_digest(self.digest()), result.with_digest(self.digest()))
     }
 }
 

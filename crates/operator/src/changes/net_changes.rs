@@ -20,6 +20,7 @@ use std::sync::Arc;
 /// The operator that computes the net changes of each key.
 pub struct NetChanges {
     mode: ChangeMode,
+    deletes_first: bool,
     /// The columns of a row, and the weight.
     schema: SchemaRef,
     /// The columns of a row, those of the key first.
@@ -51,12 +52,18 @@ impl NetChanges {
         };
         Ok(NetChanges {
             mode: spec.mode,
+            deletes_first: false,
             schema: with_weight(schema),
             converters: [converter(key)?, converter(rest)?],
             keys: spec.key.len(),
             order,
             rows: Vec::new(),
         })
+    }
+
+    /// The operator that, if it `deletes_first` and gives one change for each key, emits all deletions of an epoch before its other changes.
+    pub fn with_deletions_first(self, deletes_first: bool) -> Self {
+        NetChanges { deletes_first: deletes_first && self.mode == ChangeMode::Newest, ..self }
     }
 
     /// Computes the net changes of `rows`.
@@ -93,6 +100,9 @@ impl NetChanges {
             if net.len() > start {
                 starts.push(start);
             }
+        }
+        if self.deletes_first {
+            net.sort_by_key(|(_, weight)| *weight > 0);
         }
         Ok(EpochChanges { rows: net, starts })
     }

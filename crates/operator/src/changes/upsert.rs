@@ -8,22 +8,24 @@
 //! The first release forwarded changes of `debezium-json` without keeping rows. After a restart from such a checkpoint those rows are
 //! *untracked*: if a key has no row here, the first row of it that is retracted is the one that was forwarded.
 
+use crate::aggregate::panes::timestamps;
 use crate::aggregate::windowed::push_sliced;
 use crate::rows::segments::Segments;
 use crate::rows::{Bytes, FastMap, FastSet};
-use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array, new_null_array};
-use arrow::compute::{concat, concat_batches, take};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray, UInt32Array, new_null_array};
+use arrow::compute::{concat, concat_batches, take, take_arrays};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use arrow::row::{RowConverter, Rows, SortField};
-use highwater_core::batch::changes::added;
+use highwater_core::batch::changes::{self, added};
 use highwater_core::batch::keys::{KEY_GROUPS, hash_keys};
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
-use highwater_core::time::{Epoch, Watermark};
+use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Position;
 use highwater_plan::operator::{Operator, Output};
+use std::cmp::max_by_key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -45,6 +47,8 @@ pub struct Upsert {
     repeats: bool,
     /// True if deleted keys that have no row are emitted, too.
     forwards_deletions: bool,
+    /// The event-time column, if deletions are followed by [tombstones](highwater_plan::Plan::emits_tombstones).
+    tombstone_time: Option<usize>,
     /// True if rows are kept with NULL outside their keys.
     keeps_only_keys: bool,
     /// The columns of the input, including the weight. They may be NULL where the output's may not.
@@ -103,7 +107,7 @@ struct Change {
     key: Key,
     /// Place of the key's old row among the old rows of all changed keys; None if it had none.
     before: Option<u32>,
-    /// Places in the epoch of rows that were replaced within it; empty unless every row counts.
+    /// Places in the epoch of rows that were replaced within it, and of deletions that get tombstones; empty unless every row counts.
     between: Vec<u32>,
     /// Place in the epoch of the key's new row; None if the key is deleted.
     after: Option<u32>,
@@ -125,6 +129,7 @@ impl Upsert {
             every,
             repeats: false,
             forwards_deletions: false,
+            tombstone_time: None,
             keeps_only_keys: false,
             input,
             schema: Arc::clone(schema),
@@ -147,6 +152,11 @@ impl Upsert {
     /// their batches have only the key columns.
     pub fn with_forwarded_deletions(self, forwards_deletions: bool) -> Self {
         Upsert { forwards_deletions, ..self }
+    }
+
+    /// The operator that emits a tombstone after each deletion, if it gets the event-time column for these.
+    pub fn with_tombstones(self, tombstone_time: Option<usize>) -> Self {
+        Upsert { tombstone_time, ..self }
     }
 
     /// The operator that, if it `keeps_only_keys`, emits every new row without retracting the old one, and deletions with NULL outside the
@@ -248,11 +258,19 @@ impl Upsert {
         let keys = self.keys_of(rows)?;
         let mut last: FastMap<&[u8], u32> = FastMap::with_capacity_and_hasher(rows.num_rows(), Default::default());
         let mut between: FastMap<u32, Vec<u32>> = FastMap::default();
+        let times = self.tombstone_time.map(|time| timestamps(rows.column(time))).transpose()?;
+        // the old row of an update has the time of the new one
+        let leaves_gap = |deletion: usize, next: usize| {
+            times
+                .as_ref()
+                .is_some_and(|times| weights.value(next) < 0 || time_at(times, deletion) != time_at(times, next))
+        };
         for row in 0..rows.num_rows() {
             let replaced = last.insert(keys.row(row).data(), row as u32);
             if let Some(replaced) = replaced.filter(|_| self.every) {
                 let mut rows = between.remove(&replaced).unwrap_or_default();
-                rows.extend((weights.value(replaced as usize) > 0).then_some(replaced));
+                let counts = weights.value(replaced as usize) > 0 || leaves_gap(replaced as usize, row);
+                rows.extend(counts.then_some(replaced));
                 between.insert(row as u32, rows);
             }
         }
@@ -279,10 +297,11 @@ impl Upsert {
                 }
                 _ => !stays,
             };
-            let between = between.remove(&row).unwrap_or_default();
+            let mut between = between.remove(&row).unwrap_or_default();
             unknown.extend((!stays && before.is_none()).then_some(row));
             if !same || !between.is_empty() {
                 let key = keys.row(row as usize).data().into();
+                between.extend((!stays && times.is_some()).then_some(row));
                 changes.push(Change { key, before, between, after: stays.then_some(row) });
             }
         }
@@ -292,30 +311,59 @@ impl Upsert {
     /// Makes the changelog of `changes`: rows with weights, taken from the old rows `before` and the epoch's `rows`.
     fn changelog(&self, changes: &[Change], before: &[ArrayRef], rows: &Batch) -> Result<Batch> {
         let old_rows = before.first().map_or(0, |column| column.len()) as u32;
+        let with_old_rows = |(n, now): (usize, &ArrayRef)| match before.get(n) {
+            Some(then) => concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow),
+            None => Ok(Arc::clone(now)),
+        };
+        let all = rows.columns()[..rows.num_columns() - 1]
+            .iter()
+            .enumerate()
+            .map(with_old_rows)
+            .collect::<Result<Vec<_>>>()?;
+        let is_added = |row: u32| changes::weights(rows)[row as usize] > 0;
         let (mut picks, mut weights) = (Vec::new(), Vec::new());
+        // each with its index in `picks`, and the place of its deletion
+        let mut tombstones = Vec::new();
         for change in changes {
             picks.extend(change.before);
             weights.extend(change.before.map(|_| -1));
+            let mut present = change.before;
             for row in &change.between {
-                picks.extend([old_rows + row; 2]);
-                weights.extend([1, -1]);
+                if is_added(*row) {
+                    present = Some(old_rows + row);
+                    picks.extend([old_rows + row; 2]);
+                    weights.extend([1, -1]);
+                } else if let Some(deleted) = present.take() {
+                    tombstones.push((picks.len(), old_rows + row));
+                    picks.push(deleted);
+                    weights.push(0);
+                }
             }
             picks.extend(change.after.map(|row| old_rows + row));
             weights.extend(change.after.map(|_| 1));
         }
         let (count, picks) = (picks.len(), UInt32Array::from(picks));
-        let column = |(n, now): (usize, &ArrayRef)| {
-            match before.get(n) {
-                Some(then) => take(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, &picks, None),
-                None => take(now, &picks, None),
-            }
-            .map_err(from_arrow)
-        };
-        let mut columns =
-            rows.columns()[..rows.num_columns() - 1].iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
+        let mut columns = take_arrays(&all, &picks, None).map_err(from_arrow)?;
+        if let Some(time) = self.tombstone_time.filter(|_| !tombstones.is_empty()) {
+            columns[time] = times_with_tombstones(&all[time], &picks, &tombstones)?;
+        }
         columns.push(Arc::new(Int64Array::from(weights)));
         batch_of(with_weight(&self.schema), columns, count)
     }
+}
+
+/// The `picks` of `times`. Each of the `tombstones` has the time of its deletion, unless that is missing or before the time of its row.
+fn times_with_tombstones(times: &ArrayRef, picks: &UInt32Array, tombstones: &[(usize, u32)]) -> Result<ArrayRef> {
+    let micros = timestamps(times)?;
+    let mut picks = picks.values().to_vec();
+    for &(index, deletion) in tombstones {
+        picks[index] = max_by_key(picks[index], deletion, |row| time_at(&micros, *row as usize));
+    }
+    take(times, &UInt32Array::from(picks), None).map_err(from_arrow)
+}
+
+fn time_at(times: &TimestampMicrosecondArray, row: usize) -> Option<Micros> {
+    times.is_valid(row).then(|| times.value(row))
 }
 
 impl Operator for Upsert {

@@ -6,39 +6,41 @@
 //! when the watermark had passed its time in an *earlier* epoch. A late version is valid from the watermark on, unless there is a newer
 //! one.
 //!
-//! Where versions can be retracted, a version that is replaced in the same epoch ends where the new one begins. A key without a row at the
-//! end of an epoch has no version for rows whose time the watermark has not passed by then. Of several versions with the same key and time
-//! the one with the greatest columns counts, but never a retracted one if there is another.
+//! Where versions can be retracted, a version that is replaced in the same epoch ends where the new one begins. A
+//! [tombstone](highwater_plan::Plan::emits_tombstones) ends the versions that came before it at its time. Without one, those of a key that
+//! has no row at the end of an epoch end at its watermark. Of several versions with the same key and time the one with the greatest columns
+//! counts, but never a retracted one if there is another.
 //!
 //! Under a time to live a version is valid for so long at most.
 //!
 //! State: the waiting rows, and for each key the version that is valid at the watermark and all later ones. A delta has the rows that came
 //! since the last delta and still wait, and all versions of each key that changed.
 
+mod versions;
+
+pub use versions::NEVER;
+
 use super::window_join::SLICES;
 use crate::aggregate::panes::event_times;
-use crate::rows::free_list::FreeList;
+use crate::rows::FastMap;
 use crate::rows::partitions::Partitions;
-use crate::rows::segments::Segments;
 use crate::rows::waiting::{Waiting, pending_rows};
-use arrow::array::{ArrayRef, AsArray, UInt32Array, new_null_array};
+use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray, UInt32Array, new_null_array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{concat_batches, take};
-use arrow::datatypes::{Int64Type, Schema, SchemaRef};
-use arrow::row::{RowConverter, SortField};
-use hashbrown::HashMap;
+use arrow::datatypes::{Field, Fields, Int64Type, Schema, SchemaRef};
 use highwater_core::batch::changes::{self, consolidated};
 use highwater_core::batch::coder::{Coder, EncodedRows};
 use highwater_core::batch::keys::nulls_in;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, event_time_type, from_arrow, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{AsOf, JoinKind, JoinStep, Route};
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use versions::{Key, Version, Versions};
 
 /// Names of the tables in a delta: waiting rows, versions of keys, and keys without versions.
 pub const WAITING: &str = "waiting";
@@ -46,8 +48,8 @@ pub const WAITING: &str = "waiting";
 pub const VERSIONS: &str = "versions";
 const DELETED: &str = "gone";
 
-/// A key's columns in Arrow's row encoding; empty if the join has no key columns.
-type Key = Arc<[u8]>;
+/// Name of the last column of [`VERSIONS`] in a join that reads tombstones.
+pub const DELETED_AT: &str = "__deleted_at";
 
 /// The temporal join operator (`FOR SYSTEM_TIME AS OF`).
 pub struct TemporalJoin {
@@ -62,8 +64,8 @@ pub struct TemporalJoin {
     /// Rows of the second input in the open epoch.
     pending: Vec<Batch>,
     versions: Versions,
-    /// Keys whose last row was retracted. Their versions are removed once the rows of the epoch have been emitted.
-    ending: Vec<Key>,
+    /// The columns of [`VERSIONS`].
+    stored_versions: SchemaRef,
     /// Rows whose time the watermark has passed, ready to be emitted.
     ready: VecDeque<Batch>,
     /// The watermark of the last complete epoch.
@@ -93,13 +95,13 @@ impl TemporalJoin {
         Ok(TemporalJoin {
             keys: Coder::new(&right, spec.sides[1].keys.clone())?,
             versions: Versions::new(&right)?,
+            stored_versions: Arc::clone(&right),
             inputs: [left, right],
             spec,
             as_of,
             schema,
             waiting: Waiting::default(),
             pending: Vec::new(),
-            ending: Vec::new(),
             ready: VecDeque::new(),
             mark: Watermark::NONE,
             settled: true,
@@ -114,6 +116,17 @@ impl TemporalJoin {
         self
     }
 
+    /// The operator for versions with tombstones. The changes of each key have to come in their order.
+    pub fn with_tombstones(self) -> Self {
+        let deleted_at = Arc::new(Field::new(DELETED_AT, event_time_type(), false));
+        let fields: Fields = self.inputs[1].fields().iter().cloned().chain([deleted_at]).collect();
+        TemporalJoin { stored_versions: Arc::new(Schema::new(fields)), ..self }
+    }
+
+    fn reads_tombstones(&self) -> bool {
+        self.stored_versions.fields().len() > self.inputs[1].fields().len()
+    }
+
     /// The keys of `rows`, which are of input `side`.
     fn keys_of(&self, rows: &Batch, side: usize) -> Result<Keys> {
         let columns = self.spec.sides[side].keys.iter().map(|column| Arc::clone(rows.column(*column)));
@@ -124,8 +137,17 @@ impl TemporalJoin {
     fn apply_versions(&mut self) -> Result<()> {
         let Some(first) = self.pending.first() else { return Ok(()) };
         let rows = concat_batches(&first.schema(), &std::mem::take(&mut self.pending)).map_err(from_arrow)?;
+        if !self.reads_tombstones() || !changes::weights(&rows).contains(&0) {
+            return self.apply_round(&rows);
+        }
+        let rounds = rounds_by_tombstones(&self.keys_of(&rows, 1)?.rows, changes::weights(&rows));
+        rounds.into_iter().try_for_each(|round| self.apply_round(&take_rows(&rows, round)?))
+    }
+
+    /// Applies `rows` of the second input, in which no row of a key follows its tombstone.
+    fn apply_round(&mut self, rows: &Batch) -> Result<()> {
         let times = event_times(rows.column(self.as_of.times[1]))?;
-        let Keys { rows: keys, nulls } = self.keys_of(&rows, 1)?;
+        let Keys { rows: keys, nulls } = self.keys_of(rows, 1)?;
         let weights = self.as_of.changes.then(|| rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>());
         let weight = |row: u32| weights.map_or(1, |weights| weights.value(row as usize));
         let sorted = Partitions::new(keys, &times);
@@ -137,24 +159,34 @@ impl TemporalJoin {
                 continue;
             }
             let key: Key = key.into();
-            let existed = i64::from(self.versions.of(&key).is_some());
+            let existed = i64::from(self.versions.has_row(&key));
+            if let Some(earliest) = of_key.iter().find(|row| weight(**row) > 0).filter(|_| self.reads_tombstones()) {
+                self.versions.supersede(&key, times[*earliest as usize])?;
+            }
             for same in of_key.chunk_by(|&a, &b| times[a as usize] == times[b as usize]) {
                 let time = times[same[0] as usize];
-                if let Some(row) = self.versions.newest_of(&key, time, same, weight, columns)? {
+                let newest = match self.reads_tombstones() {
+                    // the changes of such a table come in their order
+                    true => same.iter().copied().filter(|row| weight(*row) > 0).max(),
+                    false => self.versions.newest_of(&key, time, same, weight, columns)?,
+                };
+                if let Some(row) = newest {
                     selected.push(row);
                     numbers.push(self.versions.number(&key, time));
                 }
             }
             let is_ending = existed + of_key.iter().map(|row| weight(*row)).sum::<i64>() <= 0;
+            if let Some(tombstone) = of_key.iter().find(|row| weight(**row) == 0) {
+                self.versions.delete(&key, times[*tombstone as usize]);
             // an update of a key whose versions have expired retracts a row that is not there
-            if is_ending && (existed > 0 || !adds_a_row(&take_rows(&rows, of_key.to_vec())?)?) {
-                self.ending.push(Arc::clone(&key));
+            } else if is_ending && (existed > 0 || !adds_a_row(&take_rows(rows, of_key.to_vec())?)?) {
+                self.versions.delete(&key, self.mark.micros().min(NEVER - 1));
             }
             if let Some(unsaved) = &mut self.unsaved {
                 unsaved.keys.insert(key);
             }
         }
-        let selected = take_rows(&rows, selected)?;
+        let selected = take_rows(rows, selected)?;
         self.versions.rows.put(numbers, selected.columns()[..self.inputs[1].fields().len()].to_vec())
     }
 
@@ -217,9 +249,7 @@ impl TemporalJoin {
     /// Removes versions that no later row can match.
     fn settle(&mut self) -> Result<()> {
         self.settled = true;
-        for key in std::mem::take(&mut self.ending) {
-            self.versions.remove(&key)?;
-        }
+        self.versions.remove_deleted(self.mark.micros())?;
         self.versions.expire(self.mark.micros())?;
         self.versions.forget(self.mark.micros(), self.as_of.before)
     }
@@ -233,10 +263,10 @@ impl TemporalJoin {
 
     /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.
     fn delta_of<'a>(&self, waiting: &[Batch], keys: impl Iterator<Item = &'a Key>) -> Result<Delta> {
-        let (mut deleted, mut numbers) = (Vec::new(), Vec::new());
+        let (mut deleted, mut kept) = (Vec::new(), Vec::new());
         for key in keys {
             match self.versions.of(key) {
-                Some(versions) => numbers.extend(versions.iter().map(|version| version.number as usize)),
+                Some(versions) => kept.extend_from_slice(versions),
                 None => deleted.push(key),
             }
         }
@@ -247,9 +277,13 @@ impl TemporalJoin {
                 batch_of(Arc::clone(&schema), self.keys.decode(deleted.iter().map(|key| &***key))?, deleted.len())?;
             delta.push(Table::new(DELETED, rows, (0..schema.fields().len()).collect()));
         }
-        if !numbers.is_empty() {
-            let columns = self.versions.rows.get(numbers.iter().copied())?;
-            let rows = batch_of(Arc::clone(&self.inputs[1]), columns, numbers.len())?;
+        if !kept.is_empty() {
+            let mut columns = self.versions.rows.get(kept.iter().map(|version| version.number as usize))?;
+            if self.reads_tombstones() {
+                let times = kept.iter().map(|version| version.deleted_at);
+                columns.push(Arc::new(TimestampMicrosecondArray::from_iter_values(times)));
+            }
+            let rows = batch_of(Arc::clone(&self.stored_versions), columns, kept.len())?;
             delta.push(Table::new(VERSIONS, rows, self.route(1)));
         }
         delta.extend(Table::of_batches(WAITING, &self.inputs[0], waiting, self.route(0))?);
@@ -336,7 +370,7 @@ impl MultiInputOperator for TemporalJoin {
                         keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
                     }
                 }
-                VERSIONS => versions.push(table.into_rows(VERSIONS, &self.inputs[1])?),
+                VERSIONS => versions.push(table.into_rows(VERSIONS, &self.stored_versions)?),
                 _ => self.waiting.arrived.push(table.into_rows(WAITING, &self.inputs[0])?),
             }
         }
@@ -351,12 +385,17 @@ impl MultiInputOperator for TemporalJoin {
         }
         for (rows, keys) in encoded {
             let times = event_times(rows.column(self.as_of.times[1]))?;
+            let (columns, deletions) = rows.columns().split_at(self.inputs[1].fields().len());
+            let deletions = deletions.first().map(event_times).transpose()?;
             let mut numbers = Vec::with_capacity(rows.num_rows());
             for (row, time) in (0..).zip(times.iter()) {
                 let key: Key = keys.get(row).unwrap_or_default().into();
                 numbers.push(self.versions.number(&key, *time));
+                if let Some(deletions) = &deletions {
+                    self.versions.restore_deletion(&key, *time, deletions[row as usize]);
+                }
             }
-            self.versions.rows.put(numbers, rows.columns().to_vec())?;
+            self.versions.rows.put(numbers, columns.to_vec())?;
         }
         Ok(())
     }
@@ -379,6 +418,19 @@ impl MultiInputOperator for TemporalJoin {
             + self.versions.rows.bytes()
             + self.versions.keys.capacity() * size_of::<(Key, Vec<Version>)>()
     }
+}
+
+/// Groups changes by the number of tombstones that their key has had before them.
+fn rounds_by_tombstones(keys: &EncodedRows, weights: &[i64]) -> Vec<Vec<u32>> {
+    let mut tombstones: FastMap<&[u8], usize> = FastMap::default();
+    let mut rounds: Vec<Vec<u32>> = Vec::new();
+    for (row, weight) in weights.iter().enumerate() {
+        let round = tombstones.entry(keys.row(row)).or_default();
+        rounds.resize_with(rounds.len().max(*round + 1), Vec::new);
+        rounds[*round].push(row as u32);
+        *round += usize::from(*weight == 0);
+    }
+    rounds
 }
 
 /// True if some row is added more often than it is retracted.
@@ -404,155 +456,5 @@ impl Keys {
             Some(nulls) if nulls.is_null(row as usize) => None,
             _ => Some(self.rows.row(row as usize)),
         }
-    }
-}
-
-/// A version that is valid from `time` on. `number` is the place of its row in [`Versions::rows`].
-#[derive(Clone, Copy)]
-struct Version {
-    time: Micros,
-    number: u32,
-}
-
-/// The versions of each key.
-struct Versions {
-    /// The versions of each key, in the order of their times, which are distinct. No list is empty.
-    keys: HashMap<Key, Vec<Version>, foldhash::fast::FixedState>,
-    rows: Segments,
-    /// Encodes whole rows, to compare them.
-    values: RowConverter,
-    row_numbers: FreeList,
-    /// Each key with several versions, by the time at which its second one replaces the first. Some entries are outdated.
-    replaced: BinaryHeap<Reverse<(Micros, Key)>>,
-    /// Time to live of a version in microseconds.
-    ttl: Option<Micros>,
-    /// Under a time to live: each key, after a time that is not after the start of its last version.
-    by_age: BTreeSet<(Micros, Key)>,
-}
-
-impl Versions {
-    fn new(schema: &Schema) -> Result<Self> {
-        let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
-        Ok(Versions {
-            keys: HashMap::default(),
-            rows: Segments::default(),
-            values: RowConverter::new(fields.collect()).map_err(from_arrow)?,
-            row_numbers: FreeList::default(),
-            replaced: BinaryHeap::new(),
-            ttl: None,
-            by_age: BTreeSet::new(),
-        })
-    }
-
-    fn of(&self, key: &[u8]) -> Option<&[Version]> {
-        self.keys.get(key).map(Vec::as_slice)
-    }
-
-    /// The number of the version of `key` that is valid at `time`, or just before it if `before`.
-    fn at(&self, key: &[u8], time: Micros, before: bool) -> Option<u32> {
-        let versions = self.of(key)?;
-        let count = versions.partition_point(|version| if before { version.time < time } else { version.time <= time });
-        let version = versions[count.checked_sub(1)?];
-        (!self.has_expired(version.time, time)).then_some(version.number)
-    }
-
-    /// True if a version that begins at `start` has expired at `time`.
-    fn has_expired(&self, start: Micros, time: Micros) -> bool {
-        self.ttl.is_some_and(|ttl| start.saturating_add(ttl) <= time)
-    }
-
-    /// Removes the keys whose last version has expired at `mark`.
-    fn expire(&mut self, mark: Micros) -> Result<()> {
-        while self.by_age.first().is_some_and(|(start, _)| self.has_expired(*start, mark)) {
-            let (_, key) = self.by_age.pop_first().expect("there is a first one");
-            match self.of(&key).and_then(<[Version]>::last).map(|last| last.time) {
-                Some(start) if !self.has_expired(start, mark) => drop(self.by_age.insert((start, key))),
-                _ => self.remove(&key)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Picks the row that becomes the version of `key` at `time` from the epoch's rows `same`, which all have that key and time. None if
-    /// the present version stays, or if no row is added. `weight` gives the weight of a row.
-    fn newest_of(
-        &self,
-        key: &[u8],
-        time: Micros,
-        same: &[u32],
-        weight: impl Fn(u32) -> i64,
-        columns: &[ArrayRef],
-    ) -> Result<Option<u32>> {
-        let versions = self.of(key).unwrap_or_default();
-        let existing = versions.binary_search_by_key(&time, |version| version.time).ok().map(|at| versions[at].number);
-        if let ([row], None) = (same, existing) {
-            return Ok((weight(*row) > 0).then_some(*row));
-        }
-        let picks = UInt32Array::from_iter_values(same.iter().copied());
-        let columns = columns.iter().map(|column| take(column, &picks, None).map_err(from_arrow));
-        let encoded = self.values.convert_columns(&columns.collect::<Result<Vec<_>>>()?).map_err(from_arrow)?;
-        let before = match existing {
-            Some(number) => {
-                Some(self.values.convert_columns(&self.rows.get([number as usize].into_iter())?).map_err(from_arrow)?)
-            }
-            None => None,
-        };
-        // by distinct row: the sum of its weights, and one added row with these values
-        let mut rows: BTreeMap<&[u8], (i64, Option<u32>)> = BTreeMap::new();
-        if let Some(before) = &before {
-            rows.insert(before.row(0).data(), (1, None));
-        }
-        for (n, &row) in same.iter().enumerate() {
-            let entry = rows.entry(encoded.row(n).data()).or_default();
-            entry.0 += weight(row);
-            entry.1 = entry.1.or((weight(row) > 0).then_some(row));
-        }
-        let is_existing = |bytes: &[u8]| before.as_ref().is_some_and(|before| before.row(0).data() == bytes);
-        let current = rows.iter().rev().find(|(_, (weight, _))| *weight > 0);
-        let added = || rows.iter().rev().find(|(_, (_, added))| added.is_some());
-        Ok(current.or_else(added).filter(|(bytes, _)| !is_existing(bytes)).and_then(|(_, (_, added))| *added))
-    }
-
-    /// The number of the version of `key` that begins at `time`. Inserts one if there is none.
-    fn number(&mut self, key: &Key, time: Micros) -> u32 {
-        let versions = self.keys.entry(Arc::clone(key)).or_default();
-        let at = match versions.binary_search_by_key(&time, |version| version.time) {
-            Ok(at) => return versions[at].number,
-            Err(at) => at,
-        };
-        let number = self.row_numbers.allocate();
-        if self.ttl.is_some() && versions.is_empty() {
-            self.by_age.insert((time, Arc::clone(key)));
-        }
-        versions.insert(at, Version { time, number });
-        if let Some(second) = versions.get(1).filter(|_| at <= 1) {
-            self.replaced.push(Reverse((second.time, Arc::clone(key))));
-        }
-        number
-    }
-
-    /// Removes all versions of `key`.
-    fn remove(&mut self, key: &[u8]) -> Result<()> {
-        let Some(versions) = self.keys.remove(key) else { return Ok(()) };
-        self.row_numbers.release(versions.iter().map(|version| version.number));
-        self.rows.remove(versions.iter().map(|version| version.number as usize))
-    }
-
-    /// Removes versions that no row at or after `mark` can match.
-    fn forget(&mut self, mark: Micros, before: bool) -> Result<()> {
-        let holds = |time: Micros| if before { time < mark } else { time <= mark };
-        let mut deleted = Vec::new();
-        while self.replaced.peek().is_some_and(|Reverse((time, _))| holds(*time))
-            && let Some(Reverse((_, key))) = self.replaced.pop()
-        {
-            let Some(versions) = self.keys.get_mut(&key) else { continue };
-            if versions.get(1).is_some_and(|second| holds(second.time)) {
-                let count = versions.partition_point(|version| holds(version.time)) - 1;
-                deleted.extend(versions.drain(..count).map(|version| version.number));
-                self.replaced.extend(versions.get(1).map(|second| Reverse((second.time, key))));
-            }
-        }
-        self.row_numbers.release(deleted.iter().copied());
-        self.rows.remove(deleted.into_iter().map(|number| number as usize))
     }
 }

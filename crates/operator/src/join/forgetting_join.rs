@@ -1,8 +1,8 @@
-//! A join of any kind under Flink's time to live: each row is forgotten so long after it came, in processing time, and nothing is retracted
-//! then.
+//! A join of any kind under Flink's time to live: each row is forgotten so long after it was last written, in processing time, and nothing
+//! is retracted then.
 //!
-//! A row remembers how many of its copies count as matched, whether or not their partners are still there. So only results that were emitted
-//! are ever retracted. The retraction of a forgotten row is dropped. Rows are forgotten before the changes of an epoch are joined.
+//! A row of a preserved side remembers how many of its copies count as matched, whether or not their partners are still there, so each
+//! match writes it. The retraction of a forgotten row goes by [`ForgottenRows`]. Rows are forgotten before the changes of an epoch are joined.
 //!
 //! State: the distinct rows of each input, in the order of their keys. A delta has the newest entry of each row that changed; one without
 //! copies removes the row.
@@ -21,7 +21,7 @@ use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{Expiry, JoinKind, JoinStep};
+use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -67,6 +67,7 @@ pub struct ForgettingJoin {
     is_updating: bool,
     /// True if results that are retracted and added again are emitted, too.
     repeats: bool,
+    forgotten_rows: ForgottenRows,
     orders: [ChangeOrder; 2],
     sides: [Side; 2],
     /// The changes of the output in the open epoch.
@@ -178,7 +179,8 @@ impl Entry {
 
     /// The entry after `weight` more matching rows of the other input.
     fn with_partners(self, weight: i64, kind: JoinKind) -> Entry {
-        let partners = self.partners + weight;
+        // the retraction of a forgotten row may have been counted in place of this one
+        let partners = (self.partners + weight).max(0);
         let matched = if kind.is_multiset() || partners == 0 { partners.min(self.copies) } else { self.copies };
         Entry { matched, partners, ..self }
     }
@@ -201,6 +203,7 @@ impl ForgettingJoin {
             schema: with_weight(schema),
             is_updating,
             repeats: false,
+            forgotten_rows: ForgottenRows::Ignored,
             orders,
             results: Vec::new(),
             now: Micros::MIN,
@@ -214,13 +217,32 @@ impl ForgettingJoin {
         ForgettingJoin { repeats, ..self }
     }
 
+    /// The operator that treats the retractions of `forgotten_rows` in this way.
+    pub fn with_forgotten_rows(self, forgotten_rows: ForgottenRows) -> Self {
+        ForgettingJoin { forgotten_rows, ..self }
+    }
+
+    /// The rows of input `side` that `additions` restore, if their retractions are to be ignored for that.
+    fn restored_rows(&self, side: usize, additions: Option<&Batch>) -> Result<BTreeSet<Row>> {
+        let Some(additions) = additions.filter(|_| self.forgotten_rows == ForgottenRows::RetractedUnlessRestored)
+        else {
+            return Ok(BTreeSet::new());
+        };
+        let encoded = self.sides[side].coder.encode(additions)?;
+        let rows = (0..additions.num_rows()).map(|row| encoded.row(row));
+        Ok(rows.filter(|row| !self.sides[side].rows.contains_key(*row)).map(Row::from).collect())
+    }
+
     /// Joins consolidated `changes` of input `side` with the rows of the other, and stores them.
-    fn join_changes(&mut self, side: usize, changes: &Batch) -> Result<()> {
+    fn join_changes(&mut self, side: usize, changes: &Batch, restored: &BTreeSet<Row>) -> Result<()> {
         let own = &self.sides[side];
         let (encoded, keys) = (own.coder.encode(changes)?, own.keys.encode(changes)?);
         let rows: Vec<Row> = (0..changes.num_rows()).map(|row| encoded.row(row).into()).collect();
-        let applied = rows.iter().zip(weights(changes));
-        let applied: Vec<i64> = applied.map(|(row, weight)| (*weight).max(-own.get(row).copies)).collect();
+        let with_effect = |(row, weight): (&Row, &i64)| match own.get(row).copies {
+            0 if self.forgotten_rows != ForgottenRows::Ignored && !restored.contains(row) => *weight,
+            copies => (*weight).max(-copies),
+        };
+        let applied: Vec<i64> = rows.iter().zip(weights(changes)).map(with_effect).collect();
         let key_columns: Vec<ArrayRef> =
             own.keys.columns().iter().map(|key| Arc::clone(changes.column(*key))).collect();
         let nulls = nulls_in(&key_columns).filter(|_| !self.spec.nulls_equal);
@@ -248,6 +270,13 @@ impl ForgettingJoin {
         let due = Expiry::forget_at(self.now, own.ttl);
         self.next_due = self.next_due.min(due);
         for change in (0..rows.len()).filter(|change| applied[*change] != 0) {
+            if applied[change] < 0 && own.get(&rows[change]).copies == 0 {
+                // a forgotten row is taken to have had the partners that it has now
+                own.put(
+                    Arc::clone(&rows[change]),
+                    Entry::default().with_copies(-applied[change], partners[change], due, kind),
+                );
+            }
             let entry = own.get(&rows[change]).with_copies(applied[change], partners[change], due, kind);
             own.update(&rows[change], entry, kind, side);
         }
@@ -258,6 +287,12 @@ impl ForgettingJoin {
     /// changed rows of input `side`, with the weights `applied`.
     fn match_pairs(&mut self, side: usize, rows: &[Row], applied: &[i64], mut pairs: Vec<Pair>) -> Result<Vec<Pair>> {
         let (kind, other) = (self.spec.kind, 1 - side);
+        let counts_partners = kind.gives_unmatched(other) || gives_matched(kind, other);
+        if counts_partners && self.forgotten_rows != ForgottenRows::Ignored {
+            // a row without partners came after the retracted one was forgotten
+            let is_forgotten = |change: usize| applied[change] < 0 && self.sides[side].get(&rows[change]).copies == 0;
+            pairs.retain(|pair| !is_forgotten(pair.change) || self.sides[other].get(&pair.partner).partners > 0);
+        }
         if let Some(condition) = self.spec.condition.as_ref().filter(|_| !pairs.is_empty()) {
             let columns = self.decode_pairs(side, rows, &pairs)?;
             let read: Vec<_> = condition.reads.iter().map(|(of, column)| Arc::clone(&columns[*of][*column])).collect();
@@ -270,10 +305,12 @@ impl ForgettingJoin {
             let weights = pairs.iter().map(|pair| applied[pair.change] * pair.partner_copies).collect();
             self.add_results([Some(left), Some(right)], None, weights)?;
         }
-        if kind.gives_unmatched(other) || gives_matched(kind, other) {
+        if counts_partners {
+            let due = Expiry::forget_at(self.now, self.sides[other].ttl);
+            self.next_due = self.next_due.min(due);
             for pair in &pairs {
                 let entry = self.sides[other].get(&pair.partner).with_partners(applied[pair.change], kind);
-                self.sides[other].update(&pair.partner, entry, kind, other);
+                self.sides[other].update(&pair.partner, Entry { due, ..entry }, kind, other);
             }
         }
         Ok(pairs)
@@ -357,9 +394,9 @@ impl MultiInputOperator for ForgettingJoin {
             if arrived.is_empty() {
                 continue;
             }
-            for changes in self.orders[side].arrange(&arrived, &self.sides[side].changes)? {
-                self.join_changes(side, &changes)?;
-            }
+            let parts = self.orders[side].arrange(&arrived, &self.sides[side].changes)?;
+            let restored = self.restored_rows(side, parts.get(1))?;
+            parts.iter().try_for_each(|changes| self.join_changes(side, changes, &restored))?;
         }
         (0..2).try_for_each(|side| self.add_single_rows(side))?;
         let results = std::mem::take(&mut self.results);

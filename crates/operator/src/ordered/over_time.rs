@@ -28,7 +28,7 @@ use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::expr::{OverCall, Totals};
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{KeptRows, OverTimeStep, Past, compared};
+use highwater_plan::{KeptRows, OverTimeStep, Past, Position, compared};
 use past_rows::PastRows;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -37,7 +37,8 @@ use std::sync::Arc;
 /// Name of the state table with the running totals of each key: the accumulators of functions over `UNBOUNDED PRECEDING`.
 const TOTALS: &str = "totals";
 
-/// The operator. Its output has the columns of its input and one for each function.
+/// The operator. Its output has the columns of its input and one for each function. If its schema has another, that is the
+/// [`Position`] of the row in the order in which it was computed.
 pub struct OverTime {
     input: SchemaRef,
     schema: SchemaRef,
@@ -134,6 +135,12 @@ impl OverTime {
                 Some(call) => call.results(&totals.next().expect("each such call has a frame"))?,
                 None => recomputed.next().expect("each other call is recomputed"),
             });
+        }
+        if columns.len() < self.schema.fields().len() {
+            let times = event_times(rows.column(self.time))?;
+            let starts = [0].into_iter().chain(runs.iter().map(|run| run.end));
+            let peers = starts.zip(runs).flat_map(|(start, run)| times[start..run.end].chunk_by(Micros::eq));
+            columns.push(Position::of_peers(peers));
         }
         push_sliced(batch_of(Arc::clone(&self.schema), columns, rows.num_rows())?, out);
         Ok(())

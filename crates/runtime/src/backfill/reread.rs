@@ -176,6 +176,7 @@ impl Rereader {
 
     /// The next rows of split `turn`; `None` if it has none now.
     fn read(&mut self, turn: usize) -> Result<Option<Batch>> {
+        let mark = self.row_builder.mark_for_deletions(self.splits[..=turn].iter().map(|reading| reading.watermark));
         let reading = &mut self.splits[turn];
         let Some(split) = reading.split.as_mut() else { return Ok(None) };
         let (position, cursor, end) = (split.position(), split.cursor(), reading.past.end);
@@ -209,7 +210,7 @@ impl Rereader {
         reading.rows_in_epoch += rows.num_rows() as u64;
         reading.empty_since = None;
         let mut refused = split.take_refused();
-        let (rows, omissions) = self.row_builder.rows(rows, split.as_ref(), first, self.wall, &mut refused)?;
+        let (rows, omissions) = self.row_builder.rows(rows, split.as_ref(), first, mark, self.wall, &mut refused)?;
         if !omissions.is_empty() {
             return Err(Error::invalid(
                 "an update omits values, which only a pipeline that reads in order can complete",

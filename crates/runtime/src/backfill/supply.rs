@@ -11,7 +11,6 @@ use highwater_plan::{
     stateless_inputs, upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::debug;
 
 /// What the user has allowed or asked for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -290,7 +289,8 @@ impl Suppliers<'_> {
         // splits are numbered from 0, and a checkpoint forgets those that the source no longer has
         let has_forgotten = splits.last().is_some_and(|last| last.number as usize >= splits.len());
         let read: Vec<&SplitState> = splits.iter().filter(|split| end_of(split) > 0).collect();
-        let gap = Supply::Gone(Gone { reason: format!("table \"{table}\" no longer has all of them"), is_gap: true });
+        let lacks_rows = format!("table \"{table}\" no longer has all of them");
+        let gap = Supply::Gone(Gone { reason: lacks_rows.clone(), is_gap: true });
         if read.is_empty() && !has_forgotten {
             return Ok(Supply::Nothing);
         }
@@ -315,8 +315,7 @@ impl Suppliers<'_> {
             Ok(starts) => (starts, has_forgotten),
             Err(_) if self.options.accept_gap => (resume(true)?, true),
             Err(error) if is_gap(&error) => {
-                debug!(table, %error, "cannot be read again from its start");
-                return Ok(gap);
+                return Ok(Supply::Gone(Gone { reason: format!("{lacks_rows} ({error})"), is_gap: true }));
             }
             Err(error) => return Err(error),
         };

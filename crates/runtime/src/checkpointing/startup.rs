@@ -260,7 +260,11 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             drop_outputs(&mut found, &published_before_stop(&log, plan));
         }
         expect_targets(plan, &found);
-        if found.workers as usize != workers {
+        // earlier releases chose the shard of a row by its exact key
+        let moves_keys = workers > 1
+            && found.lineages.is_empty()
+            && plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
+        if found.workers as usize != workers || moves_keys {
             publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
         }
         states = state_names(&found, &matches);
@@ -443,7 +447,7 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
 /// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Handover {
-    /// Sinks have other shards, because the number of workers has changed.
+    /// Rows go to other shards, as when the number of workers has changed.
     Rescaled,
     /// The checkpoint is not restored.
     Rewound,

@@ -55,7 +55,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let operator = operator.ok_or_else(|| Error::internal("a step to repeat has no operator"))?;
         let mut state = OperatorState::new(id, operator, false, local);
         state.hide_from_metrics();
-        let past = plan.steps[id].inputs.iter().map(|input| before(self.output(input.from), local.first_epoch()));
+        let past = (0..plan.steps[id].inputs.len()).map(|n| before(self.output_for(id, n), local.first_epoch()));
         let screened = |rows| match plan.source_of_failing_rows(id) {
             Some(source) => screen(rows, self.site(id), source).rows,
             None => rows,

@@ -161,7 +161,7 @@ impl Router {
         Router { by_last_column: true, ..self }
     }
 
-    /// Routes rows by the partitions of `sink` instead of forwarding them.
+    /// Routes rows by the partitions or the equivalent keys of `sink`, unless they all go to one worker.
     pub fn by_partitions_of(self, sink: Option<Arc<dyn Sink>>) -> Self {
         Router { partitioned_sink: sink, ..self }
     }
@@ -169,14 +169,15 @@ impl Router {
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
-            Route::Key(columns) => select_by_key(&rows, columns, workers)?,
+            Route::Key(columns) if self.partitioned_sink.is_none() => select_by_key(&rows, columns, workers)?,
             Route::Single if self.by_last_column => {
                 let worker = rows.column(rows.num_columns() - 1).as_primitive::<UInt32Type>().value(0);
                 vec![(worker as usize, Selected::all(rows))]
             }
             Route::Single => vec![(0, Selected::all(rows))],
-            Route::Forward => {
-                let partitioner = self.partitioned_sink.as_ref().and_then(|sink| sink.partitioner());
+            Route::Key(_) | Route::Forward => {
+                let partitioner =
+                    self.partitioned_sink.as_ref().and_then(|sink| sink.equivalent_keys().or(sink.partitioner()));
                 match partitioner.map(|partitioner| partitioner.partition_keys(&rows)).filter(|keys| !keys.is_empty()) {
                     Some(keys) => select_by_values(&rows, &keys, workers)?,
                     None => vec![(self.worker, Selected::all(rows))],

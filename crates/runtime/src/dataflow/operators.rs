@@ -189,7 +189,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                 Grouping::Updating => Box::new(
                     UpdatingAggregate::new(spec, feed, &step.schema)?
                         .with_empty_result(worker == 0, step.begins_with_result)
-                        .with_forgetting(step.forgets().then(|| order_of_changes(plan, step.inputs[0].from))),
+                        .with_forgetting(
+                            plan.gets_unknown_retractions(id).then(|| order_of_changes(plan, step.inputs[0].from)),
+                        ),
                 ),
                 Grouping::Session { .. } => Box::new(SessionAggregate::new(spec, feed, Arc::clone(&step.schema))?),
                 _ => {
@@ -244,7 +246,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let operator: Box<dyn MultiInputOperator> = match spec.scope {
                 JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
                 JoinScope::AsOf(as_of) => {
-                    Box::new(TemporalJoin::new(spec, as_of, of_inputs, output)?.with_ttl(step.row_ttl()))
+                    let join = TemporalJoin::new(spec, as_of, of_inputs, output)?.with_ttl(step.row_ttl());
+                    Box::new(if plan.ends_versions_at_tombstones(step) { join.with_tombstones() } else { join })
                 }
                 JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
                 JoinScope::Always if is_append_join(plan, step, &spec) => {
@@ -266,7 +269,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                             &output,
                             step.emit == Emit::Updating,
                         )?
-                        .with_repeats(is_forgotten_later(plan, id)),
+                        .with_repeats(is_forgotten_later(plan, id))
+                        .with_forgotten_rows(plan.forgotten_rows(id)),
                     )
                 }
             };
@@ -300,6 +304,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let schema = input(0);
             let upsert = Upsert::new(key, *every, Arc::clone(&schema), &step.schema)?;
             let upsert = upsert.with_forwarded_deletions(copies::forwards_deletions(plan, id));
+            let time = copies::source_of(plan, id).and_then(|source| source.time.as_ref());
+            let upsert = upsert.with_tombstones(time.filter(|_| plan.emits_tombstones(id)).map(|time| time.column));
             let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
@@ -307,7 +313,12 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let order = if step.forgets() { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
             one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), *matching, order)?), input(0))
         }
-        Action::NetChanges(spec) => one(Box::new(NetChanges::new(spec, &step.schema)?), input(0)),
+        Action::NetChanges(spec) => {
+            let has_equivalent_keys = plan
+                .sinks()
+                .any(|(sink, step)| plan.steps[sink].inputs[0].from == id && step.sink.equivalent_keys().is_some());
+            one(Box::new(NetChanges::new(spec, &step.schema)?.with_deletions_first(has_equivalent_keys)), input(0))
+        }
         Action::Reduce(spec) if let Some(ranking) = UpdatingTop::ranking_of(spec, &rows(0)) => {
             one(Box::new(UpdatingTop::new(ranking, rows(0), &step.schema)?), input(0))
         }
@@ -386,7 +397,7 @@ pub fn edge_schema(plan: &Plan, id: StepId) -> SchemaRef {
 /// are its keys.
 pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
     match &plan.steps[id].action {
-        Action::PreAggregate(spec) if spec.present.is_some() && plan.steps[id + 1].forgets() => true,
+        Action::PreAggregate(spec) if spec.present.is_some() && plan.gets_unknown_retractions(id + 1) => true,
         Action::PreAggregate(spec) => workers == 1 && !spec.overlapping() && plan.steps[id + 1].row_ttl().is_none(),
         _ => false,
     }

@@ -23,10 +23,17 @@ pub fn is_exchanged(plan: &Plan, id: StepId, route: &Route) -> bool {
     *route != Route::Forward || partitioned_sink(plan, id).is_some()
 }
 
-/// The sink of step `id`, if its rows are routed by [partition](Sink::partitioner). The changes of a key have to stay in one shard.
+/// The sink that routes the input of step `id`: by [partition](Sink::partitioner) if it is only appended to, or else by its
+/// [equivalent keys](Sink::equivalent_keys). Those are brought together where their changes are netted.
 pub fn partitioned_sink(plan: &Plan, id: StepId) -> Option<&Arc<dyn Sink>> {
-    let Action::Sink(step) = &plan.steps[id].action else { return None };
-    (step.sink.changes() == Changes::AppendOnly && step.sink.partitioner().is_some()).then_some(&step.sink)
+    let (sink_id, step) = plan.sinks().find(|(sink, _)| *sink == id || plan.steps[*sink].inputs[0].from == id)?;
+    let input = plan.steps[sink_id].inputs[0].from;
+    let routed = if matches!(plan.steps[input].action, Action::NetChanges(_)) { input } else { sink_id };
+    let has_routes = match step.sink.changes() {
+        Changes::AppendOnly => step.sink.partitioner().is_some(),
+        _ => step.sink.equivalent_keys().is_some(),
+    };
+    (routed == id && has_routes).then_some(&step.sink)
 }
 
 /// True for a consolidation: it has no state, so any worker will do for a key. Not in front of an exactly-once sink, though. A checkpoint

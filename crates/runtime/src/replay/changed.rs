@@ -43,8 +43,11 @@ pub fn start_changed(
         return Err(error.help("begin with a later checkpoint"));
     }
     let reads = recorded.bindings.iter().any(|binding| !binding.sources.is_empty());
-    if let Some(newest) = checkpoint_to_restore(store, &StartFrom::Latest)? {
-        expect_recorded(&plan, &newest, context)?;
+    let mut dropped = Vec::new();
+    if let Some(mut newest) = checkpoint_to_restore(store, &StartFrom::Latest)? {
+        // the stop before a change publishes them
+        newest.targets.mark_published();
+        dropped = compare_recorded(&plan, &newest, context)?.dropped;
         if let Some(table) = unrepeatable_table(&plan, &newest).filter(|_| reads) {
             return Err(Error::invalid(format!("table \"{table}\" cannot be read again"))
                 .help("recorded epochs need topics, files or generators"));
@@ -84,7 +87,7 @@ pub fn start_changed(
     let extras =
         Extras { views: true, drains: !is_stateless, has_own_watermarks, inputs: is_stateless.then(Default::default) };
     let replay = |results| Replay { recorded, splits, results, beginning, extras, store: store.clone() };
-    Ok(RunningReplay { outdated, ..launch(plan, replay, context)? })
+    Ok(RunningReplay { outdated, dropped, ..launch(plan, replay, context)? })
 }
 
 /// A table of `plan` that cannot give the rows again which checkpoint `newest` has read of it.
@@ -96,8 +99,8 @@ pub fn unrepeatable_table<'a>(plan: &'a Plan, newest: &Manifest) -> Option<&'a s
     plan.sources().map(|(_, step)| step).find(is_unrepeatable).map(|step| step.table.as_str())
 }
 
-/// Refuses a plan that reads other input than the pipeline, whose last checkpoint is `newest`.
-fn expect_recorded(plan: &Plan, newest: &Manifest, context: &Context) -> Result<()> {
+/// Compares `plan` with the pipeline's `newest` checkpoint, and refuses it if it reads other input.
+fn compare_recorded(plan: &Plan, newest: &Manifest, context: &Context) -> Result<Comparison> {
     let mut tables = plan.sources().map(|(_, step)| &step.table);
     if let Some(table) = tables.find(|table| newest.sources.iter().all(|saved| saved.table != **table)) {
         let error =
@@ -105,5 +108,7 @@ fn expect_recorded(plan: &Plan, newest: &Manifest, context: &Context) -> Result<
         return Err(error.help("a preview shows a definition on its live input"));
     }
     let advice = "the recorded epochs have only the rows of what was read";
-    Comparison::new(newest, plan, context)?.expect_same_inputs().map_err(|error| error.help(advice))
+    let comparison = Comparison::new(newest, plan, context)?;
+    comparison.expect_same_inputs().map_err(|error| error.help(advice))?;
+    Ok(comparison)
 }

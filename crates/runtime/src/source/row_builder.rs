@@ -4,13 +4,14 @@
 //! A batch without bad rows is evaluated once. If the table tolerates bad rows, a batch with some is halved until the bad ones
 //! are alone.
 
+use super::deletion_times::time_deletions;
 use super::omitted_values::Omissions;
 use super::rehearsal::Rehearsal;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, TimestampMicrosecondArray};
 use arrow::compute::{concat_batches, filter_record_batch, max};
 use arrow::datatypes::{Field, FieldRef, Int64Type, Schema, SchemaRef};
 use highwater_connector::bad::Refused;
-use highwater_connector::{Gives, Split};
+use highwater_connector::{Gives, RowOrder, Split};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
@@ -37,6 +38,7 @@ pub struct RowBuilder {
     gives: Gives,
     /// True if a column of the step is computed from the wall clock: a further column behind those of the source.
     reads_clock: bool,
+    times_deletions: bool,
     /// Set if a row is also bad when an expression of a later step fails for it.
     rehearsal: Option<Rehearsal>,
     /// The summed weights of the changes that an expression has failed for, since the last call of [`RowBuilder::take_left_out`].
@@ -66,9 +68,22 @@ impl RowBuilder {
             opened: with_weight(&Arc::new(opened)),
             gives,
             reads_clock,
+            times_deletions: false,
             rehearsal,
             left_out: Cell::new(0),
         }
+    }
+
+    /// The builder that, if it `times_deletions`, gives each retraction the event time at which its row ends.
+    pub fn with_timed_deletions(self, times_deletions: bool) -> Self {
+        RowBuilder { times_deletions, ..self }
+    }
+
+    /// The `mark` for [`RowBuilder::rows`]. `marks` are the watermarks of the splits up to the one that is read; files continue each other.
+    pub fn mark_for_deletions(&self, mut marks: impl DoubleEndedIterator<Item = Watermark>) -> Watermark {
+        let is_one_sequence = self.times_deletions && self.step.row_order() == RowOrder::AcrossSplits;
+        let mark = if is_one_sequence { marks.filter(|mark| *mark != Watermark::END).max() } else { marks.next_back() };
+        mark.unwrap_or_default()
     }
 
     /// The number of changes that were left out since the last call, less their retractions.
@@ -76,8 +91,9 @@ impl RowBuilder {
         self.left_out.take()
     }
 
-    /// The rows of `polled`, the last batch of `split`, whose first row has the position `first`. `wall` is the wall clock at the
-    /// beginning of the epoch. Bad rows are added to `refused`. Also returns the updates among the rows that omit values.
+    /// The rows of `polled`, the last batch of `split`, whose first row has the position `first` and comes at the watermark `mark`.
+    /// `wall` is the wall clock at the beginning of the epoch. Bad rows are added to `refused`.
+    /// Also returns the updates among the rows that omit values.
     ///
     /// # Errors
     /// The first bad row, if the table does not tolerate any.
@@ -86,6 +102,7 @@ impl RowBuilder {
         polled: Batch,
         split: &dyn Split,
         first: Position,
+        mark: Watermark,
         wall: Micros,
         refused: &mut Vec<Refused>,
     ) -> Result<(Batch, Omissions)> {
@@ -131,6 +148,14 @@ impl RowBuilder {
         };
         bad.extend(wrong_time.into_iter().map(|(row, error)| (polled_row(row), error)));
         bad.sort_by_key(|(row, _)| *row);
+        let rows = match self.step.time.as_ref().filter(|_| self.times_deletions) {
+            Some(time) => {
+                let good =
+                    (0..polled.rows.num_rows()).filter(|row| bad.binary_search_by_key(row, |(row, _)| *row).is_err());
+                time_deletions(rows, time, &good.map(record_of).collect::<Vec<_>>(), mark)?
+            }
+            None => rows,
+        };
         let without_bad_rows = |Omission { row, first, columns }| {
             let place = |row: usize| bad.binary_search_by_key(&row, |(row, _)| *row).err().map(|before| row - before);
             let record = self.step.bad.on_bad.is_tolerant().then(|| split.record(record_of(row))).flatten();

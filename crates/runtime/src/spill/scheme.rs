@@ -179,13 +179,17 @@ impl Scheme {
                 .filter(|(_, time)| *time != keyed_function::NEVER)
                 .collect()),
             Access::Keyed { timer: Some(Timer::Panes(keep)) } => timers(expiring::END, keep - 1),
-            Access::Keyed { timer: Some(Timer::Versions { times, ttl }) } => match ttl {
-                _ if table.name == as_of::WAITING => timers(times[0], 0),
-                Some(ttl) if table.name == as_of::VERSIONS => {
-                    Ok(timers(times[1], ttl)?.into_iter().filter(|(_, time)| *time > mark.micros()).collect())
+            Access::Keyed { timer: Some(Timer::Versions { times, .. }) } if table.name == as_of::WAITING => {
+                timers(times[0], 0)
+            }
+            Access::Keyed { timer: Some(Timer::Versions { times, ttl }) } if table.name == as_of::VERSIONS => {
+                let mut due = ttl.map_or(Ok(Vec::new()), |ttl| timers(times[1], ttl))?;
+                if let Ok(ends) = table.rows.schema_ref().index_of(as_of::DELETED_AT) {
+                    due.extend(timers(ends, 0)?.into_iter().filter(|(_, end)| *end != as_of::NEVER));
                 }
-                _ => Ok(Vec::new()),
-            },
+                due.retain(|(_, time)| *time > mark.micros());
+                Ok(due)
+            }
             Access::Keyed { timer: Some(Timer::Forget) } => match table.rows.schema_ref().fields().last() {
                 Some(last) if last.name() == FORGET_AT => timers(table.rows.num_columns() - 1, 0),
                 _ => Ok(Vec::new()),

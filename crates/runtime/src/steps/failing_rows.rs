@@ -104,7 +104,7 @@ impl Screen {
                 Ok(results) => passed.extend(results),
                 Err(error) if error.kind() != ErrorKind::Data || rows.num_rows() == 0 => return Err(error),
                 Err(_) if half > 0 => open.extend([rows.slice(half, rows.num_rows() - half), rows.slice(0, half)]),
-                Err(error) if self.is_updating && weights(&rows)[0] < 0 => {
+                Err(error) if self.is_updating && weights(&rows)[0] <= 0 => {
                     // a sum cannot retract the least integer, although it has taken it
                     if self.evaluate(&negated(&rows)?).is_ok() {
                         return Err(error);

@@ -119,6 +119,13 @@ pub struct Details {
     pub savepoints: Vec<String>,
 }
 
+impl Details {
+    /// The version that the pipeline runs, which after a rollback is not the newest.
+    pub fn present_version(&self) -> Option<&Version> {
+        self.versions.iter().find(|known| known.version == self.summary.version)
+    }
+}
+
 /// A version of a definition
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Version {

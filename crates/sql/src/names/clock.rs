@@ -7,13 +7,14 @@
 mod attributes;
 mod calls;
 mod columns;
+mod filters;
 mod later;
 mod subqueries;
 
 use super::tables::{ColumnDef, TableDef};
 use crate::text::calls::{call, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
-use crate::text::walk::{walk, walk_mut};
+use crate::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result, internal_err};
@@ -23,13 +24,14 @@ use datafusion_expr::{
 use highwater_functions::volatile::has_part;
 use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
-use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, Visitor, VisitorMut};
+use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, VisitorMut};
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 pub(crate) use calls::read_clock;
 pub(crate) use columns::{is_available, view_with_clock};
+pub(crate) use filters::filters_by_clock;
 pub(crate) use later::left_time;
 
 /// The extra column, after those of a table, that holds the processing time.
@@ -87,66 +89,6 @@ fn value_of(function: &ast::Function, proctime: &str) -> Option<ast::Expr> {
 
 fn cast(value: ast::Expr, data_type: ast::DataType) -> ast::Expr {
     ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
-}
-
-/// True if a WHERE, a HAVING or an aggregate in `query` chooses rows by comparing the clock with something that reads a column.
-pub(crate) fn filters_by_clock(query: &ast::Query) -> bool {
-    walk(query, &mut ClockFilters).is_break()
-}
-
-struct ClockFilters;
-
-impl Visitor for ClockFilters {
-    type Break = ();
-
-    fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
-        let found = select.selection.iter().chain(&select.having).any(compares_with_clock);
-        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
-
-    /// An aggregate chooses its rows by FILTER, or by a CASE as its argument.
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
-        let ast::Expr::Function(ast::Function { filter, args: ast::FunctionArguments::List(list), .. }) = expr else {
-            return ControlFlow::Continue(());
-        };
-        let branches = list.args.iter().flat_map(|argument| match crate::text::calls::unnamed(argument) {
-            Some(ast::Expr::Case { conditions, .. }) => conditions.as_slice(),
-            _ => &[],
-        });
-        let found = branches.map(|branch| &branch.condition).chain(filter.as_deref()).any(compares_with_clock);
-        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
-}
-
-fn compares_with_clock(condition: &ast::Expr) -> bool {
-    use ast::BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, Or};
-    match condition {
-        ast::Expr::Nested(inner) | ast::Expr::UnaryOp { expr: inner, .. } => compares_with_clock(inner),
-        ast::Expr::BinaryOp { left, op: And | Or, right } => compares_with_clock(left) || compares_with_clock(right),
-        ast::Expr::BinaryOp { op: Eq | Gt | GtEq | Lt | LtEq, .. } | ast::Expr::Between { .. } => {
-            let mut reads = Reads::default();
-            let _ = walk(condition, &mut reads);
-            reads.clock && reads.column
-        }
-        _ => false,
-    }
-}
-
-/// Finds out whether an expression reads the clock, and a column.
-#[derive(Default)]
-struct Reads {
-    clock: bool,
-    column: bool,
-}
-
-impl Visitor for Reads {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
-        self.clock |= matches!(expr, ast::Expr::Function(function) if value_of(function, PROCTIME).is_some());
-        self.column |= matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_));
-        ControlFlow::Continue(())
-    }
 }
 
 /// True for the call `PROCTIME()`, before or after it is rewritten, and for `now()` after that.

@@ -44,7 +44,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Lowers `aggregate` so that each result has the position of the last row of its group. That of a DISTINCT has the first one.
+    /// Lowers `aggregate` so that each result has the position of the last row of its group. That of a DISTINCT has the first one,
+    /// and so has one for `ON CONFLICT DO NOTHING`.
     pub(super) fn aggregate_with_position(
         &mut self,
         aggregate: &Aggregate,
@@ -64,7 +65,8 @@ impl Planner<'_> {
             self.forget_instead_of_retracting(&mut stream);
         }
         let never_changes = is_distinct && stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none();
-        let position = if is_distinct { min(position) } else { max(position) };
+        let position =
+            if is_distinct || self.window_options.groups_arrive_first { min(position) } else { max(position) };
         let calls = ordered.aggr_expr.into_iter().chain([position]).collect();
         let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Default::default());
         let last = last.and_then(|last| aggregate.schema.join(&last));
@@ -89,7 +91,11 @@ impl Planner<'_> {
         carry: Carry,
         emit_final: bool,
     ) -> Result<(Stream, Aggregate, Vec<Logical>)> {
-        let mut stream = self.carrying(carry, |planner| planner.lower(&aggregate.input, emit_final))?;
+        let outer = self.window_options;
+        self.window_options.groups_arrive_first &= !self.needs_order(aggregate);
+        let stream = self.carrying(carry, |planner| planner.lower(&aggregate.input, emit_final));
+        self.window_options = outer;
+        let mut stream = stream?;
         let mut order = stream.positions();
         if order.is_empty() {
             // the rows of a custom operator have no positions

@@ -289,7 +289,8 @@ impl Planner<'_> {
     /// An aggregate over a changelog all of whose calls are sums over the weights of changes.
     fn linear_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate, linear: Vec<Linear>) -> Result<Stream> {
         let schema = aggregate.input.schema();
-        let forgets = self.forgets_after(&stream).is_some();
+        let forgets = self.forgets_after(&stream).is_some()
+            || highwater_plan::forgetting_joins(&self.steps, stream.base).next().is_some();
         if forgets {
             // such a step gets rows instead of partial results, and they are routed by the same columns
             stream.compact();

@@ -14,12 +14,16 @@ impl Planner<'_> {
         let waiting = self.waits_for_windows(stream.base);
         match waiting {
             _ if query.emit_on_close && updating => {
-                let step = name(retraction_origin(&self.steps, stream.base));
-                let error =
-                    format!("EMIT ON WINDOW CLOSE needs append-only results, but step \"{step}\" updates its results");
-                Err(Error::invalid(error).help(
-                    "GROUP BY window_start, window_end over TUMBLE or another window function, or end the INSERT with EMIT FINAL",
-                ))
+                let origin = retraction_origin(&self.steps, stream.base);
+                let error = format!(
+                    "EMIT ON WINDOW CLOSE needs append-only results, but step \"{}\" updates its results",
+                    name(origin)
+                );
+                Err(Error::invalid(error).help(if self.steps[origin].action.window_functions().is_empty() {
+                    "GROUP BY window_start, window_end over TUMBLE or another window function, or end the INSERT with EMIT FINAL"
+                } else {
+                    "ORDER BY event time in OVER, which after windows is window_time, and read no later rows: write lag in place of lead"
+                }))
             }
             None if query.emit_on_close
                 && !self.is_behind(stream.base, |action| matches!(action, Action::OverTime(_))) =>

@@ -5,13 +5,14 @@
 //! that has another.
 
 use super::Planner;
+use super::over::with_row_number;
 use super::positions::{Carry, Demand};
 use super::stream::Stream;
 use crate::names::compile::compile;
 use crate::text::OnConflict;
 use crate::text::settings::Dialect;
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, UInt64Type};
+use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, lit};
 use datafusion_functions::expr_fn::concat_ws;
@@ -19,8 +20,8 @@ use highwater_connector::{self as connector, Changes};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
-    Action, CollectionInputStep, Emit, Input, KeyFit, ReduceStep, Reduction, Route, SortColumn, Stage, StepId,
-    Transform, is_fully_recomputed, keeps_order, key_fit, upstream,
+    Action, CollectionInputStep, Emit, Input, KeyFit, ReduceStep, Reduction, Revision, Route, SortColumn, Stage,
+    StepId, Transform, is_fully_recomputed, keeps_order, key_fit, stateless_inputs, upstream,
 };
 use std::sync::Arc;
 
@@ -39,7 +40,13 @@ impl Planner<'_> {
             self.replace_by_keys(stream, key)?;
             self.materialize(stream)?;
         }
-        let is_keyed = !key.is_empty() && matches!(changes, Changes::Upsert | Changes::Keyed | Changes::Paired);
+        let is_keyed = !key.is_empty()
+            && match changes {
+                Changes::Upsert | Changes::Keyed | Changes::Paired => true,
+                // Flink treats the key of `print` like that of any table
+                Changes::All => self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third,
+                Changes::AppendOnly => false,
+            };
         if on_conflict.is_none() && (!is_keyed || self.settings.revision().is_first()) {
             return Ok(false);
         }
@@ -98,8 +105,12 @@ impl Planner<'_> {
     /// Sorts append-only rows by their positions, if a step has not kept their order. True if it does.
     fn sort_by_arrival(&mut self, stream: &mut Stream, table: &connector::Table) -> bool {
         let demand = Demand::Written(table.name.clone(), Carry::RowsAndWindows);
+        // without positions, window functions emit rows with equal times in the order of their values
+        let sorts_peers = self.settings.revision() >= Revision::Third
+            && upstream(&self.steps, stream.base, stateless_inputs)
+                .any(|id| matches!(self.steps[id].action, Action::OverTime(_)));
         // positions may hide that the order is kept, so an earlier round has the say
-        if !self.demands.is_met(&demand) && keeps_order(&self.steps, stream.base, &table.primary_key) {
+        if !self.demands.is_met(&demand) && !sorts_peers && keeps_order(&self.steps, stream.base, &table.primary_key) {
             return false;
         }
         self.demand(demand);
@@ -156,10 +167,6 @@ impl Planner<'_> {
         let first = self.reduce(stream, ReduceStep { keys: key.to_vec(), reduction }, name, "a PRIMARY KEY", rows)?;
         Ok(Stream { columns: stream.columns.clone(), ..first })
     }
-}
-
-fn with_row_number(rows: &Schema) -> Vec<FieldRef> {
-    rows.fields().iter().cloned().chain([Arc::new(Field::new("row_number", DataType::UInt64, false))]).collect()
 }
 
 /// Adds a stage that fails at a row whose number, its last column, is above 1.

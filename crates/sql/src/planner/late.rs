@@ -35,6 +35,8 @@ pub(super) struct WindowOptions {
     /// True if the query cannot run with updating results. Then OVER by event time waits for the watermark in every dialect, and one bound
     /// of a window stands for the window.
     pub append_only: bool,
+    /// True if a group has the position of its first row, for a table that keeps the first result of each key.
+    pub groups_arrive_first: bool,
 }
 
 impl Planner<'_> {

@@ -80,7 +80,10 @@ impl Planner<'_> {
                 }
                 if limit == Some(1) && self.waits_for_first_row(&stream, &written_order) {
                     let (input, sorting) = (stream.rows.fields().to_vec(), (keys.clone(), order.clone(), Vec::new()));
-                    let sorted = self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &input)?;
+                    let mut sorted =
+                        self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &input)?;
+                    self.forget_instead_of_retracting(&mut sorted);
+                    let fields = with_row_number(&sorted.rows);
                     return Ok(self.earliest(sorted, name, (keys, order), 1, &fields));
                 }
                 Reduction::First { order, skip: 0, limit, numbered: true }
@@ -92,6 +95,9 @@ impl Planner<'_> {
                     ));
                 }
                 if let Some(past) = self.past_of(&stream, &order, &calls, &compiled) {
+                    // peers that no function tells apart leave in the order of their arrival
+                    let keeps_arrival = ties.is_none() && !by_clock && self.needs_positions_by_time();
+                    let order = if keeps_arrival { [order, stream.by_position(false)].concat() } else { order };
                     return self.over_time(stream, name, (keys, order, compiled), past, &fields);
                 }
                 // results are computed again after a restore, and must be those that an earlier release has emitted
@@ -156,8 +162,7 @@ impl Planner<'_> {
         };
         // without an order the rows that come first are as good as any, and none has to be retracted
         if let (Some(limit), 0, [], Emit::Append) = (limit, skip, sorts, stream.emit) {
-            let number = Arc::new(Field::new("row_number", DataType::UInt64, false));
-            let fields: Vec<FieldRef> = stream.rows.fields().iter().cloned().chain([number]).collect();
+            let fields = with_row_number(&stream.rows);
             let mut first = self.earliest(stream, name, (Vec::new(), order), limit, &fields);
             first.columns.pop();
             return Ok(first);
@@ -186,6 +191,10 @@ fn depends_on_ties(call: &WindowFunction) -> bool {
 fn has_time_offset(frame: &WindowFrame) -> bool {
     let is_offset = |bound: &WindowFrameBound| !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow;
     frame.units == WindowFrameUnits::Range && (is_offset(&frame.start_bound) || is_offset(&frame.end_bound))
+}
+
+pub(super) fn with_row_number(rows: &Schema) -> Vec<FieldRef> {
+    rows.fields().iter().cloned().chain([Arc::new(Field::new("row_number", DataType::UInt64, false))]).collect()
 }
 
 fn named_by(mut name: String, keys: &[usize], stream: &Stream) -> String {

@@ -2,7 +2,7 @@
 //! when the watermark has passed the row, and are final.
 
 use super::Planner;
-use super::stream::{Bound, Place, Role, Stream};
+use super::stream::{Bound, Place, PositionOf, Role, Stream};
 use crate::names::hints::Retention;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{FieldRef, Schema};
@@ -12,8 +12,8 @@ use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use highwater_core::error::Result;
 use highwater_plan::expr::{FrameCall, FrameFunction, OverCall};
 use highwater_plan::{
-    Action, EarliestStep, Emit, Input, KeptRows, OverTimeStep, Past, Route, SortColumn, StepId, stateless_inputs,
-    unbounded_source, upstream,
+    Action, EarliestStep, Emit, Input, KeptRows, OverTimeStep, Past, Position, Route, SortColumn, StepId,
+    stateless_inputs, unbounded_source, upstream,
 };
 use std::sync::Arc;
 
@@ -65,7 +65,8 @@ impl Planner<'_> {
         let width = stream.rows.fields().len();
         let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
         let input = Input { from: stream.base, route };
-        let rows = Arc::new(Schema::new(fields.to_vec()));
+        let position = self.needs_positions_by_time().then(Position::field);
+        let rows = Arc::new(Schema::new([fields, position.as_slice()].concat()));
         // the first revision keeps one row for `lag … IGNORE NULLS`, and computes it from that
         let fits = |call: &FrameCall| {
             call.function != FrameFunction::LagIgnoreNulls || matches!(past, Past::All | Past::Ttl(_))
@@ -79,7 +80,12 @@ impl Planner<'_> {
         made.keep_time(&stream);
         made.retention = stream.retention;
         made.columns = stream.columns;
-        made.columns.extend((width..rows.fields().len()).map(Place::Row));
+        made.columns.extend((width..fields.len()).map(Place::Row));
+        if position.is_some() {
+            let by_time = Role::Position(PositionOf::EventTime);
+            made.roles.iter_mut().filter(|role| **role == by_time).for_each(|role| *role = Role::None);
+            made.roles[fields.len()] = by_time;
+        }
         Ok(made)
     }
 }
@@ -93,13 +99,13 @@ impl Planner<'_> {
             && self.passes_on(stream.base)
     }
 
-    /// True if the first row of a key in `order` is emitted once, when the watermark has passed it. Flink does so for event time.
+    /// True if the first row of a key in `order` is emitted once, when the watermark has passed it. Flink does so for event time, and so
+    /// does a query whose results must not change.
     pub(super) fn waits_for_first_row(&self, stream: &Stream, order: &[SortColumn]) -> bool {
-        self.dialect == Dialect::Flink
+        let expires = matches!(stream.retention, Some(Retention::For(_)));
+        (self.window_options.append_only || (self.dialect == Dialect::Flink && !expires && order.len() == 1))
             && !self.settings.revision().is_first()
             && stream.emit == Emit::Append
-            && stream.retention.is_none_or(|retention| !matches!(retention, Retention::For(_)))
-            && order.len() == 1
             && stream.is_ordered_by_event_time(order)
     }
 

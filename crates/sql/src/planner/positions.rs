@@ -245,6 +245,11 @@ impl Planner<'_> {
         [0, 1].map(|side| if unordered == Some(side) { Carry::Nothing } else { self.window_options.carry })
     }
 
+    /// True if a step that emits rows in the order of event time has to give them positions that say so.
+    pub(super) fn needs_positions_by_time(&self) -> bool {
+        self.window_options.carry != Carry::Nothing && self.settings.revision() >= Revision::Third
+    }
+
     /// Gives the results of windows the time of their window as a position, if their reader needs it.
     pub(super) fn add_window_position(&mut self, stream: &mut Stream) -> Result<()> {
         // windows that grow have the same start
@@ -314,7 +319,7 @@ impl Stream {
     pub(super) fn keep_only(&mut self, carry: Carry) {
         for role in &mut self.roles {
             let needs = match role {
-                Role::Position(PositionOf::Row | PositionOf::JoinedRow) => Carry::Rows,
+                Role::Position(PositionOf::EventTime | PositionOf::Row | PositionOf::JoinedRow) => Carry::Rows,
                 Role::Position(PositionOf::Window) => Carry::RowsAndWindows,
                 _ => Carry::Nothing,
             };

@@ -6,7 +6,7 @@ use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema};
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId};
+use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId, unique_key};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -23,7 +23,9 @@ impl Planner<'_> {
         }
         let updating = stream.emit == Emit::Updating;
         let columns: Fields = stream.rows.fields()[..stream.columns.len()].into();
-        let input = SinkInput { schema: Arc::new(Schema::new(columns.clone())), updating };
+        let is_written = |key: &Vec<usize>| key.iter().all(|column| *column < columns.len());
+        let unique_key = unique_key(&self.steps, stream.base).filter(is_written).unwrap_or_default();
+        let input = SinkInput { schema: Arc::new(Schema::new(columns.clone())), updating, unique_key };
         let sink = self.connectors.sink(&table, &input)?;
         if on_conflict.iter().any(|other| *other != on_conflict[0]) {
             return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")

@@ -114,6 +114,7 @@ impl Planner<'_> {
             table: table.source_name(),
             connector: connector_name(definition).to_owned(),
             source,
+            format_options: format_options(options),
             columns,
             positions,
             in_sequence: positions,
@@ -257,6 +258,16 @@ impl Planner<'_> {
         }
         Ok(stream)
     }
+}
+
+/// Those of `options` that can give a record other values. Schemas are left out: they evolve so that old records keep theirs.
+fn format_options(options: &Options) -> Vec<String> {
+    const PREFIXES: [&str; 6] = ["format", "csv.", "json.", "debezium-json.", "raw.", "protobuf.message"];
+    let decodes = |name: &str| {
+        let name = name.trim_start_matches("key.").trim_start_matches("value.");
+        PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    };
+    options.all().filter(|(name, _)| decodes(name)).map(|(name, value)| format!("{name}={}", value.text)).collect()
 }
 
 /// `needed` and the columns of `table` from which its watermark is computed.

@@ -137,6 +137,8 @@ impl PendingWindows {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PositionOf {
     Window,
+    /// A step that holds rows until the watermark has passed them.
+    EventTime,
     Row,
     /// The side of a join that only adds columns to the rows of the other.
     JoinedRow,

@@ -7,7 +7,7 @@
 use super::join::condition;
 use super::positions::{Carry, Demand};
 use super::rank::{bound, numbering, place_of};
-use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
+use super::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
 use crate::names::fallible::{can_fail, lenient, nullable_operation};
@@ -146,6 +146,13 @@ impl Planner<'_> {
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
         // columns of the right input that only the condition needs are not columns of the query
         stream.columns.truncate(plans[0].schema().fields().len() + join.right.schema().fields().len());
+        // a table has the row that is written last, and rows of different epochs leave in the order of their times
+        if self.needs_positions_by_time()
+            && self.window_options.carry == Carry::RowsAndWindows
+            && let Some(time) = time_of(&stream, left_time(join).map(|time| (time, plans[0])))
+        {
+            stream.add_position(time, PositionOf::EventTime)?;
+        }
         self.error_location = None;
         Ok(stream)
     }

@@ -47,6 +47,7 @@ impl Planner<'_> {
             source: Arc::new(Values::new(rows)?),
             columns: columns.collect(),
             positions,
+            format_options: Vec::new(),
             in_sequence: false,
             place: false,
             key: Vec::new(),

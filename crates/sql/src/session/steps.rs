@@ -49,7 +49,7 @@ impl Session<'_> {
 
     /// True if updating results may be the reason why `query` fails. In Flink's dialect that includes those of its inner parts.
     fn may_need_append_only(&self, query: &Query, connectors: &dyn Connectors) -> bool {
-        let input = SinkInput { schema: Arc::clone(&query.table.schema), updating: true };
+        let input = SinkInput::new(Arc::clone(&query.table.schema), true);
         let takes_changes =
             || connectors.sink(&query.table, &input).is_ok_and(|sink| sink.changes() != Changes::AppendOnly);
         self.catalog.dialect() == Dialect::Flink || query.emit_on_close || !(query.serves || takes_changes())
@@ -88,6 +88,7 @@ impl Session<'_> {
                 Some(next) => demands = next,
                 None => {
                     let mut plan = steps.finish(&read.columns, &written, failed)?;
+                    plan.warnings.extend(plan.ignored_retractions());
                     plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
                     return Ok(plan);
                 }

@@ -55,7 +55,7 @@ impl Session<'_> {
         view.columns.iter().for_each(|name| self.casing.note(name));
         let schema = Arc::new(self.queries().result_schema(&plan)?);
         let name = normal(&view.name);
-        if clock::filters_by_clock(&view.query) {
+        if clock::filters_by_clock(&view.query, &|name| self.catalog.has_window_function(name)) {
             self.warnings.push(format!(
                 "view '{name}' compares a column with now(), which is the time at which a row is read: no row leaves the view as time \
                  passes. For the rows of the last hour SET 'state_ttl' = '1 hour', which retracts older ones by event time, or use HOP windows"

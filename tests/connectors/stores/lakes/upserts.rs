@@ -174,8 +174,7 @@ fn partitions_of_a_delta_table_have_the_paths_that_spark_expects_and_no_key_that
     let commit = fs::read_to_string(&table.files_like("0*2.json")[0]).unwrap();
     assert!(commit.contains("\"path\":\"kind=Zürich%20東%C2%A0+/part-"), "{commit}");
     let keyed = Table { primary_key: vec![0, 1], ..table.lake_table() };
-    let sink =
-        Builtin::default().sink(&keyed, &SinkInput { schema: Arc::clone(&keyed.schema), updating: true }).unwrap();
+    let sink = Builtin::default().sink(&keyed, &SinkInput::new(Arc::clone(&keyed.schema), true)).unwrap();
     let mut stager = sink.staging().unwrap().stager(0, 1, &context()).unwrap();
     assert_refused(stager.stage(changes(&[(1, Some((Some(""), 1)))])), "stands for the partition of NULL");
 }

@@ -93,6 +93,9 @@ pub fn compare_with_spool(
         );
     }
     notes.extend(replaying.outdated.iter().map(|(id, rows)| format!("step \"{}\" {rows}", plan.steps[*id].name)));
+    if !replaying.dropped.is_empty() {
+        notes.push(format!("the change needs --allow-dropped-state, for {}", replaying.dropped.join(", ")));
+    }
     let new_tables = shapes(&plan, &replaying);
     let mut comparer = Comparer::new(&tables, &new_tables);
     let mut next: Option<Line> = read_line(&mut file)?;

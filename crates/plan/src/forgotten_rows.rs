@@ -1,0 +1,99 @@
+//! Decides whether a join under Flink's time to live passes on the retraction of a row that it has forgotten (ADR 22).
+//!
+//! The join cannot know which results that row had. Like Flink, it retracts those that the row would have now, so the steps behind it
+//! must tolerate the retraction of a row that they never had.
+
+use crate::copies::readers;
+use crate::{Action, Emit, Expiry, Grouping, JoinScope, Plan, Step, StepId, upstream};
+use std::collections::BTreeSet;
+
+/// The effect of a forgotten row's retraction on the results of a join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForgottenRows {
+    /// None: a later step would keep a row with a negative weight.
+    Ignored,
+    /// Its results are retracted.
+    Retracted,
+    /// Its results are retracted unless the same epoch adds the row again. Before a sink the two would cancel out, though it may lack the row.
+    RetractedUnlessRestored,
+}
+
+impl Plan {
+    /// The effect of such retractions in step `id`.
+    pub fn forgotten_rows(&self, id: StepId) -> ForgottenRows {
+        if !forgets_changing_rows(&self.steps, id) || self.consumers(id).any(|step| !tolerates_unknown_rows(step)) {
+            ForgottenRows::Ignored
+        } else if self.consumers(id).any(|step| matches!(step.action, Action::Sink(_))) {
+            ForgottenRows::RetractedUnlessRestored
+        } else {
+            ForgottenRows::Retracted
+        }
+    }
+
+    /// True if step `id` may get the retraction of a row that it does not have.
+    pub fn gets_unknown_retractions(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        let mut before = forgetting_joins(&self.steps, step.inputs[0].from);
+        step.forgets() || before.any(|join| self.forgotten_rows(join) != ForgottenRows::Ignored)
+    }
+
+    /// A warning for each join that has to ignore such retractions.
+    pub fn ignored_retractions(&self) -> Vec<String> {
+        let warning = |id: StepId| {
+            let consumer = self.consumers(id).find(|step| !tolerates_unknown_rows(step))?;
+            Some(format!(
+                "step \"{}\" forgets rows that may still change, but step \"{}\" behind it does not: the old results of such a row are \
+                 never retracted. SET 'table.exec.state.ttl', so that both have a time to live",
+                self.steps[id].name, consumer.name
+            ))
+        };
+        (0..self.steps.len()).filter(|id| forgets_changing_rows(&self.steps, *id)).filter_map(warning).collect()
+    }
+
+    /// The first steps behind step `id` that keep or write its rows.
+    fn consumers(&self, id: StepId) -> impl Iterator<Item = &Step> {
+        let mut open = BTreeSet::from([id]);
+        let mut found = Vec::new();
+        while let Some(id) = open.pop_first() {
+            for (reader, step) in readers(self, id) {
+                if passes_changes_on(step) {
+                    open.insert(reader);
+                } else {
+                    found.push(step);
+                }
+            }
+        }
+        found.into_iter()
+    }
+}
+
+/// The joins that forget changing rows, and whose results are those of step `id` or reach it through steps without state.
+pub fn forgetting_joins(steps: &[Step], id: StepId) -> impl Iterator<Item = StepId> {
+    let before = upstream(steps, id, |step| if passes_changes_on(step) { &step.inputs } else { &[] });
+    before.filter(|join| forgets_changing_rows(steps, *join))
+}
+
+fn forgets_changing_rows(steps: &[Step], id: StepId) -> bool {
+    let Step { action: Action::Join(spec), expiry: Some(Expiry::Forget(ttls)), inputs, .. } = &steps[id] else {
+        return false;
+    };
+    spec.scope == JoinScope::Remembered
+        && !spec.kind.is_multiset()
+        && inputs.iter().zip(ttls).any(|(input, ttl)| ttl.is_some() && steps[input.from].emit == Emit::Updating)
+}
+
+/// True if `step` keeps no rows from one epoch to the next.
+fn passes_changes_on(step: &Step) -> bool {
+    use Action::{Consolidate, NetChanges, PreAggregate, ProcessingTime, Transform, Union};
+    matches!(step.action, Transform(_) | Union | PreAggregate(_) | NetChanges(_) | Consolidate | ProcessingTime)
+}
+
+fn tolerates_unknown_rows(step: &Step) -> bool {
+    match &step.action {
+        Action::Sink(_) | Action::OfTouchedKeys => true,
+        Action::Aggregate(spec) => {
+            spec.grouping == Grouping::Updating && spec.present.is_some() && step.row_ttl().is_none()
+        }
+        _ => step.forgets(),
+    }
+}

@@ -1,0 +1,38 @@
+//! Finds queries that choose rows by the clock. In other engines such rows leave a view as time passes, so planning warns of them.
+
+use super::{PROCTIME, value_of};
+use crate::text::calls::is_call;
+use crate::text::walk::{has_expr, walk};
+use sqlparser::ast::{BinaryOperator, Expr, Query, Select, Visit, Visitor};
+use std::ops::ControlFlow;
+
+/// True if `query` compares the clock with a column in a WHERE, ON, HAVING or QUALIFY, or within a function that `is_aggregate`.
+pub(crate) fn filters_by_clock(query: &Query, is_aggregate: &dyn Fn(&str) -> bool) -> bool {
+    let in_aggregate = |expr: &Expr| is_call(expr, is_aggregate) && compares_with_clock(expr);
+    walk(query, &mut Conditions).is_break() || has_expr(query, &in_aggregate)
+}
+
+/// Breaks at the first SELECT with such a condition.
+struct Conditions;
+
+impl Visitor for Conditions {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+        let mut joins = select.from.iter().flat_map(|table| &table.joins);
+        let is_found = [&select.selection, &select.having, &select.qualify].into_iter().any(compares_with_clock)
+            || joins.any(|join| compares_with_clock(&join.join_operator));
+        if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+fn compares_with_clock(tree: &impl Visit) -> bool {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
+    let is_clock = |expr: &Expr| matches!(expr, Expr::Function(call) if value_of(call, PROCTIME).is_some());
+    let is_column = |expr: &Expr| matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
+    has_expr(tree, &|expr| {
+        matches!(expr, Expr::BinaryOp { op: Eq | Gt | GtEq | Lt | LtEq, .. } | Expr::Between { .. })
+            && has_expr(expr, &is_clock)
+            && has_expr(expr, &is_column)
+    })
+}
