@@ -2,7 +2,7 @@
 
 use super::decision::Decision;
 use super::empty_targets::EmptyTarget;
-use super::roles::{FormerStates, KnownKeys, back_to_state, holds_rows};
+use super::roles::{FormerStates, KnownKeys, back_to_state, holds_rows, retracts};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::checkpointing::changed_sinks::{STOP_FIRST, SinkChange, SinkChanges, has_unpublished};
 use crate::checkpointing::upgrade::Comparison;
@@ -200,16 +200,17 @@ impl Decider<'_> {
         let is_asked = is_outdated && self.options.recompute;
         // it has the state of a query that is gone
         let serves_only_new = is_outdated && self.outputs_of(id).all(|output| self.is_new(output));
-        if is_asked || follows_new_changelog || serves_only_new {
+        let is_orphaned = self.options.drop_state && self.follows_only_empty_states(id);
+        if is_asked || follows_new_changelog || serves_only_new || is_orphaned {
             let supplies = self.suppliers.of_inputs(id)?;
             match supplies.gone() {
-                None => {
+                Some(gone) if is_asked => self.refuse_recomputing(id, gone),
+                Some(_) if !is_orphaned => {}
+                _ => {
                     self.decision.recomputed.insert(id);
                     self.fill(id, &supplies, "is computed again");
                     return Ok(());
                 }
-                Some(gone) if is_asked => self.refuse_recomputing(id, gone),
-                Some(_) => {}
             }
         }
         if is_outdated || follows_new_changelog {
@@ -431,8 +432,17 @@ impl Decider<'_> {
     /// True if step `id` reads changes that a filled step begins anew: they will retract rows of the past, so it has to have those.
     fn follows_new_changelog(&self, id: StepId) -> bool {
         let plan = self.plan;
-        plan.steps[id].inputs.iter().any(|input| plan.steps[input.from].emit == Emit::Updating)
+        plan.steps[id].inputs.iter().any(|input| retracts(plan, input.from))
             && back_to_state(plan, id).any(|before| self.filled.contains(&before))
+    }
+
+    /// True if step `id` reads nothing but the changes of states that begin empty. Those would never retract the rows that it has.
+    fn follows_only_empty_states(&self, id: StepId) -> bool {
+        let steps = &self.plan.steps;
+        let has_rows =
+            |before: &StepId| holds_rows(&steps[*before]) || matches!(steps[*before].action, Action::Source(_));
+        steps[id].inputs.iter().all(|input| retracts(self.plan, input.from))
+            && back_to_state(self.plan, id).filter(has_rows).all(|before| self.suppliers.empty.contains(&before))
     }
 
     /// The states that have produced the old rows of sink `id`, by the `stored` lineage. At most one step may map to a state that it does

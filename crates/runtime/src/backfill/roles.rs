@@ -3,7 +3,7 @@
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::{Action, Lineage, Plan, Step, StepId, upstream};
+use highwater_plan::{Action, Emit, Lineage, Plan, Step, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -137,6 +137,13 @@ impl Backfill {
 /// True if the state of `step` is made of the rows that it has got. Late rows are those of their moment, and a sort keeps none.
 pub(super) fn holds_rows(step: &Step) -> bool {
     step.has_state() && !matches!(step.action, Action::Sort(_) | Action::LateRows { .. })
+}
+
+/// True if step `id` takes back earlier rows. Partial sums of changes do, although they are only appended.
+pub(super) fn retracts(plan: &Plan, id: StepId) -> bool {
+    let step = &plan.steps[id];
+    step.emit == Emit::Updating
+        || (matches!(step.action, Action::PreAggregate(_)) && retracts(plan, step.inputs[0].from))
 }
 
 /// The steps before step `id`, as far as the nearest ones that hold rows.
