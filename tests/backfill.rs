@@ -383,7 +383,7 @@ fn a_past_that_is_gone_is_refused_unless_the_step_may_begin_now() {
     let added = format!("{COPY}{}", view("v", TOTALS));
     let error = world.start(&added, StartOptions::default()).error();
     let needs = "the new step \"sum by user_id\" needs the rows that were read so far, but table \"events\" no longer has all of them";
-    assert_eq!(error.to_string(), needs);
+    assert!(error.to_string().starts_with(needs) && error.to_string().contains("events.csv"), "{error}");
     fs::rename(&moved, &path).unwrap();
     let run = world.run(&added, with(|options| options.from_now = true), &[(1, 4)]);
     run.wait_until("the new row alone", || rows_of_view(&run, "v") == ["1 4"]);
@@ -602,13 +602,15 @@ fn a_single_file_that_is_written_at_least_once_appears_at_each_stop_with_the_row
     wait_for_rows(&run, "source events", 2);
     run.stop();
     assert_eq!(fs::read_to_string(&path).unwrap(), "0\n1\n2\n");
-    let error = world.start(&statements, StartOptions::default()).error();
-    assert!(error.to_string().contains("exists already"), "{error}");
+    world.start(&statements, StartOptions::default()).stop();
+    assert_eq!(fs::read_to_string(&path).unwrap(), "0\n1\n2\n");
     fs::remove_file(&path).unwrap();
     world.run(&statements, StartOptions::default(), &[(1, 1), (1, 1)]).stop();
     assert_eq!(fs::read_to_string(&path).unwrap(), "3\n4\n");
     world.run(&statements.replace("x.csv", "y.csv"), StartOptions::default(), &[(1, 1)]).stop();
-    assert_eq!(fs::read_to_string(path.with_file_name("y.csv")).unwrap(), "5\n");
+    world.run(&statements.replace("x.csv", "y.csv"), StartOptions::default(), &[(1, 1)]).stop();
+    let second = format!("y-{}.csv", newest_manifest(&store).unwrap().epoch);
+    assert_eq!(["y.csv", &second].map(|name| fs::read_to_string(path.with_file_name(name)).unwrap()), ["5\n", "6\n"]);
 }
 
 #[test]
@@ -802,6 +804,88 @@ fn a_changed_computed_column_is_filled_again_but_not_under_a_query_that_holds_it
     assert!(error.to_string().ends_with("the state of table \"ranked\" lacks columns (place)"), "{error}");
     world.start(&statements(2, &places), with(|options| options.recompute = true)).stop();
     assert_eq!([world.tables["t"].rows(), world.tables["t2"].rows()], [&["0 34"][..], &["1 12", "2 22"]]);
+}
+
+#[test]
+fn other_code_of_a_function_and_other_options_of_a_format_are_computed_again() {
+    let mut world = World::new();
+    let folder = world.folder.path().to_owned();
+    let statements = |null: &str| {
+        format!(
+            "CREATE TABLE sales (id BIGINT, user_id BIGINT, amount BIGINT)
+             WITH ('connector' = 'file', 'path' = '{0}/events.csv', 'format' = 'csv', 'csv.null' = '{null}', 'scan.follow' = 'true');
+             CREATE FUNCTION fee(a BIGINT, b BIGINT) RETURNS BIGINT LANGUAGE wasm AS '{0}/fee.wasm';
+             {1}",
+            folder.display(),
+            keyed("t", "SELECT 0, sum(paid) FROM (SELECT fee(amount, 100) AS paid FROM sales WHERE amount IS NOT NULL)")
+        )
+    };
+    let mut code = include_bytes!("../examples/wasm/fee.wasm").to_vec();
+    fs::write(folder.join("fee.wasm"), &code).unwrap();
+    world.happen(&[(1, 1000), (1, 2000)]);
+    let run = world.start(&statements("-"), StartOptions::default());
+    wait_for_rows(&run, "source sales", 2);
+    run.stop();
+    assert_eq!(world.tables["t"].rows(), ["0 300"]);
+    // its divisor, `i64.const 1000`, becomes 500
+    let divisor = code.windows(3).position(|bytes| bytes == b"\x42\xe8\x07").unwrap();
+    code[divisor..divisor + 3].copy_from_slice(b"\x42\xf4\x03");
+    fs::write(folder.join("fee.wasm"), &code).unwrap();
+    for (null, expected) in [("-", "0 600"), ("1000", "0 400")] {
+        world.start(&statements(null), with(|options| options.recompute = true)).stop();
+        assert_eq!(world.tables["t"].rows(), [expected]);
+    }
+}
+
+#[test]
+fn a_table_is_corrected_when_its_groups_of_changes_get_a_maximum() {
+    let mut world = World::new();
+    let by_team = |value: &str| keyed("t", &format!("SELECT team, {value} FROM users GROUP BY team"));
+    world.change_users(&[(1, Some((10, 3))), (2, Some((10, 4)))]);
+    let run = world.start(&by_team("sum(age)"), StartOptions::default());
+    wait_for_rows(&run, "source users", 2);
+    run.stop();
+    let options = StartOptions { recompute: true, drop_state: true, ..StartOptions::default() };
+    world.start(&by_team("sum(age) + max(age)"), options).stop();
+    assert_eq!(world.tables["t"].rows(), ["10 11"]);
+}
+
+#[test]
+fn a_view_loses_the_groups_of_a_dropped_aggregate_whose_successor_begins_now() {
+    let mut world = World::new();
+    world.run(&view("v", TOTALS), StartOptions::default(), &[(1, 10), (2, 20)]).stop();
+    let options = StartOptions { from_now: true, drop_state: true, ..StartOptions::default() };
+    let run =
+        world.run(&view("v", "SELECT user_id, max(amount) AS spent FROM events GROUP BY user_id"), options, &[(1, 4)]);
+    run.wait_until("the new group alone", || rows_of_view(&run, "v") == ["1 4"]);
+    run.stop();
+}
+
+#[test]
+fn a_sum_of_groups_follows_the_aggregate_that_replaces_theirs() {
+    let total = |call: &str| {
+        keyed("t", &format!("SELECT 0, sum(n) FROM (SELECT {call}(amount) AS n FROM events GROUP BY user_id)"))
+    };
+    for (from_now, expected) in [(false, "0 60"), (true, "0 40")] {
+        let mut world = World::new();
+        world.run(&total("sum"), StartOptions::default(), &[(1, 10), (1, 7), (2, 20)]).stop();
+        let options = StartOptions { from_now, drop_state: true, ..StartOptions::default() };
+        world.run(&total("max"), options, &[(1, 40)]).stop();
+        assert_eq!(world.tables["t"].rows(), [expected]);
+    }
+}
+
+#[test]
+fn a_table_of_appended_rows_is_corrected_when_a_left_join_adds_a_value() {
+    let mut world = World::new();
+    world.change_users(&[(1, Some((10, 3)))]);
+    let with_users = |query: &str| view("v", "SELECT * FROM users") + &keyed("t", query);
+    let run = world.run(&with_users("SELECT id, amount FROM events"), StartOptions::default(), &[(1, 10), (2, 20)]);
+    wait_for_rows(&run, "source users", 1);
+    run.stop();
+    let joined = "SELECT e.id, amount + coalesce(age, 0) FROM events e LEFT JOIN users u ON u.id = user_id";
+    world.start(&with_users(joined), with(|options| options.recompute = true)).stop();
+    assert_eq!(world.tables["t"].rows(), ["0 13", "1 20"]);
 }
 
 #[test]

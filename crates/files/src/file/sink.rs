@@ -327,10 +327,6 @@ impl Staging for FileSink {
     }
 
     fn stager(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Stager>> {
-        // the file of the previous stop is refused here: a publisher cannot do it on opening, since a finished pipeline opens one, too
-        if self.single() && !self.waits_for_end() && self.path.exists() {
-            self.refuse(&self.path)?;
-        }
         Ok(Box::new(FileStager::new(self)?))
     }
 

@@ -442,7 +442,7 @@ impl FilePublisher {
             let number = numbers.entry(directory).or_default();
             let part = format!("{directory}part-{}-{epoch}", self.shard.shard);
             let name = match (&self.sink.rolling, *number) {
-                (None, _) => self.sink.path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+                (None, _) => self.name_of_single_file(epoch),
                 (Some(_), 0) => format!("{part}.{extension}"),
                 (Some(_), number) => format!("{part}-{number}.{extension}"),
             };
@@ -450,6 +450,21 @@ impl FilePublisher {
             names.push((temporary.clone(), name));
         }
         names
+    }
+
+    /// The name in the sink's path, or with `epoch` before its extensions if an earlier stop has taken that. A refusal instead would fail
+    /// each restart by a server, and its rollback, too.
+    fn name_of_single_file(&self, epoch: Epoch) -> String {
+        let mut name = self.sink.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if self.sink.is_at_least_once && !self.sink.overwrite && self.follows_own_file() {
+            name.insert_str(self.sink.path.file_prefix().unwrap_or_default().len(), &format!("-{epoch}"));
+        }
+        name
+    }
+
+    /// True if the sink has published its single file, and the path is still taken.
+    fn follows_own_file(&self) -> bool {
+        self.sink.rolling.is_none() && self.published.is_some() && self.sink.path.exists()
     }
 
     /// Files and markers of other incarnations, for this shard or for shards that no longer exist, by their names below the
@@ -561,10 +576,7 @@ impl Publisher for FilePublisher {
                     continue;
                 }
                 has_rows = true;
-                // rows that come after a single file was published start a new one under the same name
-                let follows_file =
-                    publisher.sink.rolling.is_none() && publisher.published.is_some() && publisher.is_empty();
-                if follows_file && publisher.sink.path.exists() {
+                if publisher.is_empty() && !publisher.sink.is_at_least_once && publisher.follows_own_file() {
                     publisher.sink.refuse(&publisher.sink.path)?;
                 }
                 publisher.since.get_or_insert(publisher.clock.monotonic());
