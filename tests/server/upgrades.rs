@@ -84,8 +84,9 @@ fn changed_windows_are_refused_until_they_are_read_again_once() {
         lines[1].starts_with("new")
             && lines[1].contains("20s")
             && lines[2] == "gets its past from table \"seconds\", read again"
-            && lines[3].starts_with("dropped")
-            && lines[3].contains("10s"),
+            && lines[3] == "windows: GROUP BY TUMBLE(ts, 20s)"
+            && lines[4].starts_with("dropped")
+            && lines[4].contains("10s"),
         "{effect}"
     );
     assert!(code == 2 && error.contains("--allow-dropped-state"), "{error}");

@@ -63,15 +63,20 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let Arguments { replaces, workers, processes, no_savepoint, .. } = *arguments;
     let first_start = arguments.first_start.options();
     let submission = Submission { replaces, workers, processes, first_start, no_savepoint, ..submission };
+    // the server looks for such a file on its own disk, and its error speaks of that
+    let note_missing = |_: &Error| {
+        missing.iter().for_each(|name| print_note(format!("note: '{name}' cannot be read here, so it was not sent")))
+    };
     if arguments.dry_run {
         let name = arguments.name.clone().map(|name| ("name", name));
-        let effect: DryRun = send(&client, Method::POST, &["dry-run"], name.as_slice(), submission)?;
+        let effect: DryRun =
+            send(&client, Method::POST, &["dry-run"], name.as_slice(), submission).inspect_err(note_missing)?;
         client.show(&effect, effect_text)?;
         return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
     }
     let summary: Summary = match &arguments.name {
-        Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission)?,
-        None => send(&client, Method::POST, &["pipelines"], &[], submission)?,
+        Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission).inspect_err(note_missing)?,
+        None => send(&client, Method::POST, &["pipelines"], &[], submission).inspect_err(note_missing)?,
     };
     if !missing.is_empty() {
         note_files_from_server(&client, &summary, &missing)?;
@@ -196,7 +201,7 @@ fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summa
     }
 }
 
-fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, .. }: &DryRun) -> String {
+fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, captions, .. }: &DryRun) -> String {
     let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
     let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
     let states = groups.iter().flat_map(|(verdict, all)| all.iter().map(move |step| (*verdict, step)));
@@ -205,11 +210,12 @@ fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, .
     let sinks = pasts.keys().chain(outdated_sinks).filter(is_sink).map(|step| ("writes", step));
     let lines = states.chain(sinks).map(|(verdict, step)| {
         let notes = [pasts, outdated].into_iter().filter_map(|notes| notes.get(step)).filter(|_| verdict != "dropped");
-        notes.fold(format!("\n  {verdict:8} {step}"), |lines, note| format!("{lines}\n  {:8}   {note}", ""))
+        // the line of a step that just keeps its state needs no explanation
+        let caption = captions.get(step).filter(|_| verdict != "writes" && notes.clone().next().is_some());
+        notes
+            .chain(caption)
+            .fold(format!("\n  {verdict:8} {step}"), |lines, note| format!("{lines}\n  {:8}   {note}", ""))
     });
     let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
-    format!(
-        "{name}, compared with checkpoint {epoch}:{}",
-        lines.as_deref().unwrap_or(" no step has state, and reading goes on")
-    )
+    format!("{name}, compared with checkpoint {epoch}:{}", lines.as_deref().unwrap_or(" no step has state"))
 }
