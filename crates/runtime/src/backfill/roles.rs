@@ -139,7 +139,7 @@ pub(super) fn holds_rows(step: &Step) -> bool {
     step.has_state() && !matches!(step.action, Action::Sort(_) | Action::LateRows { .. })
 }
 
-/// True if step `id` takes back earlier rows. Partial sums of changes do, although they are only appended.
+/// True if step `id` retracts earlier rows. Partial sums of changes do, although they are only appended.
 pub(super) fn retracts(plan: &Plan, id: StepId) -> bool {
     let step = &plan.steps[id];
     step.emit == Emit::Updating
