@@ -26,10 +26,10 @@ fn copy_of_big(url: &str, more: &str) -> String {
     copy(url, "big", more).replace("x BIGINT", "x BIGINT, note STRING")
 }
 
-/// Defines a copy whose snapshot takes many epochs.
+/// Defines a copy whose snapshot takes many epochs, and is not read far ahead of what is written.
 fn define_resumable(url: &str, folder: &Path) {
     let copy = copy_of_big(url, ", 'scan.snapshot.resumable' = 'true'");
-    define(folder, &format!("SET 'inflight_bytes' = '65536'; {copy}"));
+    define(folder, &format!("SET 'inflight_bytes' = '65536'; SET 'inflight_epochs' = '1'; {copy}"));
 }
 
 fn copied(url: &str) -> u32 {
@@ -44,7 +44,18 @@ fn is_copied(url: &str) -> bool {
 /// Ends a run by `signal` in the middle of the snapshot, once the copy has more than `rows` rows.
 fn interrupt(url: &str, folder: &Path, more: &str, rows: u32, signal: Signal) {
     let mut run = Program::run(folder, more, None);
-    run.until(|_| copied(url) > rows);
+    // the server polls: the rest of the snapshot can take less time than a pause of `until` and the start of psql
+    let wait = format!(
+        "CREATE FUNCTION pg_temp.has_rows() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+           FOR attempt IN 1..3000 LOOP
+             IF (SELECT count(*) FROM big_copy) > {rows} THEN RETURN true; END IF;
+             PERFORM pg_sleep(0.005);
+           END LOOP;
+           RETURN false;
+         END $$;
+         SELECT pg_temp.has_rows()"
+    );
+    run.until(|_| sql(url, &wait).ends_with('t'));
     run.signal(signal);
     assert_eq!(run.wait().success(), signal == Signal::SIGTERM);
     assert!(copied(url) < ROWS - 2000, "the snapshot was not interrupted");
