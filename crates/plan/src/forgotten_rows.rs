@@ -7,7 +7,7 @@ use crate::copies::readers;
 use crate::{Action, Emit, Expiry, Grouping, JoinScope, Plan, Step, StepId, upstream};
 use std::collections::BTreeSet;
 
-/// The effect of a forgotten row's retraction on the results of a join.
+/// A join's policy for the retraction of an input row whose state has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForgottenRows {
     /// None: a later step would keep a row with a negative weight.

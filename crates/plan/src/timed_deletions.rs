@@ -20,7 +20,7 @@ impl Plan {
         path.iter().any(|id| copies::source_of(self, *id).is_some()).then_some(path)
     }
 
-    /// True if `step` is a temporal join whose versions end at tombstones.
+    /// True if `step` is a temporal join in which a deleted version is valid until the event time of its tombstone.
     pub fn ends_versions_at_tombstones(&self, step: &Step) -> bool {
         self.path_of_tombstones(step).is_some()
     }

@@ -210,7 +210,7 @@ fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, c
     let sinks = pasts.keys().chain(outdated_sinks).filter(is_sink).map(|step| ("writes", step));
     let lines = states.chain(sinks).map(|(verdict, step)| {
         let notes = [pasts, outdated].into_iter().filter_map(|notes| notes.get(step)).filter(|_| verdict != "dropped");
-        // the line of a step that just keeps its state needs no explanation
+        // only stateful steps with a note show their SQL caption, to keep the list short
         let caption = captions.get(step).filter(|_| verdict != "writes" && notes.clone().next().is_some());
         notes
             .chain(caption)

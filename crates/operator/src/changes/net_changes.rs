@@ -61,7 +61,7 @@ impl NetChanges {
         })
     }
 
-    /// The operator that, if it `deletes_first` and gives one change for each key, emits all deletions of an epoch before its other changes.
+    /// Sets whether an epoch's deletions are emitted before its upserts. Applies only to [`ChangeMode::Newest`].
     pub fn with_deletions_first(self, deletes_first: bool) -> Self {
         NetChanges { deletes_first: deletes_first && self.mode == ChangeMode::Newest, ..self }
     }

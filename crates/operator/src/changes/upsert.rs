@@ -154,7 +154,7 @@ impl Upsert {
         Upsert { forwards_deletions, ..self }
     }
 
-    /// The operator that emits a tombstone after each deletion, if it gets the event-time column for these.
+    /// Enables a tombstone after each deletion, with its event time in column `tombstone_time`.
     pub fn with_tombstones(self, tombstone_time: Option<usize>) -> Self {
         Upsert { tombstone_time, ..self }
     }

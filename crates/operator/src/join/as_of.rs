@@ -8,8 +8,8 @@
 //!
 //! Where versions can be retracted, a version that is replaced in the same epoch ends where the new one begins. A
 //! [tombstone](highwater_plan::Plan::emits_tombstones) ends the versions that came before it at its time. Without one, those of a key that
-//! has no row at the end of an epoch end at its watermark. Of several versions with the same key and time the one with the greatest columns
-//! counts, but never a retracted one if there is another.
+//! has no row at the end of an epoch end at its watermark. Of several versions with the same key and time the last one counts if the
+//! input has tombstones; otherwise the one with the greatest columns, but never a retracted one if there is another.
 //!
 //! Under a time to live a version is valid for so long at most.
 //!
@@ -116,7 +116,7 @@ impl TemporalJoin {
         self
     }
 
-    /// The operator for versions with tombstones. The changes of each key have to come in their order.
+    /// Enables tombstones in the versioned input, whose changes must arrive in order for each key.
     pub fn with_tombstones(self) -> Self {
         let deleted_at = Arc::new(Field::new(DELETED_AT, event_time_type(), false));
         let fields: Fields = self.inputs[1].fields().iter().cloned().chain([deleted_at]).collect();

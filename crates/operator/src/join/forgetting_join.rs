@@ -217,7 +217,7 @@ impl ForgettingJoin {
         ForgettingJoin { repeats, ..self }
     }
 
-    /// The operator that treats the retractions of `forgotten_rows` in this way.
+    /// Sets how the join handles the retraction of a row whose state has expired.
     pub fn with_forgotten_rows(self, forgotten_rows: ForgottenRows) -> Self {
         ForgettingJoin { forgotten_rows, ..self }
     }

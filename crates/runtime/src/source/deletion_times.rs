@@ -1,6 +1,6 @@
 //! Gives the retractions of a keyed table the event times at which their rows end, for temporal joins (ADR 41).
 //!
-//! These follow from the records of a split alone, so they do not depend on where batches and epochs end.
+//! A deletion time depends only on the split's records, not on batch or epoch boundaries.
 
 use arrow::array::TimestampMicrosecondArray;
 use highwater_core::batch::changes::weights;

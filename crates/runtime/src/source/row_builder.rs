@@ -74,7 +74,7 @@ impl RowBuilder {
         }
     }
 
-    /// The builder that, if it `times_deletions`, gives each retraction the event time at which its row ends.
+    /// Sets whether each retraction carries the event time of its update or deletion.
     pub fn with_timed_deletions(self, times_deletions: bool) -> Self {
         RowBuilder { times_deletions, ..self }
     }

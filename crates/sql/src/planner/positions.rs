@@ -245,7 +245,7 @@ impl Planner<'_> {
         [0, 1].map(|side| if unordered == Some(side) { Carry::Nothing } else { self.window_options.carry })
     }
 
-    /// True if a step that emits rows in the order of event time has to give them positions that say so.
+    /// True if a downstream step depends on row order, so that a step which sorts by event time must assign new positions.
     pub(super) fn needs_positions_by_time(&self) -> bool {
         self.window_options.carry != Carry::Nothing && self.settings.revision() >= Revision::Third
     }

@@ -146,7 +146,7 @@ impl Planner<'_> {
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
         // columns of the right input that only the condition needs are not columns of the query
         stream.columns.truncate(plans[0].schema().fields().len() + join.right.schema().fields().len());
-        // a table has the row that is written last, and rows of different epochs leave in the order of their times
+        // the last write wins in an upsert sink; the join emits by event time across epochs, so that order must hold within one, too
         if self.needs_positions_by_time()
             && self.window_options.carry == Carry::RowsAndWindows
             && let Some(time) = time_of(&stream, left_time(join).map(|time| (time, plans[0])))

@@ -31,7 +31,7 @@ pub(super) struct Version {
     pub number: u32,
 }
 
-/// The versions of each key.
+/// The state of the versioned table: the row versions of each join key, sorted by event time.
 pub(super) struct Versions {
     /// No list is empty.
     pub keys: HashMap<Key, Vec<Version>, foldhash::fast::FixedState>,
@@ -117,7 +117,7 @@ impl Versions {
             }
             None => None,
         };
-        // by distinct row: the sum of its weights, and one added row with these values
+        // consolidates the changes: each encoded row maps to its net weight and the index of its first insertion
         let mut rows: BTreeMap<&[u8], (i64, Option<u32>)> = BTreeMap::new();
         if let Some(before) = &before {
             rows.insert(before.row(0).data(), (1, None));

@@ -6,7 +6,7 @@ use crate::text::walk::{has_expr, walk};
 use sqlparser::ast::{BinaryOperator, Expr, Query, Select, Visit, Visitor};
 use std::ops::ControlFlow;
 
-/// True if `query` compares the clock with a column in a WHERE, ON, HAVING or QUALIFY, or within a function that `is_aggregate`.
+/// True if `query` compares a column with processing time, as `ts > now()` does, in WHERE, ON, HAVING, QUALIFY or an aggregate call.
 pub(crate) fn filters_by_clock(query: &Query, is_aggregate: &dyn Fn(&str) -> bool) -> bool {
     let in_aggregate = |expr: &Expr| is_call(expr, is_aggregate) && compares_with_clock(expr);
     walk(query, &mut Conditions).is_break() || has_expr(query, &in_aggregate)
