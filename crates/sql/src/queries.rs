@@ -29,7 +29,7 @@ use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
 use std::sync::Arc;
 use syntax_passes::unnest::UnnestFunction;
-use syntax_passes::{cast_labels, row_wildcards};
+use syntax_passes::{cast_labels, merged_names, row_wildcards};
 
 /// The alias of a subquery whose second row the planner has to refuse.
 pub(crate) const SINGLE_ROW: &str = "__single_row";
@@ -86,6 +86,10 @@ impl<'a> Queries<'a> {
     /// # Errors
     /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
+        if self.catalog.revision >= Revision::Third {
+            merged_names::check_merged_names(query, &|query| self.logical(&self.with_rewritten_syntax(query)))
+                .map_err(|error| self.located(error, query, start))?;
+        }
         let mut query = query.clone();
         syntax_passes::rewrite_query_with_hints(&mut query, self.catalog, self.text)?
             .resolve(&mut query, &|query| self.logical(&query));

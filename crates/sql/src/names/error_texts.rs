@@ -27,6 +27,14 @@ pub(crate) fn unknown_column(error: &DataFusionError) -> Option<&Column> {
     if let SchemaError::FieldNotFound { field, .. } = error.as_ref() { Some(field) } else { None }
 }
 
+/// The names of the outer columns that an error about an unknown column offers as `outer_ref(t.name)`.
+pub(crate) fn offered_outer_columns(error: &DataFusionError) -> Vec<&str> {
+    let DataFusionError::SchemaError(error, _) = error.find_root() else { return Vec::new() };
+    let SchemaError::FieldNotFound { valid_fields, .. } = error.as_ref() else { return Vec::new() };
+    let paths = valid_fields.iter().filter_map(|column| column.name.strip_prefix("outer_ref(")?.strip_suffix(')'));
+    paths.filter_map(|path| path.rsplit('.').next()).collect()
+}
+
 /// The name before `.*`, if the error says that no table has it.
 pub(crate) fn unknown_qualifier(error: &DataFusionError) -> Option<&str> {
     let DataFusionError::Plan(text) = error.find_root() else { return None };

@@ -1,8 +1,9 @@
 //! Wraps a name in a query, to find out how DataFusion's planner resolves it.
 
 use crate::text::calls::{HIDDEN, hidden};
+use crate::text::dialect::normal;
 use arrow::datatypes::Field;
-use datafusion_common::{DFSchema, Diagnostic, Result, plan_datafusion_err};
+use datafusion_common::{DFSchema, DataFusionError, Diagnostic, Result, plan_datafusion_err};
 use datafusion_expr::Expr;
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use sqlparser::ast::{self, BinaryOperator, Ident, Value};
@@ -12,6 +13,8 @@ use std::sync::Arc;
 const NUMBER: &str = "highwater.probe";
 /// The hidden operator of [`required`].
 const REQUIRED: &str = "required";
+/// The first word of the hidden operator of [`limited`].
+const LIMITED: &str = "limited";
 
 /// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
@@ -26,6 +29,17 @@ pub(crate) fn number_of(field: &Field) -> Option<usize> {
 /// Wraps `name` so that failing to resolve it gives an error with its span. DataFusion's own error has none in WHERE.
 pub(crate) fn required(name: &Ident) -> ast::Expr {
     with_operator(name, REQUIRED)
+}
+
+/// Wraps `name` so that planning fails if more than `limit` columns in its scope are called so. The error has this `number`.
+pub(crate) fn limited(name: &Ident, limit: usize, number: usize) -> ast::Expr {
+    with_operator(name, &format!("{LIMITED} {limit} {number} {}", normal(name)))
+}
+
+/// The number of the [`limited`] name that has caused `error`.
+pub(crate) fn exceeded_limit(error: &DataFusionError) -> Option<usize> {
+    let DataFusionError::Plan(text) = error.find_root() else { return None };
+    text.strip_prefix(LIMITED)?.parse().ok()
 }
 
 /// `name` as the operand of a hidden operator: its planner is the only hook that sees a resolved name.
@@ -43,6 +57,13 @@ impl ExprPlanner for WrappedNames {
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         let operator = if let BinaryOperator::Custom(op) = &expr.op { hidden(op) } else { None };
         let Some(operator) = operator else { return Ok(PlannerResult::Original(expr)) };
+        if let [LIMITED, limit, number, name] = operator.splitn(4, ' ').collect::<Vec<_>>()[..] {
+            let columns = schema.fields().iter().filter(|field| field.name() == name).count();
+            if limit.parse().is_ok_and(|limit| columns > limit) {
+                return Err(DataFusionError::Plan(format!("{LIMITED}{number}")));
+            }
+            return Ok(PlannerResult::Planned(expr.left));
+        }
         Ok(PlannerResult::Planned(match expr.left {
             Expr::Column(column) if operator == REQUIRED && !schema.has_column_with_unqualified_name(&column.name) => {
                 let place = Diagnostic::new_error("unresolved", column.spans().first());

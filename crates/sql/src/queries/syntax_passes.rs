@@ -9,6 +9,7 @@ mod empty_groups;
 mod expressions;
 mod group_windows;
 mod matched_queries;
+pub(super) mod merged_names;
 mod named_windows;
 mod ordinals;
 mod outer_names;

@@ -213,7 +213,7 @@ impl VisitorMut for Names<'_, '_> {
     }
 }
 
-fn ambiguous(name: &Ident) -> DataFusionError {
+pub(super) fn ambiguous(name: &Ident) -> DataFusionError {
     let error = SchemaError::AmbiguousReference { field: Box::new(Column::from_name(normal(name))) };
     let place = datafusion_common::Span::try_from_sqlparser_span(name.span);
     DataFusionError::SchemaError(Box::new(error), Box::new(None))

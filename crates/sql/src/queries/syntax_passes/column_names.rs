@@ -29,6 +29,11 @@ pub(super) fn name_columns_by_position(query: &mut Query) {
     let _ = walk_mut(query, &mut NamesByPosition);
 }
 
+/// True if one of `items` is called `name`, or is a wildcard.
+pub(super) fn may_select(items: &[SelectItem], name: &Ident) -> bool {
+    items.iter().any(|item| Name::of(item).is_none_or(|own| own.text == normal(name)))
+}
+
 struct NamesByPosition;
 
 impl VisitorMut for NamesByPosition {

@@ -6,14 +6,15 @@ use super::expressions::column_of;
 use crate::names::error_texts;
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
-use datafusion_common::Result;
 use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Column, Result};
 use datafusion_expr::logical_plan::LogicalPlan;
 use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, TableFactor, VisitorMut};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Plans `query` by `plan`, and again while that shows columns that may have lost their names. The first outcome stays if that fails.
+/// Plans `query` by `plan`, and again while that shows columns that may have lost their names. The first outcome stays if that fails,
+/// unless both are errors and the second one is about an unknown column.
 pub(super) fn plan_with_outer_names(
     mut query: Query,
     plan: &dyn Fn(Query) -> Result<LogicalPlan>,
@@ -21,12 +22,18 @@ pub(super) fn plan_with_outer_names(
     let planned = plan(query.clone());
     let names: BTreeSet<String> = match &planned {
         Ok(planned) => selected_outer_columns(planned)?,
-        Err(error) => error_texts::unknown_column(error).map(|column| column.name.clone()).into_iter().collect(),
+        Err(error) => {
+            let unknown = error_texts::unknown_column(error).map(Column::name);
+            unknown.into_iter().chain(error_texts::offered_outer_columns(error)).map(str::to_owned).collect()
+        }
     };
     if names.is_empty() || !add_aliases(&mut query, &|name| names.contains(&normal(name))) {
         return planned;
     }
-    plan_with_outer_names(query, plan).or(planned)
+    match plan_with_outer_names(query, plan) {
+        Err(error) if planned.is_ok() || error_texts::unknown_column(&error).is_none() => planned,
+        again => again,
+    }
 }
 
 /// The names of the outer columns that `plan` selects without an alias.
@@ -51,6 +58,14 @@ pub(super) fn add_aliases(query: &mut Query, is_wanted: &dyn Fn(&Ident) -> bool)
     aliases.has_changed
 }
 
+/// True for the name of a column, also in parentheses.
+fn is_column(expr: &Expr) -> bool {
+    match expr {
+        Expr::Nested(inner) => is_column(inner),
+        _ => matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)),
+    }
+}
+
 struct Aliases<'a> {
     is_wanted: &'a dyn Fn(&Ident) -> bool,
     has_changed: bool,
@@ -65,7 +80,8 @@ impl Aliases<'_> {
             _ => return,
         };
         for item in &mut select.projection {
-            if let SelectItem::UnnamedExpr(expr @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))) = &*item
+            if let SelectItem::UnnamedExpr(expr) = &*item
+                && is_column(expr)
                 && let Some(name) = column_of(expr).filter(|name| (self.is_wanted)(name))
             {
                 *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: name.clone() };
