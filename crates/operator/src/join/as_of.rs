@@ -37,7 +37,7 @@ use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{AsOf, JoinKind, JoinStep, Route};
+use highwater_plan::{AsOf, JoinKind, JoinStep};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use versions::{Key, Version, Versions};
@@ -255,10 +255,7 @@ impl TemporalJoin {
     }
 
     fn route(&self, side: usize) -> Vec<usize> {
-        match self.spec.route(side) {
-            Route::Key(columns) => columns,
-            Route::Forward | Route::Single => Vec::new(),
-        }
+        self.spec.route(side).key().to_vec()
     }
 
     /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.

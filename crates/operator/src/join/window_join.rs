@@ -19,7 +19,7 @@ use highwater_core::state::{self, Delta};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{JoinKind, JoinStep, Route, WindowBounds};
+use highwater_plan::{JoinKind, JoinStep, WindowBounds};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -73,10 +73,7 @@ impl Join {
     /// Makes a delta of rows of each input.
     fn delta_of(&self, batches: [Vec<Batch>; 2]) -> Result<Delta> {
         let table = |port: usize| {
-            let keys = match self.spec.route(port) {
-                Route::Key(columns) => columns,
-                Route::Forward | Route::Single => Vec::new(),
-            };
+            let keys = self.spec.route(port).key().to_vec();
             state::Table::of_batches(TABLES[port], &self.inputs[port], &batches[port], keys)
         };
         Ok([table(0)?, table(1)?].into_iter().flatten().collect())
