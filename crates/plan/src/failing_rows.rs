@@ -114,7 +114,7 @@ impl Plan {
         match &step.action {
             // a row for which such a call fails has that as its result, and the next step fails for it
             action if action.calls_external() && self.settings.expression_errors != ExpressionErrors::Fail => false,
-            Action::Transform(_) | Action::PreAggregate(_) => has(Expr::computes) && !has(Expr::is_conflict_check),
+            Action::Transform(_) | Action::PreAggregate(_) => has(Expr::computes) && !has(Expr::is_uniqueness_check),
             Action::Reduce(_) | Action::OverTime(_) => {
                 has(Expr::computes) || step.action.window_functions().iter().any(OverCall::computes_arguments)
             }

@@ -415,8 +415,7 @@ impl<'a> Planner<'a> {
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan, emit_final),
             LogicalPlan::SubqueryAlias(alias) if alias.alias.table() == SINGLE_ROW => {
-                let stream = self.lower(&alias.input, emit_final)?;
-                self.expect_single_row(stream, &alias.schema)
+                self.single_row(&alias.input, emit_final)
             }
             LogicalPlan::SubqueryAlias(alias) => {
                 let first = self.steps.len();

@@ -108,7 +108,7 @@ impl Expr {
     }
 
     /// True if this is a call of [`IS_ONLY_ROW`], whose failure no setting hides.
-    pub(crate) fn is_conflict_check(&self) -> bool {
+    pub(crate) fn is_uniqueness_check(&self) -> bool {
         self.0.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == IS_ONLY_ROW)
     }
 }

@@ -3,13 +3,12 @@
 //! It is added during lowering: a logical node would change the join strategy, and could turn append-only results into updating ones.
 
 use super::Planner;
-use super::over::with_row_number;
 use super::stream::Stream;
 use super::windows::assign_windows;
-use crate::queries::single_values::is_only_row;
+use crate::queries::single_values::{OnlyRow, is_only_row};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::DFSchema;
-use datafusion_expr::col;
+use datafusion_expr::{LogicalPlan, col};
 use highwater_core::error::Result;
 use highwater_plan::Emit;
 use highwater_plan::expr::from_datafusion;
@@ -17,18 +16,29 @@ use highwater_plan::expr::from_datafusion;
 const NUMBER: &str = "__row_number";
 
 impl Planner<'_> {
-    /// Adds steps that fail at the second row of `stream`, whose column `schema` has.
-    /// Rows that are retracted or expire pass unchecked: two of them may overlap for a moment.
-    pub(super) fn expect_single_row(&mut self, mut stream: Stream, schema: &DFSchema) -> Result<Stream> {
-        if stream.emit == Emit::Updating || stream.retention.is_some() {
-            return Ok(stream);
+    /// Lowers `subquery`, with steps that fail if it has several rows.
+    pub(super) fn single_row(&mut self, subquery: &LogicalPlan, emit_final: bool) -> Result<Stream> {
+        let mut stream = self.lower(subquery, emit_final)?;
+        if stream.emit != Emit::Updating && self.window_options.append_only {
+            self.forget_instead_of_retracting(&mut stream);
         }
+        if stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none() {
+            return self.refuse_second_row(stream, subquery.schema());
+        }
+        let OnlyRow { totals, exists, value } = OnlyRow::of(subquery).map_err(from_datafusion)?;
+        let mut row = self.aggregate(stream, &totals, emit_final)?;
+        self.filter(&mut row, &exists, &totals.schema)?;
+        self.project(&mut row, &[value], &totals.schema, subquery.schema())?;
+        Ok(row)
+    }
+
+    /// Numbers the append-only rows of `stream`, whose column `schema` has, and fails at the second.
+    fn refuse_second_row(&mut self, mut stream: Stream, schema: &DFSchema) -> Result<Stream> {
         assign_windows(self, &mut stream)?;
         stream.compact();
         self.materialize(&mut stream)?;
-        let fields = with_row_number(&stream.rows);
-        let mut numbered =
-            self.earliest(stream, "only row of a subquery".to_owned(), (Vec::new(), Vec::new()), 2, &fields);
+        let fields = super::over::with_row_number(&stream.rows);
+        let mut numbered = self.earliest(stream, "only row of a subquery".to_owned(), (Vec::new(), Vec::new()), 2, &fields);
         let number = DFSchema::try_from(Schema::new(vec![Field::new(NUMBER, DataType::UInt64, false)]));
         let schema = number.and_then(|number| schema.join(&number)).map_err(from_datafusion)?;
         self.filter(&mut numbered, &is_only_row(col(NUMBER)), &schema)?;

@@ -14,9 +14,9 @@ use crate::names::simplifier::{changed, kept_value};
 use crate::queries::{SINGLE_ROW, columns_of, numbered};
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::{DataType, UInt64Type};
-use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_expr::logical_plan::{LogicalPlan, Subquery};
+use datafusion_common::{DFSchema, Result};
+use datafusion_expr::logical_plan::{Aggregate, LogicalPlan, Subquery};
 use datafusion_expr::utils::split_conjunction;
 use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlanBuilder, Operator, ScalarUDF, lit, when};
 use datafusion_functions_aggregate::expr_fn::{count, min};
@@ -95,16 +95,43 @@ fn join_keys(node: &LogicalPlan) -> Result<Vec<Subquery>> {
     Ok(keys)
 }
 
-/// The value of `query`. It is encoded, since `min` neither takes all types nor tells NULL from no row.
-fn single_value(query: &Subquery) -> Result<Expr> {
-    let rows = query.subquery.as_ref();
-    let data_type = rows.schema().field(0).data_type();
-    let column = |plan: &LogicalPlan, index: usize| Expr::from(plan.schema().qualified_field(index));
+/// The number of `rows`, and one of their values. That is encoded, since `min` neither takes all types nor tells NULL from no row.
+fn totals_of(rows: &LogicalPlan) -> Result<Aggregate> {
     let values = numbered(rows.clone(), columns_of(rows).map(Expr::Column).collect(), "value ")?;
-    let calls = [count(lit(1_i64)), min(encode_value(column(&values, 0), data_type)?)];
-    let totals = LogicalPlanBuilder::from(values).aggregate(Vec::<Expr>::new(), calls)?.build()?;
-    let result = when(column(&totals, 0).gt(lit(1_i64)), lit(SEVERAL_ROWS)).otherwise(column(&totals, 1))?;
-    let query = query.with_plan(Arc::new(numbered(totals, vec![result], "subquery ")?));
+    let value = encode_value(column(values.schema(), 0), rows.schema().field(0).data_type())?;
+    Aggregate::try_new(Arc::new(values), Vec::new(), vec![count(lit(1_i64)), min(value)])
+}
+
+fn column(schema: &DFSchema, index: usize) -> Expr {
+    Expr::from(schema.qualified_field(index))
+}
+
+fn value_or_marker(totals: &Aggregate) -> Result<Expr> {
+    when(column(&totals.schema, 0).gt(lit(1_i64)), lit(SEVERAL_ROWS)).otherwise(column(&totals.schema, 1))
+}
+
+/// The only row of a subquery, as an aggregate with a filter and a projection.
+pub(crate) struct OnlyRow {
+    pub totals: Aggregate,
+    /// False without a row; fails for several.
+    pub exists: Expr,
+    pub value: Expr,
+}
+
+impl OnlyRow {
+    pub fn of(rows: &LogicalPlan) -> Result<Self> {
+        let totals = totals_of(rows)?;
+        let exists = EXPECT_SINGLE.call(vec![value_or_marker(&totals)?]).is_not_null();
+        let value = decode_value(column(&totals.schema, 1), rows.schema().field(0).data_type())?;
+        Ok(OnlyRow { totals, exists, value })
+    }
+}
+
+fn single_value(query: &Subquery) -> Result<Expr> {
+    let data_type = query.subquery.schema().field(0).data_type();
+    let totals = totals_of(&query.subquery)?;
+    let result = value_or_marker(&totals)?;
+    let query = query.with_plan(Arc::new(numbered(LogicalPlan::Aggregate(totals), vec![result], "subquery ")?));
     decode_value(EXPECT_SINGLE.call(vec![Expr::ScalarSubquery(query)]), data_type)
 }
 
