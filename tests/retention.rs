@@ -14,6 +14,8 @@ use highwater::runtime::dataflow::operators::operator_of;
 use highwater::sql::{self, Text};
 use highwater::testing::{self, Options};
 use highwater::time::Watermark;
+use rand::prelude::*;
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +85,8 @@ const STEPS: &str = "
 /// As [`STEPS`], for those that only Flink's dialect has.
 const STEPS_OF_FLINK: &str = "
     SELECT {a} sum(v) OVER (PARTITION BY k ORDER BY ts) FROM a                               | 10 20 11 | 10 20 1 | 10 20 1
-    SELECT {a} coalesce(lag(v) OVER (PARTITION BY k ORDER BY ts), 0) FROM a                  | 0 0 10 | 0 0 0 | 0 0 0";
+    SELECT {a} coalesce(lag(v) OVER (PARTITION BY k ORDER BY ts), 0) FROM a                  | 0 0 10 | 0 0 0 | 0 0 0
+    SELECT {a} v FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts) = 1           | 10 20 | 1 | 10 20 1";
 
 /// The declarations of tables `a`, `b` and `c`, each with these further `options`.
 fn tables(options: &str) -> String {
@@ -164,6 +167,45 @@ fn expiry_is_the_same_on_other_workers_after_crashes_and_on_disk() {
     walk(&[BOUNDS[3], BOUNDS[7]], "SET 'state_memory' = '0';", true);
 }
 
+/// The model is Flink's: one candidate for each key, and a flag that expires after its emission.
+#[test]
+fn a_duplicate_does_not_pass_by_waiting_for_the_watermark() {
+    let options = Options { seed: rand::random(), workers: NonZeroUsize::new(2).unwrap(), variants: true };
+    println!("seed {}", options.seed);
+    let mut random = StdRng::seed_from_u64(options.seed);
+    let at = |second: u32| format!("TIMESTAMP '2026-01-01 10:{:02}:{:02}'", second / 60, second % 60);
+    let (mut candidates, mut emitted_in) = (BTreeMap::new(), BTreeMap::new());
+    let (mut script, mut expected, mut mark) = (String::new(), Vec::new(), 0);
+    for round in 0..12 {
+        emitted_in.retain(|_, then| round - *then < 2);
+        for id in round * 4..round * 4 + 4 {
+            let (key, time) = (random.random_range(0..5), mark + 2 * random.random_range(0..6) + 1);
+            script += &format!("INSERT INTO t VALUES ({id}, {key}, {});\n", at(time));
+            if !emitted_in.contains_key(&key) {
+                let best = candidates.entry(key).or_insert((time, id));
+                *best = (time, id).min(*best);
+            }
+        }
+        mark += if round == 11 { 12 } else { 2 * random.random_range(0..3) };
+        for (key, (_, id)) in candidates.extract_if(.., |_, (time, _)| *time < mark) {
+            emitted_in.insert(key, round);
+            expected.push(format!("({id})"));
+        }
+        script += &format!("ADVANCE WATERMARK TO {}; ADVANCE TIME BY INTERVAL '5' MINUTE;\n", at(mark));
+    }
+    for memory in ["1 GiB", "0"] {
+        let sql = format!(
+            "SET 'dialect' = 'flink'; SET 'table.exec.state.ttl' = '7 min'; SET 'state_memory' = '{memory}';
+             CREATE TABLE t (id INT, k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '1' HOUR) WITH ('connector' = 'datagen');
+             CREATE VIEW v AS SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts) = 1;
+             {script} ASSERT VIEW v IS VALUES {};",
+            expected.join(", ")
+        );
+        let outcome = testing::run(Text { name: "first.sql", sql: &sql }, &options, &Extensions::new());
+        assert!(outcome.as_ref().is_ok_and(|outcome| outcome.holds()), "{sql}: {outcome:#?}");
+    }
+}
+
 fn plan(sql: &str) -> Result<Plan> {
     sql::plan(Text { name: "p.sql", sql }, &[], &Builtin::default())
 }
@@ -219,8 +261,9 @@ fn state_is_freed_in_memory_and_in_checkpoints() {
         SELECT a.v, b.v FROM a ASOF JOIN b MATCH_CONDITION (a.ts >= b.ts) ON a.k = b.k;
         SELECT lag(v) OVER (PARTITION BY k ORDER BY ts) FROM a;
         SELECT v FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY v) = 1;
-        SELECT v FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY PROCTIME()) = 1;";
-    for (setting, steps) in [("state_ttl", 4), ("table.exec.state.ttl", 8)] {
+        SELECT v FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY PROCTIME()) = 1;
+        SELECT v FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts) = 1;";
+    for (setting, steps) in [("state_ttl", 4), ("table.exec.state.ttl", 9)] {
         let plan =
             plan(&format!("SET 'dialect' = 'flink'; SET '{setting}' = '8 s'; {} {queries}", tables(""))).unwrap();
         let expiring: Vec<usize> = (0..plan.steps.len()).filter(|id| plan.steps[*id].expiry.is_some()).collect();

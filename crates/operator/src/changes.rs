@@ -13,4 +13,5 @@ pub mod net_changes;
 pub mod of_touched_keys;
 pub mod omitted_values;
 pub mod passing;
+pub mod renewals;
 pub mod upsert;

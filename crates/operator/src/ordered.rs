@@ -1,6 +1,7 @@
 //! Operators whose result depends on an order of rows: rankings, sorts, window functions, patterns and keyed functions.
 
 pub mod earliest;
+pub mod earliest_by_time;
 mod frames;
 pub mod group;
 pub mod keyed_function;

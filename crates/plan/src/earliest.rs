@@ -1,8 +1,8 @@
-//! Deduplication by processing time: `row_number() OVER (PARTITION BY key ORDER BY PROCTIME()) <= n`.
+//! Append-only deduplication: `row_number() OVER (PARTITION BY key ORDER BY PROCTIME()) <= n`, or `= 1` by event time.
 
 use crate::SortColumn;
 
-/// The rows of each key that arrive first. Later rows cannot displace them, so the output is append-only.
+/// The rows of each key that come first. Later rows cannot displace them, so the output is append-only.
 ///
 /// Columns are indexes into the input. All of them stay, and the row's number is added as the last one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,4 +13,6 @@ pub struct EarliestStep {
     pub order: Vec<SortColumn>,
     /// Row limit for each key.
     pub limit: usize,
+    /// The event-time column, if a row waits until the watermark has passed it. Then the limit is 1.
+    pub time: Option<usize>,
 }

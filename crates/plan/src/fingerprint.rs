@@ -130,8 +130,9 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
             writeln!(out, "  keyed {} {keys} {order:?} {arguments:?}", blake3::Hash::from(function.digest))
         }
         Action::Earliest(earliest) => {
-            let EarliestStep { keys, order, limit } = earliest.as_ref();
-            operator_named(&format!("the first {limit} rows by processing time, by {keys:?} {order:?}"), out)
+            let EarliestStep { keys, order, limit, time } = earliest.as_ref();
+            let domain = if time.is_some() { "event" } else { "processing" };
+            operator_named(&format!("the first {limit} rows by {domain} time, by {keys:?} {order:?}"), out)
         }
         Action::OverTime(over) => over_time(over, out),
         // without the order, so that any order can resume from a checkpoint: nothing is kept from one epoch to the next

@@ -388,6 +388,14 @@ pub enum Action {
 }
 
 impl Action {
+    /// True for window functions and deduplication whose rows wait until the watermark has passed them.
+    pub fn sorts_by_event_time(&self) -> bool {
+        match self {
+            Action::Earliest(spec) => spec.time.is_some(),
+            action => matches!(action, Action::OverTime(_)),
+        }
+    }
+
     /// True for operators on collections whose output is a collection: joins, reductions and recursions.
     pub fn over_collections(&self) -> bool {
         match self {
@@ -840,10 +848,11 @@ impl Plan {
         is_recomputed(&self.steps, id)
     }
 
-    /// True if step `id` needs, after a restart, the output that collections recompute for the time before it: its own state is
+    /// True if input `port` of step `id` needs, after a restart, the output that collections recompute for the time before it: its own state is
     /// rebuilt from that alone. [`Action::CollectionInput`] does not: it restores its own rows.
-    pub fn gets_replay(&self, id: StepId) -> bool {
+    pub fn gets_replay(&self, id: StepId, port: usize) -> bool {
         match self.steps[id].action {
+            Action::OfTouchedKeys => port == 0,
             Action::View(_) => true,
             Action::CollectionInput(_) => false,
             _ => self.is_recomputed(id),

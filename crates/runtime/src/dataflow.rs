@@ -241,7 +241,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         // after a restart, collections output all their rows again at times before the first epoch; earlier runs have passed these on
         let backfill = self.local.backfill();
         let may_be_early = first > 0 && (self.plan.is_recomputed(from) || backfill.emits(from));
-        let rows = match may_be_early && !self.plan.gets_replay(id) && !backfill.takers.contains(&id) {
+        let rows = match may_be_early && !self.plan.gets_replay(id, n) && !backfill.takers.contains(&id) {
             true => drop_replayed(self.output_for(id, n), first),
             false => self.output_for(id, n),
         };

@@ -1,8 +1,9 @@
 //! Passes on the changes of a reduction for the keys that had input in the epoch.
 //!
 //! A key is [forgotten](crate::forgetting) by retracting its rows, and those are the changes that are left out. If it has input in that very
-//! epoch, its new results replace the old ones. No state is kept from one epoch to the next.
+//! epoch, its new results replace the old ones. It has no state in checkpoints.
 
+use super::renewals::Renewals;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, from_arrow, take_rows};
 use highwater_core::error::Result;
@@ -18,13 +19,14 @@ pub struct OfTouchedKeys {
     columns: [Vec<usize>; 2],
     touched: Groups,
     changes: Vec<Batch>,
+    renewals: Option<Renewals>,
 }
 
 impl OfTouchedKeys {
-    /// Makes the operator. `input` has the columns of the reduction's input.
-    pub fn new(columns: [Vec<usize>; 2], input: &SchemaRef) -> Result<Self> {
+    /// Makes the operator. `input` has the columns of the reduction's input. `renewals` are needed if a step downstream forgets.
+    pub fn new(columns: [Vec<usize>; 2], input: &SchemaRef, renewals: Option<Renewals>) -> Result<Self> {
         let touched = Groups::new(Arc::new(input.project(&columns[1]).map_err(from_arrow)?))?;
-        Ok(OfTouchedKeys { columns, touched, changes: Vec::new() })
+        Ok(OfTouchedKeys { columns, touched, changes: Vec::new(), renewals })
     }
 
     fn intern(&mut self, port: usize, rows: &Batch) -> Result<Vec<usize>> {
@@ -37,6 +39,11 @@ impl OfTouchedKeys {
 
 impl MultiInputOperator for OfTouchedKeys {
     fn on_batch(&mut self, port: usize, batch: Batch, _: &mut Output) -> Result<()> {
+        match &mut self.renewals {
+            Some(renewals) if port == 1 => renewals.on_input(&batch)?,
+            Some(renewals) => renewals.on_results(&batch)?,
+            None => {}
+        }
         if port == 1 {
             return self.intern(port, &batch).map(drop);
         }
@@ -49,6 +56,9 @@ impl MultiInputOperator for OfTouchedKeys {
         for changes in std::mem::take(&mut self.changes) {
             let rows = (0..).zip(self.intern(0, &changes)?).filter(|(_, key)| *key < touched);
             out.push(take_rows(&changes, rows.map(|(row, _)| row).collect())?);
+        }
+        if let Some(renewals) = &mut self.renewals {
+            renewals.emit(out)?;
         }
         self.touched.drain().map(drop)
     }
@@ -73,5 +83,9 @@ impl MultiInputOperator for OfTouchedKeys {
 
     fn snapshot(&mut self) -> Result<Delta> {
         Ok(Delta::default())
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.renewals.as_ref().map_or(0, Renewals::bytes)
     }
 }

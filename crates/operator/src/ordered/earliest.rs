@@ -7,7 +7,7 @@ use super::sort::Sort;
 use crate::aggregate::windowed::push_sliced;
 use arrow::array::{ArrayRef, AsArray, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows};
+use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, select_rows, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
@@ -60,6 +60,19 @@ impl Earliest {
         Ok(numbers)
     }
 
+    fn keys_of(&self, rows: &Batch) -> Vec<ArrayRef> {
+        self.key_columns.iter().map(|column| Arc::clone(rows.column(*column))).collect()
+    }
+
+    /// The `rows` whose keys have not reached the limit.
+    pub(super) fn below_limit(&mut self, rows: &Batch) -> Result<Batch> {
+        let keys = self.intern(&self.keys_of(rows), rows.num_rows())?;
+        select_rows(
+            rows,
+            (0..).zip(keys).filter(|(_, key)| self.emitted[*key] < self.limit).map(|(row, _)| row).collect(),
+        )
+    }
+
     fn table(&self, batches: &[Batch]) -> Result<Delta> {
         let routed = (0..self.key_columns.len()).collect();
         Ok(Table::of_batches(TABLE, &self.saved, batches, routed)?.into_iter().collect())
@@ -73,9 +86,8 @@ impl Operator for Earliest {
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         let Some(rows) = self.arrived.take_sorted()? else { return Ok(()) };
-        let keys: Vec<ArrayRef> = self.key_columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
         let (mut kept, mut numbers) = (Vec::new(), Vec::new());
-        for (row, key) in self.intern(&keys, rows.num_rows())?.into_iter().enumerate() {
+        for (row, key) in self.intern(&self.keys_of(&rows), rows.num_rows())?.into_iter().enumerate() {
             let emitted = &mut self.emitted[key];
             if *emitted < self.limit {
                 *emitted += 1;
@@ -90,8 +102,8 @@ impl Operator for Earliest {
         let numbers: ArrayRef = Arc::new(UInt64Array::from(numbers));
         let with_numbers =
             |columns: Vec<ArrayRef>| -> Vec<ArrayRef> { columns.into_iter().chain([Arc::clone(&numbers)]).collect() };
+        let keys = self.keys_of(&rows);
         if let Some(unsaved) = &mut self.unsaved {
-            let keys = self.key_columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
             unsaved.push(batch_of(Arc::clone(&self.saved), with_numbers(keys), rows.num_rows())?);
         }
         let columns = with_numbers(rows.columns().to_vec());

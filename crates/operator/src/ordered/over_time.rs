@@ -15,14 +15,14 @@ use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
 use crate::changes::changelog::ChangelogState;
 use crate::rows::partitions::Partitions;
-use crate::rows::waiting::Waiting;
+use crate::rows::waiting::{Waiting, without_late_rows};
 use crate::rows::{Bytes, FastMap};
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_core::batch::changes::{added, negated, present_rows};
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, select_rows, take_rows, with_weight};
+use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
@@ -294,11 +294,8 @@ impl OverTime {
 
 impl Operator for OverTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        let times = event_times(batch.column(self.time))?;
-        let mark = self.mark.micros();
-        let timely: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize] >= mark).collect();
-        self.late_rows += (times.len() - timely.len()) as u64;
-        let batch = select_rows(&batch, timely)?;
+        let (batch, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
+        self.late_rows += late_rows;
         if self.changelog.tracks() {
             self.changelog.note(&added(&batch, self.changelog.schema())?);
         }

@@ -4,9 +4,9 @@ use crate::aggregate::panes::event_times;
 use arrow::buffer::ScalarBuffer;
 use arrow::compute::concat_batches;
 use arrow::datatypes::Schema;
-use highwater_core::batch::{Batch, bytes_of, from_arrow, take_rows};
+use highwater_core::batch::{Batch, bytes_of, from_arrow, select_rows, take_rows};
 use highwater_core::error::Result;
-use highwater_core::time::Micros;
+use highwater_core::time::{Micros, Watermark};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -21,6 +21,14 @@ pub fn pending_rows(batches: &[Batch], mark: Micros, time: usize) -> Result<Vec<
         }
     }
     Ok(waiting)
+}
+
+/// The rows of `batch` whose time `mark` has not passed, and the number of the others.
+pub fn without_late_rows(batch: &Batch, mark: Watermark, time: usize) -> Result<(Batch, u64)> {
+    let times = event_times(batch.column(time))?;
+    let timely: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize] >= mark.micros()).collect();
+    let late_rows = (times.len() - timely.len()) as u64;
+    Ok((select_rows(batch, timely)?, late_rows))
 }
 
 /// Rows that wait for the watermark to pass their time.

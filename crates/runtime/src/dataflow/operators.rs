@@ -25,6 +25,7 @@ use highwater_operator::changes::match_retractions::MatchRetractions;
 use highwater_operator::changes::net_changes::NetChanges;
 use highwater_operator::changes::of_touched_keys::OfTouchedKeys;
 use highwater_operator::changes::passing::Passing;
+use highwater_operator::changes::renewals::Renewals;
 use highwater_operator::changes::upsert::Upsert;
 use highwater_operator::current_watermark::CurrentWatermark;
 use highwater_operator::forgetting::{ChangeOrder, Forgettable, Forgetting};
@@ -36,6 +37,7 @@ use highwater_operator::join::interval_join::IntervalJoin;
 use highwater_operator::join::updating_join::UpdatingJoin;
 use highwater_operator::join::window_join::Join;
 use highwater_operator::ordered::earliest::Earliest;
+use highwater_operator::ordered::earliest_by_time::{self, EarliestByTime};
 use highwater_operator::ordered::keyed_function::KeyedCalls;
 use highwater_operator::ordered::match_recognize::MatchRecognize;
 use highwater_operator::ordered::over_time::OverTime;
@@ -144,8 +146,9 @@ fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
 }
 
 /// The table in the state of `step` whose rows may wait for the watermark, and its event-time column.
-pub fn waiting_rows(step: &Step) -> Option<(&'static str, usize)> {
+fn waiting_rows(step: &Step) -> Option<(&'static str, usize)> {
     match &step.action {
+        Action::Earliest(spec) => Some((earliest_by_time::WAITING, spec.time?)),
         Action::OverTime(spec) => Some((changelog::TABLE, spec.time())),
         Action::Join(spec) if let JoinScope::AsOf(join) = spec.scope => Some((as_of::WAITING, join.times[0])),
         _ => None,
@@ -231,6 +234,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let schema = input(0);
             one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
         }
+        Action::Earliest(spec) if let Some(time) = spec.time => {
+            one(Box::new(EarliestByTime::new(spec, time, input(0), Arc::clone(&step.schema))?), input(0))
+        }
         Action::Earliest(spec) => one(Box::new(Earliest::new(spec, input(0), Arc::clone(&step.schema))?), input(0)),
         Action::OverTime(spec) => {
             one(Box::new(OverTime::new(spec, step.row_ttl(), input(0), Arc::clone(&step.schema))?), input(0))
@@ -292,7 +298,12 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(operator, input(0))
         }
         Action::OfTouchedKeys => {
-            let operator = OfTouchedKeys::new([0, 1].map(|port| keys_of_input(step, port)), &input(1))?;
+            let Action::Reduce(spec) = &plan.steps[step.inputs[0].from].action else {
+                return Err(Error::internal("the changes of touched keys are not those of a reduction"));
+            };
+            let renewals =
+                is_forgotten_later(plan, id).then(|| Renewals::new(spec, &rows(1), &step.schema)).transpose()?;
+            let operator = OfTouchedKeys::new([0, 1].map(|port| keys_of_input(step, port)), &input(1), renewals)?;
             Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1)] }))
         }
         Action::Consolidate => one(Box::new(Consolidate::new(&step.schema)), input(0)),

@@ -77,7 +77,8 @@ fn deadlines(plan: &Plan, source: StepId) -> Vec<(StepId, Deadline)> {
             },
             Action::AssignSessions(sessions) => Some(Deadline::After(sessions.gap)),
             Action::Rank(_) | Action::EmitOnClose(_) => assigned,
-            Action::Match(_) | Action::OverTime(_) | Action::Keyed(_) | Action::Custom(_) => Some(Deadline::After(1)),
+            action if action.sorts_by_event_time() => Some(Deadline::After(1)),
+            Action::Match(_) | Action::Keyed(_) | Action::Custom(_) => Some(Deadline::After(1)),
             Action::CollectionInput(retention) => retention.ttl.map(|ttl| Deadline::After(ttl.admit)),
             _ => None,
         };

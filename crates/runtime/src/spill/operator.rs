@@ -6,7 +6,7 @@
 
 use super::budget::Budget;
 use super::by_token::ByToken;
-use super::scheme::{Access, Scheme, Timer};
+use super::scheme::{Access, Scheme};
 use super::table::{DiskTable, Header};
 use super::timers::{self, Timers};
 use super::tree::Tree;
@@ -27,7 +27,8 @@ pub struct SpilledOperator {
     scheme: Arc<Scheme>,
     budget: Arc<Budget>,
     tables: Vec<DiskTable>,
-    timers: Timers,
+    event_timers: Timers,
+    processing_timers: Timers,
     /// See [`SpilledState::due`].
     due: Option<Micros>,
     /// The watermark of the last epoch whose results have all left.
@@ -66,7 +67,8 @@ impl SpilledOperator {
             scheme: Arc::clone(scheme),
             budget: Arc::clone(budget),
             tables: Vec::new(),
-            timers: Timers::new(budget),
+            event_timers: Timers::new(budget),
+            processing_timers: Timers::new(budget),
             due: None,
             mark,
             now: Micros::MIN,
@@ -81,16 +83,22 @@ impl SpilledOperator {
         self.due = self.due.into_iter().chain(stored.due).min();
         stored.tables.iter().try_for_each(|table| match table.name.as_str() {
             // timers are sorted by time, so those of other workers' keys come along; they find no state
-            timers::TABLE => self.timers.tree.restore(store, &table.runs, TokenRange::ALL),
+            timers::EVENT_TIME => self.event_timers.tree.restore(store, &table.runs, TokenRange::ALL),
+            timers::PROCESSING_TIME => self.processing_timers.tree.restore(store, &table.runs, TokenRange::ALL),
             _ => self.table(Header::parse(table)?)?.tree.restore(store, &table.runs, own),
         })
     }
 
     /// The time at which all keys are due and the runs, for a checkpoint.
     pub fn runs(&self) -> (Option<Micros>, Vec<SpilledTable<Arc<SsTable>>>) {
-        let runs = self.timers.tree.snapshot();
-        let timers = SpilledTable { name: timers::TABLE.into(), schema: String::new(), keys: Vec::new(), runs };
-        let tables = self.tables.iter().map(DiskTable::snapshot).chain([timers]);
+        let timers = [(timers::EVENT_TIME, &self.event_timers), (timers::PROCESSING_TIME, &self.processing_timers)];
+        let timers = timers.map(|(name, timers)| SpilledTable {
+            name: name.into(),
+            schema: String::new(),
+            keys: Vec::new(),
+            runs: timers.tree.snapshot(),
+        });
+        let tables = self.tables.iter().map(DiskTable::snapshot).chain(timers);
         (self.due, tables.filter(|table| !table.runs.is_empty()).collect())
     }
 
@@ -122,7 +130,7 @@ impl SpilledOperator {
     }
 
     fn trees(&self) -> impl Iterator<Item = &Tree> {
-        self.tables.iter().map(|table| &table.tree).chain([&self.timers.tree])
+        self.tables.iter().map(|table| &table.tree).chain([&self.event_timers.tree, &self.processing_timers.tree])
     }
 
     /// The table with this `header`, which is added if there is none.
@@ -164,7 +172,8 @@ impl SpilledOperator {
     fn write(&mut self, state: &[Table], loaded: &[Records], mark: Watermark) -> Result<()> {
         for table in state.iter().filter(|table| table.rows.num_rows() > 0) {
             self.table(Header::of(table))?;
-            self.timers.set(self.scheme.timers(table, mark)?)?;
+            self.event_timers.set(self.scheme.event_timers(table, mark)?)?;
+            self.processing_timers.set(self.scheme.processing_timers(table)?)?;
             self.due = self.due.into_iter().chain(self.scheme.all_due(table)?).min();
         }
         for (n, DiskTable { codec, tree }) in self.tables.iter_mut().enumerate() {
@@ -176,7 +185,8 @@ impl SpilledOperator {
 
     fn finish_runs(&mut self) -> Result<()> {
         self.tables.iter_mut().try_for_each(|table| table.tree.finish_run())?;
-        self.timers.flush()
+        self.event_timers.flush()?;
+        self.processing_timers.flush()
     }
 
     /// The number of rows that a slice takes of each of `inputs`, and of `fired` timers.
@@ -270,13 +280,15 @@ impl SpilledOperator {
         }
     }
 
-    /// The time that timers have reached in an epoch that ends at `mark`.
-    fn time_of_timers(&self, mark: Watermark) -> Watermark {
-        if self.scheme.access == (Access::Keyed { timer: Some(Timer::Forget) }) {
-            Watermark::at(self.now)
-        } else {
-            mark
-        }
+    /// The sorted tokens of the keys whose timers fire in an epoch that ends at `mark`; `None` if all keys should be read.
+    fn fired(&self, mark: Watermark) -> Result<Option<VecDeque<Token>>> {
+        let both = self.event_timers.due(mark)?.zip(self.processing_timers.due(Watermark::at(self.now))?);
+        Ok(both.map(|(mut keys, others)| {
+            keys.extend(others);
+            keys.sort_unstable();
+            keys.dedup();
+            keys.into()
+        }))
     }
 
     fn end_pass(&mut self, pass: &Pass) -> Result<()> {
@@ -286,7 +298,8 @@ impl SpilledOperator {
         self.finish_runs()?;
         // a row that enters a collection may be retracted in the epoch after the one in which it expires
         let lags = matches!(self.scheme.access, Access::Changelog { .. });
-        self.timers.remove_before(if lags { self.mark } else { self.time_of_timers(pass.mark) });
+        self.event_timers.remove_before(if lags { self.mark } else { pass.mark });
+        self.processing_timers.remove_before(Watermark::at(self.now));
         (self.mark, self.inputs) = (pass.mark, Default::default());
         Ok(())
     }
@@ -306,10 +319,11 @@ impl MultiInputOperator for SpilledOperator {
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
         self.inputs.iter_mut().for_each(ByToken::sort);
         let all_due = self.due.take_if(|due| *due <= mark.micros()).is_some();
-        let fired = if all_due { None } else { self.timers.due(self.time_of_timers(mark))?.map(VecDeque::from) };
+        let fired = if all_due { None } else { self.fired(mark)? };
         if fired.is_none() {
-            // every key sets its timer again
-            self.timers.tree.clear();
+            // every key sets its timers again
+            self.event_timers.tree.clear();
+            self.processing_timers.tree.clear();
         }
         let slice_rows = self.slice_rows(self.inputs.iter(), fired.as_ref().map_or(0, VecDeque::len));
         self.pass = Some(Pass { epoch, mark, fired, slice_rows, next: Some(0), slice: None });

@@ -1,6 +1,6 @@
 //! The steps whose state can be spilled, and the state that an epoch of each one needs.
 
-use crate::dataflow::operators::{is_append_join, merges_rows_directly, operator_of, waiting_rows};
+use crate::dataflow::operators::{is_append_join, merges_rows_directly, operator_of};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
@@ -16,7 +16,7 @@ use highwater_operator::aggregate::{expiring, session};
 use highwater_operator::changes::changelog;
 use highwater_operator::forgetting::FORGET_AT;
 use highwater_operator::join::{as_of, bounded_join, window_join};
-use highwater_operator::ordered::keyed_function;
+use highwater_operator::ordered::{earliest_by_time, keyed_function};
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs, Route,
@@ -57,8 +57,6 @@ pub enum Timer {
     Interval(TimeBounds, JoinKind),
     /// The times of the waiting rows and of the timers of a keyed function, which are in the column after the key.
     AfterKey,
-    /// The processing times at which rows are forgotten. They are reached by the epochs' processing time, not by the watermark.
-    Forget,
 }
 
 /// The keys of an input's rows.
@@ -150,12 +148,23 @@ impl Scheme {
         }
     }
 
-    /// The event-time timers of the rows in `table`, as `(key's token, time)`. `mark` is the watermark that their operator has reached.
-    pub fn timers(&self, table: &Table, mark: Watermark) -> Result<Vec<(Token, Micros)>> {
-        let timers = |column: usize, delay: Micros| -> Result<Vec<_>> {
-            let (tokens, times) = (self.tokens(&table.rows, &table.keys)?, event_times(table.rows.column(column))?);
-            Ok(tokens.into_iter().zip(times.iter().map(|time| time.saturating_add(delay))).collect())
-        };
+    /// A timer for each row of `table`, as `(key's token, time)`: `delay` after its time in `column`.
+    fn timers(&self, table: &Table, column: usize, delay: Micros) -> Result<Vec<(Token, Micros)>> {
+        let (tokens, times) = (self.tokens(&table.rows, &table.keys)?, event_times(table.rows.column(column))?);
+        Ok(tokens.into_iter().zip(times.iter().map(|time| time.saturating_add(delay))).collect())
+    }
+
+    /// The timers at which the rows in `table` are forgotten.
+    pub fn processing_timers(&self, table: &Table) -> Result<Vec<(Token, Micros)>> {
+        match table.rows.schema_ref().fields().last().filter(|_| self.plan.steps[self.id].forgets()) {
+            Some(last) if last.name() == FORGET_AT => self.timers(table, table.rows.num_columns() - 1, 0),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// The event-time timers of the rows in `table`. `mark` is the watermark that their operator has reached.
+    pub fn event_timers(&self, table: &Table, mark: Watermark) -> Result<Vec<(Token, Micros)>> {
+        let timers = |column: usize, delay: Micros| self.timers(table, column, delay);
         match self.access {
             Access::Keyed { timer: Some(Timer::Column(name, column)) } if name == table.name => timers(column, 0),
             Access::Keyed { timer: Some(Timer::Interval(bounds, kind)) } => {
@@ -190,10 +199,6 @@ impl Scheme {
                 due.retain(|(_, time)| *time > mark.micros());
                 Ok(due)
             }
-            Access::Keyed { timer: Some(Timer::Forget) } => match table.rows.schema_ref().fields().last() {
-                Some(last) if last.name() == FORGET_AT => timers(table.rows.num_columns() - 1, 0),
-                _ => Ok(Vec::new()),
-            },
             Access::Changelog { ttl: Some(ttl) } => {
                 let all = timers(ttl.time, ttl.keep)?.into_iter().zip(weights(&table.rows));
                 Ok(all.filter(|(_, weight)| **weight > 0).map(|(timer, _)| timer).collect())
@@ -220,11 +225,6 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
     // partial results begin with the start and the end of their window
     const END_OF_PARTIALS: usize = 1;
     let windows = |end: usize| Access::Windows { ends: Some([end; 2]) };
-    if step.forgets() {
-        // timers go by one kind of time, and only logs are replayed
-        let stays_in_memory = waiting_rows(step).is_some() || matches!(step.action, Action::CollectionInput(_));
-        return (!stays_in_memory).then_some(Access::Keyed { timer: Some(Timer::Forget) });
-    }
     Some(match &step.action {
         Action::Aggregate(spec) => match spec.grouping {
             Grouping::Updating => Access::Keyed { timer: step.row_ttl().map(Timer::Panes) },
@@ -242,11 +242,12 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
             JoinScope::Always | JoinScope::Remembered => Access::Keyed { timer: None },
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },
-        Action::Top(_)
-        | Action::Reduce(_)
-        | Action::Earliest(_)
-        | Action::Upsert { .. }
-        | Action::MatchRetractions(_) => Access::Keyed { timer: None },
+        Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
+            Access::Keyed { timer: None }
+        }
+        Action::Earliest(spec) => {
+            Access::Keyed { timer: spec.time.map(|time| Timer::Column(earliest_by_time::WAITING, time)) }
+        }
         Action::KeptResults(_) => Access::Keyed { timer: None },
         Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
         Action::OverTime(spec) => {
@@ -265,6 +266,8 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Rank(spec) => windows(spec.end),
         Action::EmitOnClose(bounds) => windows(bounds.end),
         Action::EmitAtEnd => Access::Windows { ends: None },
+        // its state is by key, and only logs are replayed
+        Action::CollectionInput(_) if step.forgets() => return None,
         Action::CollectionInput(CollectionInputStep { presence, ttl, .. }) if *presence != PresentEpochs::Own => {
             Access::Changelog { ttl: *ttl }
         }

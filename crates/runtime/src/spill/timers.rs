@@ -1,4 +1,4 @@
-//! Timers of spilled keys: an index by time of the keys that the watermark will make due.
+//! Timers of spilled keys: an index by time of the keys that the watermark, or processing time, will make due.
 //!
 //! A timer is never cancelled, and may fire early or twice. That is harmless: the key's operator is restored and finds nothing to do.
 
@@ -9,8 +9,10 @@ use highwater_core::state::records::{Combine, Records, Token, TokenRange};
 use highwater_core::time::{Micros, Watermark};
 use std::sync::Arc;
 
-/// Name of the timers among the tables of a checkpoint. No operator's table can have it.
-pub const TABLE: &str = "(timers)";
+/// Name of the event-time timers among the tables of a checkpoint. No operator's table can have it.
+pub const EVENT_TIME: &str = "(timers)";
+/// As [`EVENT_TIME`], for processing time.
+pub const PROCESSING_TIME: &str = "(processing timers)";
 
 /// The lowest bits of a timer's token are its key's, so that many timers of one moment spread over many blocks. The others are its time, in
 /// units of about a millisecond.
@@ -21,7 +23,7 @@ const KEY_MASK: Token = (1 << KEY_BITS) - 1;
 const UNWRITTEN_MAX: usize = 1 << 18;
 const FIRED_BYTES_MAX: u64 = 16 << 20;
 
-/// Event-time timers of a spilled step on one worker: an index on disk from firing time to key token.
+/// Timers of a spilled step on one worker, in one time domain: an index on disk from firing time to key token.
 pub struct Timers {
     /// The written timers.
     pub tree: Tree,
@@ -53,7 +55,7 @@ impl Timers {
         self.tree.finish_run()
     }
 
-    /// The sorted tokens of the keys that are due at `mark`; `None` if they are too many, and all keys should be read instead.
+    /// The tokens of the keys that are due at `mark`, in any order; `None` if they are too many, and all keys should be read instead.
     pub fn due(&self, mark: Watermark) -> Result<Option<Vec<Token>>> {
         let range = TokenRange { first: 0, last: first_token(mark.micros()) | KEY_MASK };
         if self.removed == Some(mark) {
@@ -64,11 +66,7 @@ impl Timers {
             return Ok(None);
         }
         let fired = self.tree.runs().scan(range)?;
-        let mut keys: Vec<Token> =
-            fired.iter().filter_map(|(_, key)| key.try_into().ok()).map(Token::from_le_bytes).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        Ok(Some(keys))
+        Ok(Some(fired.iter().filter_map(|(_, key)| key.try_into().ok()).map(Token::from_le_bytes).collect()))
     }
 
     /// Removes the timers before `mark`.

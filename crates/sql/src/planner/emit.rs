@@ -25,9 +25,7 @@ impl Planner<'_> {
                     "ORDER BY event time in OVER, which after windows is window_time, and read no later rows: write lag in place of lead"
                 }))
             }
-            None if query.emit_on_close
-                && !self.is_behind(stream.base, |action| matches!(action, Action::OverTime(_))) =>
-            {
+            None if query.emit_on_close && !self.is_behind(stream.base, Action::sorts_by_event_time) => {
                 Err(Error::invalid("EMIT ON WINDOW CLOSE needs windows, and nothing here waits for one to close")
                     .help("GROUP BY window_start, window_end over TUMBLE or another window function, or leave it out"))
             }

@@ -79,8 +79,8 @@ impl Planner<'_> {
         self.demand(Demand::Written(table.name.clone(), Carry::RowsAndWindows));
         self.forget_instead_of_retracting(stream);
         let name = format!("first row of each key of {}", table.name);
-        let (order, fields) = (stream.by_position(false), with_row_number(&stream.rows));
-        *stream = self.earliest(stream.clone(), name, (key.clone(), order), limit, &fields);
+        let order = stream.by_position(false);
+        *stream = self.earliest(stream.clone(), name, (key.clone(), order), limit);
         if on_conflict == Some(OnConflict::Error) {
             refuse_second_rows(stream, table)?;
         }

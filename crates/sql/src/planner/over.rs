@@ -16,7 +16,7 @@ use datafusion_physical_expr::PhysicalSortExpr;
 use datafusion_physical_plan::windows::create_window_expr;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{FrameCall, OverCall, from_datafusion};
-use highwater_plan::{Emit, ExpressionErrors, Past, ReduceStep, Reduction, Revision, SortColumn};
+use highwater_plan::{Emit, ExpressionErrors, ReduceStep, Reduction, Revision, SortColumn};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,15 +76,10 @@ impl Planner<'_> {
                 if let Some(limit) = limit
                     && self.is_arrival_order(&stream, &order)
                 {
-                    return Ok(self.earliest(stream, name, (keys, order), limit, &fields));
+                    return Ok(self.earliest(stream, name, (keys, order), limit));
                 }
                 if limit == Some(1) && self.waits_for_first_row(&stream, &written_order) {
-                    let (input, sorting) = (stream.rows.fields().to_vec(), (keys.clone(), order.clone(), Vec::new()));
-                    let mut sorted =
-                        self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &input)?;
-                    self.forget_instead_of_retracting(&mut sorted);
-                    let fields = with_row_number(&sorted.rows);
-                    return Ok(self.earliest(sorted, name, (keys, order), 1, &fields));
+                    return self.earliest_by_time(stream, name, keys, order);
                 }
                 Reduction::First { order, skip: 0, limit, numbered: true }
             }
@@ -162,8 +157,7 @@ impl Planner<'_> {
         };
         // without an order the rows that come first are as good as any, and none has to be retracted
         if let (Some(limit), 0, [], Emit::Append) = (limit, skip, sorts, stream.emit) {
-            let fields = with_row_number(&stream.rows);
-            let mut first = self.earliest(stream, name, (Vec::new(), order), limit, &fields);
+            let mut first = self.earliest(stream, name, (Vec::new(), order), limit);
             first.columns.pop();
             return Ok(first);
         }

@@ -37,8 +37,7 @@ impl Planner<'_> {
         assign_windows(self, &mut stream)?;
         stream.compact();
         self.materialize(&mut stream)?;
-        let fields = super::over::with_row_number(&stream.rows);
-        let mut numbered = self.earliest(stream, "only row of a subquery".to_owned(), (Vec::new(), Vec::new()), 2, &fields);
+        let mut numbered = self.earliest(stream, "only row of a subquery".to_owned(), (Vec::new(), Vec::new()), 2);
         let number = DFSchema::try_from(Schema::new(vec![Field::new(NUMBER, DataType::UInt64, false)]));
         let schema = number.and_then(|number| schema.join(&number)).map_err(from_datafusion)?;
         self.filter(&mut numbered, &is_only_row(col(NUMBER)), &schema)?;
