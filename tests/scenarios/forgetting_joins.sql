@@ -9,6 +9,7 @@ WITH ('connector' = 'kafka', 'topic' = 'c', 'properties.bootstrap.servers' = '12
 CREATE VIEW joined AS SELECT /*+ STATE_TTL('c' = '10 min') */ c.id, c.x, t.x AS y FROM c LEFT JOIN t ON c.k = t.k;
 CREATE VIEW total AS SELECT SUM(x) AS total FROM joined;
 CREATE VIEW by_parity AS SELECT MOD(id, 2) AS parity, SUM(x) AS total FROM joined GROUP BY MOD(id, 2);
+CREATE VIEW preserved AS SELECT COUNT(*) AS n, SUM(x) AS total FROM (SELECT /*+ STATE_TTL('t' = '10 min') */ c.x FROM c LEFT JOIN t ON c.k = t.k);
 
 TEST 'a change of a forgotten row retracts its results';
 INSERT INTO t VALUES ('a', 1);
@@ -29,3 +30,11 @@ INSERT INTO t VALUES ('a', 2);
 ADVANCE TIME BY INTERVAL '30' MINUTE;
 INSERT INTO t VALUES ('a', 3);
 ASSERT VIEW joined IS VALUES (1, 50, 1), (1, 50, 2);
+
+TEST 'a preserved row whose partners are forgotten is still retracted';
+INSERT INTO t VALUES ('a', 1);
+INSERT INTO c VALUES (1, 'a', 50), (2, 'a', 5);
+ADVANCE TIME BY INTERVAL '30' MINUTE;
+DELETE FROM c VALUES (1, 'a', 50);
+INSERT INTO c VALUES (2, 'a', 6);
+ASSERT VIEW preserved IS VALUES (1, 6);

@@ -73,13 +73,15 @@ pub fn forgetting_joins(steps: &[Step], id: StepId) -> impl Iterator<Item = Step
     before.filter(|join| forgets_changing_rows(steps, *join))
 }
 
+/// True for a join that forgets rows which may be retracted, or their partners in an outer join.
 fn forgets_changing_rows(steps: &[Step], id: StepId) -> bool {
     let Step { action: Action::Join(spec), expiry: Some(Expiry::Forget(ttls)), inputs, .. } = &steps[id] else {
         return false;
     };
+    let forgets = |side: usize| ttls[side].is_some() || (spec.kind.pads(side) && ttls[1 - side].is_some());
     spec.scope == JoinScope::Remembered
         && !spec.kind.is_multiset()
-        && inputs.iter().zip(ttls).any(|(input, ttl)| ttl.is_some() && steps[input.from].emit == Emit::Updating)
+        && (0..2).any(|side| forgets(side) && steps[inputs[side].from].emit == Emit::Updating)
 }
 
 /// True if `step` keeps no rows from one epoch to the next.

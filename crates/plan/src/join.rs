@@ -176,6 +176,11 @@ pub struct JoinCondition {
 }
 
 impl JoinKind {
+    /// True if the unmatched rows of input `side` are emitted with NULL for the other input.
+    pub fn pads(self, side: usize) -> bool {
+        self.gives_pairs() && self.gives_unmatched(side)
+    }
+
     /// Name for people.
     pub fn name(self) -> &'static str {
         match self {

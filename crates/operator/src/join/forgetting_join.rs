@@ -229,8 +229,7 @@ impl ForgettingJoin {
             return Ok(BTreeSet::new());
         };
         let encoded = self.sides[side].coder.encode(additions)?;
-        let rows = (0..additions.num_rows()).map(|row| encoded.row(row));
-        Ok(rows.filter(|row| !self.sides[side].rows.contains_key(*row)).map(Row::from).collect())
+        Ok((0..additions.num_rows()).map(|row| encoded.row(row).into()).collect())
     }
 
     /// Joins consolidated `changes` of input `side` with the rows of the other, and stores them.
@@ -238,8 +237,10 @@ impl ForgettingJoin {
         let own = &self.sides[side];
         let (encoded, keys) = (own.coder.encode(changes)?, own.keys.encode(changes)?);
         let rows: Vec<Row> = (0..changes.num_rows()).map(|row| encoded.row(row).into()).collect();
+        let forgotten_rows = self.forgotten_rows;
+        let guesses_results = |row: &Row| forgotten_rows != ForgottenRows::Ignored && !restored.contains(row);
         let with_effect = |(row, weight): (&Row, &i64)| match own.get(row).copies {
-            0 if self.forgotten_rows != ForgottenRows::Ignored && !restored.contains(row) => *weight,
+            0 if guesses_results(row) => *weight,
             copies => (*weight).max(-copies),
         };
         let applied: Vec<i64> = rows.iter().zip(weights(changes)).map(with_effect).collect();
@@ -277,7 +278,13 @@ impl ForgettingJoin {
                     Entry::default().with_copies(-applied[change], partners[change], due, kind),
                 );
             }
-            let entry = own.get(&rows[change]).with_copies(applied[change], partners[change], due, kind);
+            let before = own.get(&rows[change]);
+            let entry = before.with_copies(applied[change], partners[change], due, kind);
+            let has_lost_partners = entry.matched < before.matched && partners[change] == 0;
+            if has_lost_partners && kind.pads(side) && guesses_results(&rows[change]) {
+                // the matching rows have expired, so the null-padded row is retracted instead, as in Flink
+                own.alone.push((Arc::clone(&rows[change]), false, entry.matched - before.matched));
+            }
             own.update(&rows[change], entry, kind, side);
         }
         Ok(())
