@@ -8,6 +8,7 @@
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
 use crate::rows::FastMap;
+use crate::rows::waiting::Waiting;
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
@@ -20,6 +21,7 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Expiry;
 use highwater_plan::expr::{Expr, Groups};
 use highwater_plan::operator::{MultiInputOperator, Output};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Name of the last column of a table in a delta, if it has the processing times at which the rows are forgotten.
@@ -90,7 +92,8 @@ pub struct Forgettable {
     pub ttl: Option<Micros>,
     /// True if only results renew a key, so that duplicates do not. They have the key where the first input has it.
     pub is_renewed_by_output: bool,
-    /// A table and its event-time column: a key is renewed while it has a row there that waits for the watermark.
+    /// The table in which rows of the first input wait for the watermark, and their event-time column. A key with such a row is not
+    /// forgotten, and is renewed when the watermark passes the row.
     pub waiting: Option<(&'static str, usize)>,
     /// True if the state is the changelog that was emitted, and is retracted when it is forgotten.
     pub retracts: bool,
@@ -111,6 +114,8 @@ pub struct Forgetting {
     arrived: Vec<(usize, Batch)>,
     /// Keys of the open epoch, and whether they are renewed. Those that are not only get a time if they have none.
     seen: Vec<(Batch, bool)>,
+    /// The keys and times of the rows that wait. Empty if only results renew a key.
+    waiting: Waiting,
     now: Micros,
     mark: Watermark,
     /// Tables of the next delta up to the last sweep, and times that changed since; None if the pipeline takes no deltas.
@@ -135,6 +140,7 @@ impl Forgetting {
             next_due: UNSET,
             arrived: Vec::new(),
             seen: Vec::new(),
+            waiting: Waiting::default(),
             now: Micros::MIN,
             mark: Watermark::NONE,
             unsaved: None,
@@ -152,16 +158,29 @@ impl Forgetting {
         self.key_batch(&columns, table.rows.num_rows())
     }
 
-    fn note_keys(&mut self, port: usize, rows: &Batch, is_renewed: bool) -> Result<()> {
+    fn keys_of(&self, port: usize, rows: &Batch) -> Result<Batch> {
         let columns = self.spec.keys[port].iter().map(|key| key.evaluate(rows)).collect::<Result<Vec<_>>>()?;
-        self.seen.push((self.key_batch(&columns, rows.num_rows())?, is_renewed));
+        self.key_batch(&columns, rows.num_rows())
+    }
+
+    fn note_waiting(&mut self, keys: &Batch, rows: &Batch) -> Result<()> {
+        if let Some((_, time)) = self.spec.waiting.filter(|_| !self.spec.is_renewed_by_output) {
+            self.waiting.arrived.push(self.with_times(keys, event_times(rows.column(time))?.to_vec())?);
+        }
         Ok(())
+    }
+
+    /// Takes the keys of the waiting rows that the watermark has passed.
+    fn take_passed(&mut self) -> Result<Vec<Batch>> {
+        let (width, mut passed) = (self.spec.key_schema.fields().len(), VecDeque::new());
+        self.waiting.pass(self.mark.micros(), width, &mut passed)?;
+        passed.iter().map(|rows| self.key_batch(&rows.columns()[..width], rows.num_rows())).collect()
     }
 
     fn forward(&mut self, mut results: Output, out: &mut Output) -> Result<()> {
         for rows in results.drain() {
             if self.spec.is_renewed_by_output {
-                self.note_keys(0, &rows, true)?;
+                self.seen.push((self.keys_of(0, &rows)?, true));
             }
             out.push(rows);
         }
@@ -292,8 +311,15 @@ impl MultiInputOperator for Forgetting {
         self.mark = mark;
         let mut results = Output::default();
         for (port, batch) in std::mem::take(&mut self.arrived) {
-            self.note_keys(port, &batch, !self.spec.is_renewed_by_output)?;
+            let keys = self.keys_of(port, &batch)?;
+            if port == 0 {
+                self.note_waiting(&keys, &batch)?;
+            }
+            self.seen.push((keys, !self.spec.is_renewed_by_output));
             self.inner.on_batch(port, batch, &mut results)?;
+        }
+        for keys in self.take_passed()? {
+            self.seen.push((keys, true));
         }
         self.inner.on_epoch(epoch, mark, &mut results)?;
         self.forward(results, out)
@@ -329,6 +355,9 @@ impl MultiInputOperator for Forgetting {
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
             let Some(name) = [DUE, FORGOTTEN].into_iter().find(|name| *name == table.name) else {
+                if self.spec.waiting.is_some_and(|(name, _)| name == table.name) {
+                    self.note_waiting(&self.keys_of_table(&table)?, &table.rows)?;
+                }
                 self.inner.restore(vec![table])?;
                 continue;
             };
@@ -349,6 +378,7 @@ impl MultiInputOperator for Forgetting {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
+        self.take_passed()?;
         self.inner.restored(mark)
     }
 
@@ -370,6 +400,7 @@ impl MultiInputOperator for Forgetting {
     fn state_bytes(&self) -> usize {
         let unsaved =
             self.unsaved.iter().flat_map(|(tables, times)| tables.iter().map(|table| &table.rows).chain(times));
-        self.inner.state_bytes() + self.keys.bytes() + size_of_val(self.due.as_slice()) + bytes_of(unsaved)
+        let keys = self.keys.bytes() + size_of_val(self.due.as_slice()) + self.waiting.bytes();
+        self.inner.state_bytes() + keys + bytes_of(unsaved)
     }
 }

@@ -1,0 +1,21 @@
+-- Flink's time to live starts again when the watermark passes a row, as it does at Flink's timers.
+
+SET 'dialect' = 'flink';
+SET 'table.exec.state.ttl' = '10 min';
+CREATE TABLE t (k INT, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '1' HOUR) WITH ('connector' = 'datagen');
+CREATE TABLE rates (k INT, rate INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '1' HOUR) WITH ('connector' = 'datagen');
+CREATE VIEW sums AS SELECT SUM(n) OVER (PARTITION BY k ORDER BY ts) AS total FROM t;
+CREATE VIEW rated AS SELECT n * rate AS amount FROM t ASOF JOIN rates r MATCH_CONDITION (t.ts >= r.ts) ON t.k = r.k;
+
+INSERT INTO rates VALUES (1, 10, TIMESTAMP '2026-01-01 00:00:00');
+INSERT INTO t VALUES (1, 7, TIMESTAMP '2026-01-01 00:00:10');
+ADVANCE TIME BY INTERVAL '8' MINUTE;
+ADVANCE WATERMARK TO TIMESTAMP '2026-01-01 00:00:15';
+ADVANCE TIME BY INTERVAL '8' MINUTE;
+INSERT INTO t VALUES (1, 8, TIMESTAMP '2026-01-01 00:00:20');
+ADVANCE WATERMARK TO TIMESTAMP '2026-01-01 00:00:25';
+ADVANCE TIME BY INTERVAL '12' MINUTE;
+INSERT INTO t VALUES (1, 1, TIMESTAMP '2026-01-01 00:00:30');
+END;
+ASSERT VIEW sums IS VALUES (7), (15), (1);
+ASSERT VIEW rated IS VALUES (70), (80);
