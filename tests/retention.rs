@@ -351,11 +351,11 @@ fn readers_that_get_different_random_values_are_warned_of() {
 }
 
 #[test]
-fn steps_whose_results_stay_append_only_forget() {
+fn steps_whose_results_stay_append_only_free_their_keys() {
     let out = "CREATE TABLE o (k BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json');";
     for query in ["SELECT DISTINCT k FROM a", "SELECT k FROM a ON CONFLICT DO NOTHING"] {
         let plan = plan(&format!("SET 'state_ttl' = '8 s'; {} {out} INSERT INTO o {query};", tables(""))).unwrap();
-        check_freed(&plan, plan.steps.iter().position(|step| step.forgets()).expect(query), false);
+        check_freed(&plan, plan.steps.iter().position(|step| step.row_ttl().is_some()).expect(query), false);
     }
 }
 

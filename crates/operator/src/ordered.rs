@@ -4,6 +4,7 @@ pub mod earliest;
 pub mod earliest_by_time;
 mod frames;
 pub mod group;
+mod key_expiry;
 pub mod keyed_function;
 pub mod match_recognize;
 pub mod over_time;

@@ -46,6 +46,11 @@ pub struct Ttl {
     pub admit: Micros,
 }
 
+impl Ttl {
+    /// The time of rows that do not expire. No watermark reaches it, and any time to live can be added to it.
+    pub const NEVER: Micros = Micros::MAX / 2;
+}
+
 /// A reduction of all rows of each key.
 #[derive(Debug, Clone)]
 pub struct ReduceStep {

@@ -1,6 +1,6 @@
 //! Append-only deduplication: `row_number() OVER (PARTITION BY key ORDER BY PROCTIME()) <= n`, or `= 1` by event time.
 
-use crate::SortColumn;
+use crate::{SortColumn, Ttl};
 
 /// The rows of each key that come first. Later rows cannot displace them, so the output is append-only.
 ///
@@ -15,4 +15,13 @@ pub struct EarliestStep {
     pub limit: usize,
     /// The event-time column, if a row waits until the watermark has passed it. Then the limit is 1.
     pub time: Option<usize>,
+    /// `state_ttl`: a key expires this long after the event time of its first row. Mutually exclusive with `time`.
+    pub ttl: Option<Ttl>,
+}
+
+impl EarliestStep {
+    /// A step for rows that come in order, and whose keys do not expire by event time.
+    pub fn new(keys: Vec<usize>, order: Vec<SortColumn>, limit: usize) -> Self {
+        EarliestStep { keys, order, limit, time: None, ttl: None }
+    }
 }

@@ -35,7 +35,12 @@ impl Expiry {
     pub fn forget_at(now: Micros, ttl: Option<Micros>) -> Micros {
         let Some(ttl) = ttl else { return Micros::MAX };
         let at = now.saturating_add(ttl);
-        at.saturating_add(at.saturating_neg().rem_euclid((ttl / SWEEPS).max(1)))
+        at.saturating_add(at.saturating_neg().rem_euclid(Expiry::sweep_interval(ttl)))
+    }
+
+    /// The time between two passes over the state that remove what has expired.
+    pub fn sweep_interval(ttl: Micros) -> Micros {
+        (ttl / SWEEPS).max(1)
     }
 }
 

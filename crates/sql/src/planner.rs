@@ -11,6 +11,7 @@ mod collect;
 mod custom;
 pub(crate) mod dead_letters;
 mod distinct;
+mod earliest;
 mod emit;
 mod empty_result;
 mod expression_errors;
@@ -329,7 +330,11 @@ impl<'a> Planner<'a> {
             self.expire_before_projection(&mut stream)?;
         }
         let positions = if self.window_options.carry == Carry::Nothing { 0 } else { stream.positions().len() };
-        self.project_with_positions(&mut stream, query.plan.schema().fields(), positions)?;
+        if keyed::keeps_first_rows(query.on_conflict, &stream) {
+            self.project_with_expiry(&mut stream, query.plan.schema().fields(), positions)?;
+        } else {
+            self.project_with_positions(&mut stream, query.plan.schema().fields(), positions)?;
+        }
         Ok(stream)
     }
 
@@ -452,7 +457,7 @@ impl<'a> Planner<'a> {
                 if let Some(stream) = self.aggregate_by_arrival(aggregate, emit_final)? {
                     return Ok(stream);
                 }
-                let stream = self.lower(&aggregate.input, emit_final)?;
+                let stream = self.lower_input(plan, &aggregate.input, emit_final)?;
                 self.aggregate(stream, aggregate, emit_final)
             }
             LogicalPlan::Union(Union { inputs, schema }) => {

@@ -1,28 +1,31 @@
 //! The first rows of each key by processing time: `row_number() OVER (PARTITION BY key ORDER BY PROCTIME()) <= n`.
 //!
 //! Rows of a later epoch come after those of an earlier one, so an emitted row is never retracted. Rows of one epoch are numbered by the
-//! rest of ORDER BY, then by all their columns. State: the number of emitted rows of each key. A delta has the key and number of each row.
+//! rest of ORDER BY, then by all their columns. State: the number of emitted rows of each key, and under `state_ttl` its expiry time. A delta
+//! has these for each emitted row.
 
+use super::key_expiry::KeyExpiry;
 use super::sort::Sort;
+use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
-use arrow::array::{ArrayRef, AsArray, UInt64Array};
+use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, select_rows, take_rows};
+use highwater_core::batch::{Batch, batch_of, bytes_of, event_time_type, from_arrow, select_rows, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
-use highwater_core::time::{Epoch, Watermark};
+use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::EarliestStep;
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{Operator, Output};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-const TABLE: &str = "numbered";
+pub const TABLE: &str = "numbered";
 
 /// The operator. Its output has the columns of its input and the number of the row.
 pub struct Earliest {
     output: SchemaRef,
-    /// The columns of the state: those of the key, and a number.
+    /// The columns of the state: those of the key, a number, and perhaps an expiry time.
     saved: SchemaRef,
     /// Rows of the open epoch.
     arrived: Sort,
@@ -31,6 +34,8 @@ pub struct Earliest {
     /// Number of emitted rows of each key, by the key's number.
     emitted: Vec<u64>,
     limit: u64,
+    expiry: Option<KeyExpiry>,
+    late_rows: u64,
     /// Keys and numbers that are in no delta yet; None if the pipeline takes no deltas.
     unsaved: Option<Vec<Batch>>,
 }
@@ -40,14 +45,19 @@ impl Earliest {
     pub fn new(spec: &EarliestStep, input: SchemaRef, output: SchemaRef) -> Result<Self> {
         let keys = Arc::new(input.project(&spec.keys).map_err(from_arrow)?);
         let number = Arc::new(Field::new("row_number", DataType::UInt64, false));
+        let expires = spec.ttl.map(|_| Arc::new(Field::new("expires at", event_time_type(), false)));
         Ok(Earliest {
             output,
-            saved: Arc::new(Schema::new(keys.fields().iter().cloned().chain([number]).collect::<Vec<_>>())),
+            saved: Arc::new(Schema::new(
+                keys.fields().iter().cloned().chain([number]).chain(expires).collect::<Vec<_>>(),
+            )),
             arrived: Sort::new(&spec.order, input)?,
             key_columns: spec.keys.clone(),
             keys: Groups::new(keys)?,
             emitted: Vec::new(),
             limit: spec.limit as u64,
+            expiry: spec.ttl.map(KeyExpiry::new),
+            late_rows: 0,
             unsaved: None,
         })
     }
@@ -57,6 +67,9 @@ impl Earliest {
         let mut numbers = Vec::new();
         self.keys.intern(columns, rows, &mut numbers)?;
         self.emitted.resize(self.keys.len(), 0);
+        if let Some(expiry) = &mut self.expiry {
+            expiry.times.resize(self.keys.len(), Micros::MIN);
+        }
         Ok(numbers)
     }
 
@@ -73,42 +86,80 @@ impl Earliest {
         )
     }
 
+    /// The state of the keys with these `numbers`, whose values are in `columns`.
+    fn state_of(&self, mut columns: Vec<ArrayRef>, numbers: &[usize]) -> Result<Batch> {
+        columns.push(Arc::new(UInt64Array::from_iter_values(numbers.iter().map(|key| self.emitted[*key]))));
+        if let Some(expiry) = &self.expiry {
+            let times = numbers.iter().map(|key| expiry.times[*key]);
+            columns.push(Arc::new(TimestampMicrosecondArray::from_iter_values(times)));
+        }
+        batch_of(Arc::clone(&self.saved), columns, numbers.len())
+    }
+
     fn table(&self, batches: &[Batch]) -> Result<Delta> {
         let routed = (0..self.key_columns.len()).collect();
         Ok(Table::of_batches(TABLE, &self.saved, batches, routed)?.into_iter().collect())
     }
-}
 
-impl Operator for Earliest {
-    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
-        self.arrived.on_batch(batch, out)
-    }
-
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
-        let Some(rows) = self.arrived.take_sorted()? else { return Ok(()) };
-        let (mut kept, mut numbers) = (Vec::new(), Vec::new());
-        for (row, key) in self.intern(&self.keys_of(&rows), rows.num_rows())?.into_iter().enumerate() {
+    /// Emits those of the sorted `rows` that are among the first of their keys.
+    fn emit(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
+        let times = self.expiry.as_ref().map(|expiry| event_times(rows.column(expiry.ttl.time))).transpose()?;
+        let (mut kept, mut keys, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
+        for (row, key) in self.intern(&self.keys_of(rows), rows.num_rows())?.into_iter().enumerate() {
             let emitted = &mut self.emitted[key];
+            if let (Some(expiry), Some(times)) = (&mut self.expiry, &times)
+                && expiry.restart(key, times[row])
+            {
+                *emitted = 0;
+            }
             if *emitted < self.limit {
                 *emitted += 1;
                 kept.push(row as u32);
+                keys.push(key);
                 numbers.push(*emitted);
             }
         }
         if kept.is_empty() {
             return Ok(());
         }
-        let rows = take_rows(&rows, kept)?;
-        let numbers: ArrayRef = Arc::new(UInt64Array::from(numbers));
-        let with_numbers =
-            |columns: Vec<ArrayRef>| -> Vec<ArrayRef> { columns.into_iter().chain([Arc::clone(&numbers)]).collect() };
-        let keys = self.keys_of(&rows);
-        if let Some(unsaved) = &mut self.unsaved {
-            unsaved.push(batch_of(Arc::clone(&self.saved), with_numbers(keys), rows.num_rows())?);
+        let rows = take_rows(rows, kept)?;
+        if self.unsaved.is_some() {
+            let state = self.state_of(self.keys_of(&rows), &keys)?;
+            self.unsaved.get_or_insert_default().push(state);
         }
-        let columns = with_numbers(rows.columns().to_vec());
+        let mut columns = rows.columns().to_vec();
+        columns.push(Arc::new(UInt64Array::from(numbers)));
         push_sliced(batch_of(Arc::clone(&self.output), columns, rows.num_rows())?, out);
         Ok(())
+    }
+
+    /// Advances the watermark, and now and then rebuilds the state without its expired keys.
+    fn advance(&mut self, mark: Watermark) -> Result<()> {
+        if self.expiry.as_mut().is_some_and(|expiry| expiry.advance(mark)) {
+            let live = self.snapshot()?;
+            self.restore(live)?;
+        }
+        Ok(())
+    }
+}
+
+impl Operator for Earliest {
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        let Some(expiry) = &self.expiry else { return self.arrived.on_batch(batch, out) };
+        let (timely, late_rows) = expiry.admit(&batch)?;
+        self.late_rows += late_rows;
+        self.arrived.on_batch(timely, out)
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        if let Some(rows) = self.arrived.take_sorted()? {
+            self.emit(&rows, out)?;
+        }
+        self.advance(mark)
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
     }
 
     fn track(&mut self) {
@@ -123,23 +174,39 @@ impl Operator for Earliest {
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
             let rows = table.into_rows(TABLE, &self.saved)?;
-            let (keys, numbers) = rows.columns().split_at(self.key_columns.len());
-            let keys = self.intern(keys, rows.num_rows())?;
-            for (key, number) in keys.into_iter().zip(numbers[0].as_primitive::<UInt64Type>().values()) {
-                self.emitted[key] = self.emitted[key].max(*number);
+            let (keys, state) = rows.columns().split_at(self.key_columns.len());
+            let (numbers, times) = (state[0].as_primitive::<UInt64Type>(), state.get(1).map(event_times).transpose()?);
+            for (row, key) in self.intern(keys, rows.num_rows())?.into_iter().enumerate() {
+                let emitted = &mut self.emitted[key];
+                if let (Some(expiry), Some(times)) = (&mut self.expiry, &times) {
+                    (expiry.times[key], *emitted) = (expiry.times[key], *emitted).max((times[row], numbers.value(row)));
+                } else {
+                    *emitted = numbers.value(row).max(*emitted);
+                }
             }
         }
         Ok(())
     }
 
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.advance(mark)
+    }
+
     fn snapshot(&mut self) -> Result<Delta> {
-        let rows = self.keys.len();
-        let mut columns = self.keys.drain()?;
-        columns.push(Arc::new(UInt64Array::from(std::mem::take(&mut self.emitted))));
-        self.table(&[batch_of(Arc::clone(&self.saved), columns, rows)?])
+        let numbers = Vec::from_iter(0..self.keys.len());
+        let columns = self.keys.drain()?;
+        let mut state = self.state_of(columns, &numbers)?;
+        self.emitted = Vec::new();
+        if let Some(expiry) = &mut self.expiry {
+            state =
+                select_rows(&state, (0..numbers.len() as u32).filter(|key| expiry.is_live(*key as usize)).collect())?;
+            expiry.times = Vec::new();
+        }
+        self.table(&[state])
     }
 
     fn state_bytes(&self) -> usize {
-        self.keys.bytes() + size_of_val(self.emitted.as_slice()) + bytes_of(self.unsaved.iter().flatten())
+        let times = self.expiry.as_ref().map_or(0, |expiry| size_of_val(expiry.times.as_slice()));
+        self.keys.bytes() + size_of_val(self.emitted.as_slice()) + times + bytes_of(self.unsaved.iter().flatten())
     }
 }

@@ -16,7 +16,7 @@ use highwater_operator::aggregate::{expiring, session};
 use highwater_operator::changes::changelog;
 use highwater_operator::forgetting::FORGET_AT;
 use highwater_operator::join::{as_of, bounded_join, window_join};
-use highwater_operator::ordered::{earliest_by_time, keyed_function};
+use highwater_operator::ordered::{earliest, earliest_by_time, keyed_function};
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs, Route,
@@ -245,6 +245,9 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
             Access::Keyed { timer: None }
         }
+        Action::Earliest(spec) if spec.ttl.is_some() => {
+            Access::Keyed { timer: Some(Timer::Column(earliest::TABLE, spec.keys.len() + 1)) }
+        }
         Action::Earliest(spec) => {
             Access::Keyed { timer: spec.time.map(|time| Timer::Column(earliest_by_time::WAITING, time)) }
         }
@@ -266,7 +269,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Rank(spec) => windows(spec.end),
         Action::EmitOnClose(bounds) => windows(bounds.end),
         Action::EmitAtEnd => Access::Windows { ends: None },
-        // its state is by key, and only logs are replayed
+        // this input has keyed state, and only a changelog can be replayed from disk
         Action::CollectionInput(_) if step.forgets() => return None,
         Action::CollectionInput(CollectionInputStep { presence, ttl, .. }) if *presence != PresentEpochs::Own => {
             Access::Changelog { ttl: *ttl }

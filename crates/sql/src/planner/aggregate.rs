@@ -44,11 +44,12 @@ impl Planner<'_> {
             calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
         }
         let traits = stream.pending.as_ref().map(WindowTraits::of).or(attached.map(|id| self.window_traits[&id]));
-        if aggregate.aggr_expr.is_empty() && traits.is_none() && self.window_options.append_only {
-            self.forget_instead_of_retracting(&mut stream);
+        let retention = self.inherited_retention(&stream);
+        let is_distinct = aggregate.aggr_expr.is_empty() && traits.is_none();
+        if is_distinct && retention.is_some() && self.window_options.append_only && !emit_final {
+            return self.distinct_within_ttl(stream, aggregate);
         }
         // rows that expire are retracted from the results, which a later step holds until the end
-        let retention = self.inherited_retention(&stream);
         let grouping = grouping(&mut stream, attached, emit_final && retention.is_none())?;
         let windowed = grouping.windowed();
         let has_end = output.contains(&OutputColumn::WindowEnd) || output.contains(&OutputColumn::WindowTime);

@@ -53,7 +53,7 @@ impl Planner<'_> {
         emit_final: bool,
     ) -> Result<Stream> {
         let carry = if self.needs_order(aggregate) { Carry::All } else { wanted };
-        let (mut stream, ordered, order) = self.input_with_order(aggregate, carry, emit_final)?;
+        let (stream, ordered, order) = self.input_with_order(aggregate, carry, emit_final)?;
         let is_position = |column: &Logical| {
             column.get_type(ordered.input.schema()).is_ok_and(|kind| kind == *Position::field().data_type())
         };
@@ -61,9 +61,6 @@ impl Planner<'_> {
             return self.aggregate(stream, &ordered, emit_final);
         };
         let is_distinct = aggregate.aggr_expr.is_empty();
-        if is_distinct && self.window_options.append_only {
-            self.forget_instead_of_retracting(&mut stream);
-        }
         let never_changes = is_distinct && stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none();
         let position =
             if is_distinct || self.window_options.groups_arrive_first { min(position) } else { max(position) };

@@ -20,8 +20,8 @@ use highwater_connector::{self as connector, Changes};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
-    Action, CollectionInputStep, Emit, Input, KeyFit, ReduceStep, Reduction, Revision, Route, SortColumn, Stage,
-    StepId, Transform, is_fully_recomputed, keeps_order, key_fit, stateless_inputs, upstream,
+    Action, CollectionInputStep, EarliestStep, Emit, Input, KeyFit, ReduceStep, Reduction, Revision, Route, SortColumn,
+    Stage, StepId, Transform, is_fully_recomputed, keeps_order, key_fit, stateless_inputs, upstream,
 };
 use std::sync::Arc;
 
@@ -77,10 +77,9 @@ impl Planner<'_> {
             Some(OnConflict::Deduplicate) | None => return Ok(self.sort_by_arrival(stream, table)),
         };
         self.demand(Demand::Written(table.name.clone(), Carry::RowsAndWindows));
-        self.forget_instead_of_retracting(stream);
         let name = format!("first row of each key of {}", table.name);
         let order = stream.by_position(false);
-        *stream = self.earliest(stream.clone(), name, (key.clone(), order), limit);
+        *stream = self.deduplicate(stream.clone(), name, EarliestStep::new(key.clone(), order, limit))?;
         if on_conflict == Some(OnConflict::Error) {
             refuse_second_rows(stream, table)?;
         }
@@ -167,6 +166,11 @@ impl Planner<'_> {
         let first = self.reduce(stream, ReduceStep { keys: key.to_vec(), reduction }, name, "a PRIMARY KEY", rows)?;
         Ok(Stream { columns: stream.columns.clone(), ..first })
     }
+}
+
+/// True if `on_conflict` makes a deduplication of the rows of `stream`, which needs their time to live.
+pub(super) fn keeps_first_rows(on_conflict: Option<OnConflict>, stream: &Stream) -> bool {
+    stream.emit != Emit::Updating && matches!(on_conflict, Some(OnConflict::Nothing | OnConflict::Error))
 }
 
 /// Adds a stage that fails at a row whose number, its last column, is above 1.

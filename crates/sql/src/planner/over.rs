@@ -16,7 +16,7 @@ use datafusion_physical_expr::PhysicalSortExpr;
 use datafusion_physical_plan::windows::create_window_expr;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{FrameCall, OverCall, from_datafusion};
-use highwater_plan::{Emit, ExpressionErrors, ReduceStep, Reduction, Revision, SortColumn};
+use highwater_plan::{EarliestStep, Emit, ExpressionErrors, ReduceStep, Reduction, Revision, SortColumn};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,10 +76,10 @@ impl Planner<'_> {
                 if let Some(limit) = limit
                     && self.is_arrival_order(&stream, &order)
                 {
-                    return Ok(self.earliest(stream, name, (keys, order), limit));
+                    return Ok(self.earliest(stream, name, EarliestStep::new(keys, order, limit)));
                 }
                 if limit == Some(1) && self.waits_for_first_row(&stream, &written_order) {
-                    return self.earliest_by_time(stream, name, keys, order);
+                    return self.deduplicate_by_time(stream, name, keys, order);
                 }
                 Reduction::First { order, skip: 0, limit, numbered: true }
             }
@@ -157,7 +157,7 @@ impl Planner<'_> {
         };
         // without an order the rows that come first are as good as any, and none has to be retracted
         if let (Some(limit), 0, [], Emit::Append) = (limit, skip, sorts, stream.emit) {
-            let mut first = self.earliest(stream, name, (Vec::new(), order), limit);
+            let mut first = self.earliest(stream, name, EarliestStep::new(Vec::new(), order, limit));
             first.columns.pop();
             return Ok(first);
         }
@@ -191,7 +191,7 @@ pub(super) fn with_row_number(rows: &Schema) -> Vec<FieldRef> {
     rows.fields().iter().cloned().chain([Arc::new(Field::new("row_number", DataType::UInt64, false))]).collect()
 }
 
-fn named_by(mut name: String, keys: &[usize], stream: &Stream) -> String {
+pub(super) fn named_by(mut name: String, keys: &[usize], stream: &Stream) -> String {
     if !keys.is_empty() {
         let keys: Vec<&str> = keys.iter().map(|key| stream.rows.field(*key).name().as_str()).collect();
         name.push_str(&format!(" by {}", keys.join(", ")));

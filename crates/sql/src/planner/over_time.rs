@@ -2,7 +2,6 @@
 //! when the watermark has passed the row, and are final.
 
 use super::Planner;
-use super::over::with_row_number;
 use super::stream::{Bound, Place, PositionOf, Role, Stream};
 use crate::names::hints::Retention;
 use crate::text::settings::Dialect;
@@ -13,8 +12,8 @@ use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use highwater_core::error::Result;
 use highwater_plan::expr::{FrameCall, FrameFunction, OverCall};
 use highwater_plan::{
-    Action, EarliestStep, Emit, Input, KeptRows, OverTimeStep, Past, Position, Revision, Route, SortColumn, StepId,
-    stateless_inputs, unbounded_source, upstream,
+    Action, Emit, Input, KeptRows, OverTimeStep, Past, Position, Route, SortColumn, StepId, stateless_inputs,
+    unbounded_source, upstream,
 };
 use std::sync::Arc;
 
@@ -121,58 +120,11 @@ impl Planner<'_> {
         upstream(&self.steps, id, stateless_inputs)
             .all(|id| matches!(self.steps[id].action, Action::Source(_) | Action::Transform(_) | Action::Union))
     }
-
-    /// Adds a step for the first `limit` rows of each key, which come in order. Their number becomes the last column.
-    pub(super) fn earliest(
-        &mut self,
-        stream: Stream,
-        name: String,
-        (keys, order): (Vec<usize>, Vec<SortColumn>),
-        limit: usize,
-    ) -> Stream {
-        self.earliest_step(stream, name, EarliestStep { keys, order, limit, time: None })
-    }
-
-    /// As [`Planner::earliest`], for the first row of each key in an `order` that begins with event time.
-    pub(super) fn earliest_by_time(
-        &mut self,
-        mut stream: Stream,
-        name: String,
-        keys: Vec<usize>,
-        order: Vec<SortColumn>,
-    ) -> Result<Stream> {
-        let time = (self.settings.revision() >= Revision::Third).then(|| order[0].column);
-        if time.is_none() {
-            let (fields, sorting) = (stream.rows.fields().to_vec(), (keys.clone(), order.clone(), Vec::new()));
-            stream = self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &fields)?;
-        }
-        self.forget_instead_of_retracting(&mut stream);
-        Ok(self.earliest_step(stream, name, EarliestStep { keys, order, limit: 1, time }))
-    }
-
-    fn earliest_step(&mut self, stream: Stream, name: String, spec: EarliestStep) -> Stream {
-        let route = if spec.keys.is_empty() { Route::Single } else { Route::Key(spec.keys.clone()) };
-        let position = (spec.time.is_some() && self.needs_positions_by_time()).then(Position::field);
-        let unnumbered = Schema::new([stream.rows.fields(), position.as_slice()].concat());
-        let rows = Arc::new(Schema::new(with_row_number(&unnumbered)));
-        let input = Input { from: stream.base, route };
-        let base = self.step(name, Action::Earliest(Arc::new(spec)), vec![input], Arc::clone(&rows), Emit::Append);
-        self.set_forgetting(base, &stream);
-        let mut made = Stream::of_step(base, rows, Emit::Append);
-        made.keep_time(&stream);
-        if position.is_some() {
-            made.set_position_by_time(stream.rows.fields().len());
-        }
-        made.retention = stream.retention;
-        made.columns = stream.columns;
-        made.columns.push(Place::Row(unnumbered.fields().len()));
-        made
-    }
 }
 
 impl Stream {
     /// Makes `column` the only position by event time.
-    fn set_position_by_time(&mut self, column: usize) {
+    pub(super) fn set_position_by_time(&mut self, column: usize) {
         let by_time = Role::Position(PositionOf::EventTime);
         self.roles.iter_mut().filter(|role| **role == by_time).for_each(|role| *role = Role::None);
         self.roles[column] = by_time;

@@ -123,17 +123,21 @@ impl Planner<'_> {
     /// Lowers `plan`, whose rows carry the positions that its reader needs.
     pub(crate) fn lower(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         let wanted = self.window_options.carry;
+        let passes_on = passes_positions_on(plan) || self.is_distinct_within_ttl(plan);
         if let LogicalPlan::Aggregate(aggregate) = plan
+            && !passes_on
             && self.demands.is_met(&Demand::Results(plan.clone(), wanted))
         {
             return self
                 .carrying(Carry::Nothing, |planner| planner.aggregate_with_position(aggregate, wanted, emit_final));
         }
-        let of_inputs = if passes_positions_on(plan) { wanted } else { Carry::Nothing };
+        let of_inputs = if passes_on { wanted } else { Carry::Nothing };
         let carried = self.carry_for_all_readers(plan, of_inputs);
         let mut stream = self.carrying(carried, |planner| planner.lower_once(plan, emit_final))?;
         stream.keep_only(of_inputs);
-        if let LogicalPlan::Aggregate(aggregate) = plan {
+        if let LogicalPlan::Aggregate(aggregate) = plan
+            && !passes_on
+        {
             if self.least_carry_for_position(aggregate, &stream).is_some_and(|least| wanted >= least) {
                 self.demand(Demand::Results(plan.clone(), wanted));
             }

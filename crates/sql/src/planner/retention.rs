@@ -29,9 +29,6 @@ use std::time::Duration;
 /// The name of a [`Role::Expiry`] column.
 const EXPIRY_COLUMN: &str = "expiry time";
 
-/// A time that no watermark reaches, and to which any time to live can be added.
-const NEVER: Micros = Micros::MAX / 2;
-
 impl Planner<'_> {
     /// The setting `state_ttl`. The first revision takes Flink's time to live for it.
     pub(super) fn state_ttl(&self) -> Option<Duration> {
@@ -74,13 +71,6 @@ impl Planner<'_> {
         {
             (Some(Retention::Forget(ttl)), _) | (None, Retention::For(ttl)) => Some(ttl),
             _ => None,
-        }
-    }
-
-    /// Turns the time to live of `stream` into Flink's, for a step whose results have to stay append-only.
-    pub(super) fn forget_instead_of_retracting(&self, stream: &mut Stream) {
-        if let Some(Retention::For(keep)) = self.inherited_retention(stream) {
-            stream.retention = Some(Retention::Forget(keep));
         }
     }
 
@@ -257,6 +247,19 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// As [`Planner::project_with_positions`], and keeps the column from which the time to live counts.
+    pub(super) fn project_with_expiry(&mut self, stream: &mut Stream, fields: &Fields, positions: usize) -> Result<()> {
+        assign_windows(self, stream)?;
+        let Some(time) = stream.expiry_column().filter(|time| !stream.columns.contains(&Place::Row(*time))) else {
+            return self.project_with_positions(stream, fields, positions);
+        };
+        let hidden = Arc::new(stream.rows.field(time).clone().with_name(EXPIRY_COLUMN));
+        stream.columns.push(Place::Row(time));
+        self.project_with_positions(stream, &fields.iter().cloned().chain([hidden]).collect(), positions)?;
+        stream.columns.pop();
+        Ok(())
+    }
+
     /// Appends the column from which the time to live of `stream` counts to the `output` of a join, unless it is there. Returns its index.
     pub(super) fn add_expiry_column(&self, stream: &Stream, output: &mut Vec<usize>) -> Option<usize> {
         self.inherited_retention(stream)?;
@@ -401,9 +404,9 @@ fn expiry_time(stream: &Stream, least: Micros) -> Result<Expr> {
     let time = match Planner::ttl(stream) {
         Some(Ttl { time, keep, .. }) => {
             let micros = cast(Logical::Column(Column::from_name(format!("c{time}"))), DataType::Int64);
-            cast(micros + lit((keep - least).min(NEVER)), event_time_type())
+            cast(micros + lit((keep - least).min(Ttl::NEVER)), event_time_type())
         }
-        None => lit(ScalarValue::TimestampMicrosecond(Some(NEVER), None)),
+        None => lit(ScalarValue::TimestampMicrosecond(Some(Ttl::NEVER), None)),
     };
     compile(&time, &DFSchema::try_from(numbered).map_err(from_datafusion)?, &stream.rows)
 }

@@ -10,19 +10,17 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::DFSchema;
 use datafusion_expr::{LogicalPlan, col};
 use highwater_core::error::Result;
-use highwater_plan::Emit;
 use highwater_plan::expr::from_datafusion;
+use highwater_plan::{EarliestStep, Emit, SortColumn};
 
 const NUMBER: &str = "__row_number";
 
 impl Planner<'_> {
     /// Lowers `subquery`, with steps that fail if it has several rows.
     pub(super) fn single_row(&mut self, subquery: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let mut stream = self.lower(subquery, emit_final)?;
-        if stream.emit != Emit::Updating && self.window_options.append_only {
-            self.forget_instead_of_retracting(&mut stream);
-        }
-        if stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none() {
+        let stream = self.lower(subquery, emit_final)?;
+        let retracts_expired_rows = self.inherited_retention(&stream).is_some() && !self.window_options.append_only;
+        if stream.emit != Emit::Updating && !retracts_expired_rows {
             return self.refuse_second_row(stream, subquery.schema());
         }
         let OnlyRow { totals, exists, value } = OnlyRow::of(subquery).map_err(from_datafusion)?;
@@ -37,7 +35,9 @@ impl Planner<'_> {
         assign_windows(self, &mut stream)?;
         stream.compact();
         self.materialize(&mut stream)?;
-        let mut numbered = self.earliest(stream, "only row of a subquery".to_owned(), (Vec::new(), Vec::new()), 2);
+        let by_time = stream.expiry_column().map(|column| SortColumn { column, descending: false, nulls_first: false });
+        let spec = EarliestStep::new(Vec::new(), Vec::from_iter(by_time), 2);
+        let mut numbered = self.deduplicate(stream, "only row of a subquery".to_owned(), spec)?;
         let number = DFSchema::try_from(Schema::new(vec![Field::new(NUMBER, DataType::UInt64, false)]));
         let schema = number.and_then(|number| schema.join(&number)).map_err(from_datafusion)?;
         self.filter(&mut numbered, &is_only_row(col(NUMBER)), &schema)?;

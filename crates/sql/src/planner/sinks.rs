@@ -1,5 +1,6 @@
 //! Writes tables.
 
+use super::keyed::keeps_first_rows;
 use super::stream::Stream;
 use super::{Planner, Target, connector_name};
 use crate::text::settings::Dialect;
@@ -15,6 +16,9 @@ impl Planner<'_> {
         let Target { table, serves, mut streams, on_conflict, .. } = target;
         let mut stream = match streams.len() {
             1 => streams.remove(0),
+            _ if streams.iter().all(|stream| keeps_first_rows(on_conflict.first().copied(), stream)) => {
+                self.union_with_retention(streams, Arc::clone(&table.schema))?
+            }
             _ => self.union(streams, Arc::clone(&table.schema))?,
         };
         self.materialize(&mut stream)?;
