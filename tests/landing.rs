@@ -283,10 +283,14 @@ fn a_file_that_was_added_during_a_stop_is_not_late() {
 
 #[test]
 fn a_topic_that_was_added_during_a_stop_is_not_late() {
+    ["1 h", "off"].into_iter().for_each(check_topic_added_during_a_stop);
+}
+
+fn check_topic_added_during_a_stop(interval: &str) {
     let broker = Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap();
     let options = format!(
         "'connector' = 'kafka', 'properties.bootstrap.servers' = '{}', 'topic-pattern' = 't.*', 'format' = 'json',
-         'scan.topic-partition-discovery.interval' = '1 h'",
+         'scan.topic-partition-discovery.interval' = '{interval}'",
         broker.address()
     );
     broker.create_topic("t0", 1).unwrap();

@@ -159,9 +159,13 @@ pub trait Source: Send + Sync {
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         self.wrapped()?.guarantee(checkpoints)
     }
-    /// The interval between searches for new splits. None: the splits of [`Source::splits`] are all there will be.
+    /// The interval between searches for new splits. None: a run has only the splits with which it begins.
     fn discovery_interval(&self) -> Option<Duration> {
         self.wrapped()?.discovery_interval()
+    }
+    /// True if a restart looks for new splits although there is no [`Source::discovery_interval`].
+    fn discovers_at_restart(&self) -> bool {
+        self.wrapped().is_some_and(|source| source.discovers_at_restart())
     }
     /// Lists the splits that were added since `known` were listed, named as by [`Source::splits`]. Called for worker 0
     /// on a dedicated thread, so it may block. The new splits are opened while the others are read. After a restart it is

@@ -417,6 +417,10 @@ impl Source for KafkaSource {
         self.discovery_interval
     }
 
+    fn discovers_at_restart(&self) -> bool {
+        self.bound == Bound::Never
+    }
+
     fn discover(&self, known: &[String], context: &Context) -> Result<Vec<String>> {
         let known = known.iter().map(|name| PartitionRange::named(name)).collect::<Result<Vec<_>>>()?;
         // a source that looks for partitions has no bound, so one with an end was given up

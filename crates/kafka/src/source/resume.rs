@@ -7,7 +7,7 @@
 //! beginning, or from the offsets or the time that the table names, which is how a pipeline moves to a mirror. The splits of a
 //! deleted topic end if it was matched by a pattern.
 
-use super::{Bound, ClusterRequests, KafkaSource, PartitionRange, Start, known_offsets};
+use super::{ClusterRequests, KafkaSource, PartitionRange, Start, known_offsets};
 use crate::topics::Topics;
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
@@ -44,7 +44,6 @@ pub(super) fn resumed(
         }
     }
     let names: Vec<&str> = topics.keys().map(String::as_str).collect();
-    refuse_unfindable_topic(source, &names)?;
     let Some(first) = names.first() else { return Ok(splits) };
     let ids = requests.ids(&names).map_err(|error| error.within(format!("topic \"{first}\"")))?;
     for ((topic, nexts), id) in topics.iter().zip(ids) {
@@ -76,17 +75,6 @@ pub(super) fn resumed(
         }
     }
     Ok(splits)
-}
-
-/// Refuses a topic that the table names beside those that were `read`, if it never looks for new ones.
-fn refuse_unfindable_topic(source: &KafkaSource, read: &[&str]) -> Result<()> {
-    let (Topics::Named(named), None, Bound::Never) = (&source.topics, source.discovery_interval, &source.bound) else {
-        return Ok(());
-    };
-    named.iter().find(|topic| !read.contains(&topic.as_str())).map_or(Ok(()), |added| {
-        Err(Error::invalid(format!("topic \"{added}\" was added, but the table does not look for new partitions"))
-            .help("turn 'scan.topic-partition-discovery.interval' on until a checkpoint has the new topic, such as with '5 min'"))
-    })
 }
 
 /// Lets the splits of `nexts` read the new `topic`. Those whose partitions it does not have end.

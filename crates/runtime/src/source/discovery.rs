@@ -28,7 +28,7 @@ pub struct Found {
 /// The splits that `step` has gained since a checkpoint with the splits `known`. They have to be read from the first epoch on:
 /// otherwise the known splits move the watermark past their rows.
 pub fn added_during_stop(step: &SourceStep, known: &[SplitState], context: &Context) -> Result<Vec<String>> {
-    if step.source.discovery_interval().is_none() {
+    if step.source.discovery_interval().is_none() && !step.source.discovers_at_restart() {
         return Ok(Vec::new());
     }
     let known: Vec<String> = known.iter().map(|split| split.start.name.clone()).collect();
