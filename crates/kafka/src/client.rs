@@ -184,6 +184,7 @@ impl ClientContext for ClientMonitor {
             }
             // librdkafka looks for the group's coordinator, which we never need
             Some(Code::GroupAuthorizationFailed) => return,
+            Some(Code::BrokerTransportFailure) if error_texts::is_about_coordinator(reason) => return,
             // adds nothing to the errors of the single brokers
             Some(Code::AllBrokersDown) if state.reason.is_some() => {}
             _ => state.reason = Some(reason.to_owned()),

@@ -274,6 +274,7 @@ impl Connection {
             }
         }
         config.set("bootstrap.servers", bootstrap);
+        reconcile(&mut config);
         Ok(config)
     }
 
@@ -360,6 +361,28 @@ fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
+/// Adjusts the pairs of properties that Java's client accepts and librdkafka refuses as inconsistent.
+fn reconcile(config: &mut ClientConfig) {
+    const MESSAGE_BYTES_DEFAULT: u64 = 1_000_000;
+    const MESSAGE_BYTES_MIN: u64 = 1000;
+    let number = |config: &ClientConfig, name: &str| config.get(name)?.parse::<u64>().ok();
+    if let Some(backoff) = number(config, "reconnect.backoff.ms").max(number(config, "reconnect.backoff.max.ms")) {
+        config.set("reconnect.backoff.max.ms", backoff.to_string());
+    }
+    // a consumer still gets larger records, one batch at a time
+    if let Some(bytes) = number(config, "fetch.max.bytes").filter(|bytes| *bytes < MESSAGE_BYTES_DEFAULT) {
+        let bytes = bytes.max(MESSAGE_BYTES_MIN).to_string();
+        config.set("message.max.bytes", &bytes).set("fetch.max.bytes", bytes);
+    }
+    // no record can be delivered after its transaction has timed out
+    let transaction = config.get("transactional.id").and_then(|_| number(config, "transaction.timeout.ms"));
+    for name in ["delivery.timeout.ms", "message.timeout.ms"] {
+        if let Some((own, transaction)) = number(config, name).zip(transaction) {
+            config.set(name, own.min(transaction).to_string());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -442,6 +465,24 @@ mod tests {
             "option 'properties.sasl.mechanism': there is no token / add 'properties.sasl.oauthbearer.token' = '${file:/path}'"
         );
         assert!(refusal(Side::Source, "sasl.oauthbearer.config", "x").contains("'properties.sasl.oauthbearer.token'"));
+    }
+
+    #[test]
+    fn librdkafka_accepts_the_values_that_java_does() {
+        let reconciled = |given: &[(&str, &str)]| {
+            let mut config: ClientConfig =
+                given.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+            reconcile(&mut config);
+            config
+        };
+        let consumer = reconciled(&[("fetch.max.bytes", "524288"), ("reconnect.backoff.ms", "20000")]);
+        consumer.create::<rdkafka::consumer::BaseConsumer>().unwrap();
+        let producer = reconciled(&[
+            ("transactional.id", "t"),
+            ("transaction.timeout.ms", "60000"),
+            ("delivery.timeout.ms", "120000"),
+        ]);
+        producer.create::<rdkafka::producer::BaseProducer>().unwrap();
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The only decisions that go by librdkafka's words. Its C interface gives a code and a line of text, and these cases have no code of
-//! their own. `tests/library_errors.rs` provokes each text.
+//! their own. `tests/library_errors.rs` provokes each text that decides more than a warning.
 
 /// The reason why there is no OAUTHBEARER token, if that is why authentication failed.
 pub(crate) fn missing_token(reason: &str) -> Option<&str> {
@@ -15,6 +15,11 @@ pub(crate) fn untrusted_broker(reason: &str) -> Option<&str> {
 pub(crate) fn refused_certificate(reason: &str) -> Option<&str> {
     let is_about_certificate = ["certificate", "unknown ca", "handshake failure"].iter().any(|of| reason.contains(of));
     (reason.contains(" alert ") && is_about_certificate).then(|| before(reason, " (see ssl.key.location"))
+}
+
+/// True if `reason` is about the connection to a group's coordinator, over which no record is read.
+pub(crate) fn is_about_coordinator(reason: &str) -> bool {
+    reason.starts_with("GroupCoordinator: ")
 }
 
 /// True for the line of `debug=protocol` that says that a request to end a transaction was sent.
