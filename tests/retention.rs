@@ -482,3 +482,14 @@ fn a_clock_that_would_be_stale_is_warned_of() {
     assert_eq!(warnings("SELECT c.id, now() FROM users u JOIN clicks c ON u.id = c.id"), "");
     assert!(warnings("SELECT c.id, PROCTIME() FROM users u JOIN clicks c ON u.id = c.id").contains("its left row"));
 }
+
+#[test]
+fn first_rows_that_lose_their_place_with_an_update_are_warned_of() {
+    let warnings = |table: &str| {
+        let out = "CREATE TABLE o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'print');";
+        let text = format!("{} {out} INSERT INTO o SELECT k, v FROM {table} ON CONFLICT DO NOTHING;", tables(""));
+        plan(&text).unwrap().warnings.concat()
+    };
+    assert!(warnings("c").contains("takes an updated row for a new one"));
+    assert_eq!(warnings("a"), "");
+}

@@ -309,3 +309,14 @@ fn a_source_reads_no_further_ahead_than_a_slow_service_answers() {
         });
     }
 }
+
+#[test]
+fn a_printed_table_with_a_key_gets_its_rows_in_order() {
+    let text = pipeline(&words(&["a"]), &sizes("http://127.0.0.1:1/{word}", ""), JOIN);
+    let text = text.replace(
+        "size BIGINT) WITH ('connector' = 'memory')",
+        "size BIGINT, PRIMARY KEY (n)) WITH ('connector' = 'print')",
+    );
+    let plan = plan(&text, &Builtin::default().with_source("t", words(&["a"]).source()));
+    assert!(plan.explain_text().contains("in order of arrival for out"));
+}

@@ -43,8 +43,11 @@ impl Planner<'_> {
         let is_keyed = !key.is_empty()
             && match changes {
                 Changes::Upsert | Changes::Keyed | Changes::Paired => true,
-                // Flink treats the key of `print` like that of any table
-                Changes::All => self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third,
+                // in the default dialect `print` shows all changes, also those of several rows with one key
+                Changes::All => {
+                    (self.dialect == Dialect::Flink || stream.emit != Emit::Updating)
+                        && self.settings.revision() >= Revision::Third
+                }
                 Changes::AppendOnly => false,
             };
         if on_conflict.is_none() && (!is_keyed || self.settings.revision().is_first()) {
@@ -66,6 +69,9 @@ impl Planner<'_> {
                 let expects_conflicts = fit == KeyFit::Other || on_conflict.is_some_and(|on| on != OnConflict::Error);
                 let carry = if expects_conflicts { Carry::All } else { Carry::RowsAndWindows };
                 self.demand(Demand::Written(table.name.clone(), carry));
+                if on_conflict == Some(OnConflict::Nothing) {
+                    self.warn_of_updated_first_rows(stream.base, table);
+                }
                 self.keep_rows_of_keys(stream, table, on_conflict.unwrap_or(OnConflict::Deduplicate))?;
             }
             return Ok(false);
@@ -85,6 +91,20 @@ impl Planner<'_> {
         }
         stream.columns.pop();
         Ok(false)
+    }
+
+    /// Warns if an update gives a row of step `id` a later position, so that it is no longer the first of its key.
+    fn warn_of_updated_first_rows(&mut self, id: StepId, table: &connector::Table) {
+        let replaces_rows = |id: StepId| {
+            matches!(self.steps[id].action, Action::Upsert { .. } | Action::MatchRetractions(_) | Action::Top(_))
+        };
+        if upstream(&self.steps, id, |step| &step.inputs).any(replaces_rows) {
+            self.warnings.push(format!(
+                "ON CONFLICT DO NOTHING into table '{}' takes an updated row for a new one, so another row with its key replaces it. To keep \
+                 the oldest, choose it by a column that does not change: row_number() OVER (PARTITION BY key ORDER BY created) = 1",
+                table.name
+            ));
+        }
     }
 
     /// Has the sources whose rows reach step `id` read their files one after the other.
@@ -168,7 +188,7 @@ impl Planner<'_> {
     }
 }
 
-/// True if `on_conflict` makes a deduplication of the rows of `stream`, which needs their time to live.
+/// True if `on_conflict` is lowered to an append-only deduplication, which needs the event time of `stream` for its time to live.
 pub(super) fn keeps_first_rows(on_conflict: Option<OnConflict>, stream: &Stream) -> bool {
     stream.emit != Emit::Updating && matches!(on_conflict, Some(OnConflict::Nothing | OnConflict::Error))
 }
