@@ -320,3 +320,61 @@ fn a_printed_table_with_a_key_gets_its_rows_in_order() {
     let plan = plan(&text, &Builtin::default().with_source("t", words(&["a"]).source()));
     assert!(plan.explain_text().contains("in order of arrival for out"));
 }
+
+#[test]
+fn the_hint_retries_a_key_that_has_no_row() {
+    let misses = AtomicUsize::new(0);
+    let web = Web::start(move |path| match path == "/sizes/late" && misses.fetch_add(1, Ordering::SeqCst) < 2 {
+        true => (404, String::new()),
+        false => answer(path),
+    });
+    let hinted = "SELECT /*+ LOOKUP('table' = 's', 'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', \
+                  'fixed-delay' = '20 ms', 'max-attempts' = '3') */";
+    let (table, sink) = (words(&["late", "never", "now"]), MemorySink::new());
+    let text =
+        pipeline(&table, &sizes(&format!("{}/sizes/{{word}}", web.address), ""), &JOIN.replace("SELECT", hinted));
+    let connectors = Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(sink.clone()));
+    run_with(&text, &connectors, Shape::Threads(1)).1.unwrap();
+    assert_eq!(sorted(&sink), expected(["late", "never", "now"].map(|word| row!(word.to_owned(), 1_i64, size(word)))));
+    let asked = web.take_asked();
+    assert_eq!(
+        ["late", "never", "now"].map(|word| asked.iter().filter(|path| path.ends_with(word)).count()),
+        [3, 4, 1]
+    );
+}
+
+/// The service never gives the same answer twice, so a retraction that was looked up would leave its row behind.
+#[test]
+fn a_retraction_gets_what_was_looked_up_for_its_row() {
+    let requests = AtomicUsize::new(0);
+    let web = Web::start(move |path| match size(path.strip_prefix("/sizes/").unwrap()) {
+        Some(size) => {
+            (200, format!("{{\"size\": {}}}", size as usize + 1000 * requests.fetch_add(1, Ordering::SeqCst)))
+        }
+        None => answer(path),
+    });
+    let sizes = sizes(&format!("{}/sizes/{{word}}", web.address), ", 'lookup.cache.max-rows' = '0'");
+    for_seeds(3, |rng| {
+        let (table, outer) = (Table::random(rng), rng.random::<bool>());
+        let query = format!(
+            "SELECT word, n, size % 1000 FROM (
+               SELECT DISTINCT c.word, c.n, s.size FROM (SELECT word, n FROM t QUALIFY row_number() OVER (PARTITION BY word ORDER BY n DESC NULLS LAST) = 1) AS c
+               {} JOIN sizes FOR SYSTEM_TIME AS OF PROCTIME() AS s ON c.word = s.word) EMIT FINAL",
+            if outer { "LEFT" } else { "" }
+        );
+        let words: BTreeSet<Option<String>> = table.rows().map(|row| row.word.clone()).collect();
+        let rows = expected(words.into_iter().filter_map(|word| {
+            let highest = table.rows().filter(|row| row.word == word).filter_map(|row| row.n).max();
+            let found = word.as_deref().and_then(size);
+            (outer || found.is_some()).then(|| row!(word, highest, found))
+        }));
+        for shape in SHAPES {
+            let (text, sink) = (pipeline(&table, &sizes, &query), MemorySink::new());
+            let connectors =
+                Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(sink.clone()));
+            assert!(plan(&text, &connectors).explain_text().contains("rows found in sizes"));
+            run_with(&text, &connectors, shape).1.unwrap();
+            assert_same(&sorted(&sink), &rows, &format!("{shape:?}: {text}"));
+        }
+    });
+}

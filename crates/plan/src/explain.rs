@@ -815,6 +815,9 @@ fn lookup_text(step: &LookupStep, input: &Schema) -> Vec<String> {
     };
     let cache = if cache_rows == 0 { "remembers nothing".into() } else { format!("remembers {cache_rows} keys{ttl}") };
     lines.push(format!("asks {parallelism} at once, {cache}, on each worker"));
+    lines.extend(step.retry.map(|retry| {
+        format!("retries a miss {} times, every {}", retry.attempts, humantime::format_duration(retry.delay))
+    }));
     lines
 }
 

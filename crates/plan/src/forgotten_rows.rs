@@ -73,7 +73,7 @@ pub fn forgetting_joins(steps: &[Step], id: StepId) -> impl Iterator<Item = Step
     before.filter(|join| forgets_changing_rows(steps, *join))
 }
 
-/// True for a join that forgets rows which may be retracted, or their partners in an outer join.
+/// True for a join with a time to live on an updating input, or on the side opposite an updating preserved input.
 fn forgets_changing_rows(steps: &[Step], id: StepId) -> bool {
     let Step { action: Action::Join(spec), expiry: Some(Expiry::Forget(ttls)), inputs, .. } = &steps[id] else {
         return false;
@@ -86,8 +86,11 @@ fn forgets_changing_rows(steps: &[Step], id: StepId) -> bool {
 
 /// True if `step` keeps no rows from one epoch to the next.
 fn passes_changes_on(step: &Step) -> bool {
-    use Action::{Consolidate, NetChanges, PreAggregate, ProcessingTime, Transform, Union};
-    matches!(step.action, Transform(_) | Union | PreAggregate(_) | NetChanges(_) | Consolidate | ProcessingTime)
+    use Action::{Consolidate, Lookup, NetChanges, PreAggregate, ProcessingTime, Transform, Union};
+    matches!(
+        step.action,
+        Transform(_) | Union | PreAggregate(_) | NetChanges(_) | Consolidate | ProcessingTime | Lookup(_)
+    )
 }
 
 fn tolerates_unknown_rows(step: &Step) -> bool {

@@ -126,10 +126,22 @@ pub struct LookupStep {
     pub kind: JoinKind,
     /// Key columns of the input, in the order and with the types of [`Lookup::key`]. A row with NULL in one has no match.
     pub keys: Vec<usize>,
-    /// Output columns: those of the input, then those of the table.
+    /// Output columns: those of the input, then those of the table. For a changelog the latter are one column, with the list of all
+    /// matches of a row. A retraction is not looked up, so an [`Action::MatchRetractions`](crate::Action::MatchRetractions) has to follow.
     pub output: [Vec<usize>; 2],
     /// Residual condition on pairs with equal keys.
     pub condition: Option<JoinCondition>,
+    /// Set if a key without rows is looked up again.
+    pub retry: Option<LookupRetry>,
+}
+
+/// Retries for a lookup that finds no row, as Flink's hint `LOOKUP` asks for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct LookupRetry {
+    /// The number of lookups after the first.
+    pub attempts: u32,
+    /// The pause before each of them.
+    pub delay: std::time::Duration,
 }
 
 /// Join type, which determines the rows that are emitted.

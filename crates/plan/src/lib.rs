@@ -46,7 +46,9 @@ pub use failing_rows::LeavingOut;
 pub use forgotten_rows::{ForgottenRows, forgetting_joins};
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
-pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, TimeBounds, WindowBounds};
+pub use join::{
+    AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,
+};
 pub use keys::{
     KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin, unique_key,
 };
@@ -415,6 +417,8 @@ pub enum RetractionMatching {
     TimesOfSource,
     /// The times that an [`Action::ProcessingTime`] has added. A retraction without a row is dropped.
     TimesOfStep,
+    /// The matches that an [`Action::Lookup`] has found. A retraction without a row is dropped.
+    Lookups,
 }
 
 /// A source table.

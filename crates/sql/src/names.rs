@@ -21,6 +21,7 @@ pub(crate) mod hints;
 pub(crate) mod join_conditions;
 pub(crate) mod keyed;
 pub(crate) mod late;
+mod lookup_hint;
 pub(crate) mod match_recognize;
 pub(crate) mod nodes;
 pub(crate) mod operands;

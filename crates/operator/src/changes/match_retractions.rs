@@ -1,4 +1,4 @@
-//! Gives each retraction the position and the times of the row that it retracts: the oldest one with its values.
+//! Gives each retraction the position, the times or the lookup results of the row that it retracts: the oldest one with its values.
 //!
 //! A stream that is read from its middle has retractions without such a row. State: the rows that are present. A delta has
 //! the changes since the last one.
@@ -24,7 +24,8 @@ use std::sync::Arc;
 /// The encoded values of a row, its encoded stamp and its weight.
 type Change = (Bytes, Bytes, i64);
 
-/// The operator. Its rows have their values first, then their *stamp*: the columns that tell when they were read. The last one has their order.
+/// The operator. Its rows have their values first, then their *stamp*: either their lookup results, or their arrival times.
+/// Of those, the last column gives the arrival order.
 pub struct MatchRetractions {
     changelog: ChangelogState,
     values: Coder,
@@ -111,11 +112,23 @@ impl Operator for MatchRetractions {
         let (arrived, schema) = (std::mem::take(&mut self.arrived), Arc::clone(self.changelog.schema()));
         let parts = match self.matching {
             RetractionMatching::TimesOfStep => self.order.arrange(&arrived, &schema)?,
+            RetractionMatching::Lookups => {
+                let mut parts = ChangeOrder::RetractionsFirst.arrange(&arrived, &schema)?;
+                // a retraction has no stamp, so it cancels a row of its own epoch only if that is applied first
+                if self.order == ChangeOrder::Net {
+                    parts.reverse();
+                }
+                parts
+            }
             _ => vec![concat_batches(&schema, &arrived).map_err(from_arrow)?],
         };
         let (mut applied, mut unknown) = (Vec::new(), Vec::new());
         parts.iter().try_for_each(|part| self.apply(part, &mut applied, &mut unknown))?;
-        let changes = consolidated(&[self.batch(&applied)?], &schema)?;
+        let changes = match (self.matching, self.order) {
+            // an update that changes nothing still renews its row downstream
+            (RetractionMatching::Lookups, ChangeOrder::RetractionsFirst) => self.batch(&applied)?,
+            _ => consolidated(&[self.batch(&applied)?], &schema)?,
+        };
         self.changelog.note(&changes);
         if self.matching == RetractionMatching::TimesOfSource {
             push_sliced(self.batch(&unknown)?, out);

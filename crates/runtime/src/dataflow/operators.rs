@@ -51,8 +51,8 @@ use highwater_operator::processing_time::ProcessingTime;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
-    Action, CollectionInputStep, Emit, Expiry, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, Step, StepId,
-    WindowShape, bound_on_last_column, copies,
+    Action, CollectionInputStep, Emit, Expiry, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, RetractionMatching,
+    Step, StepId, WindowShape, bound_on_last_column, copies,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -131,6 +131,7 @@ fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
                 | Action::PreAggregate(_)
                 | Action::KeptResults(_)
                 | Action::ProcessingTime
+                | Action::Lookup(_)
         )
     };
     let mut before =
@@ -321,7 +322,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
         Action::MatchRetractions(matching) => {
-            let order = if step.forgets() { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
+            let keeps_order = step.forgets() || *matching == RetractionMatching::Lookups;
+            let order = if keeps_order { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
             one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), *matching, order)?), input(0))
         }
         Action::NetChanges(spec) => {

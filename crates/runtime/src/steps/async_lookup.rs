@@ -9,24 +9,27 @@
 //! to their epoch, which is not complete before they have left. So no checkpoint has to contain them, and
 //! sources read [no faster](pacing) than they leave. The operator has no state: each run begins with an empty cache.
 
+mod cache;
+mod joiner;
 pub(crate) mod pacing;
 
 use super::{Rows, Site};
 use crate::dataflow::exchange::Packet;
-use arrow::array::{ArrayRef, UInt32Array, new_null_array};
-use arrow::compute::{concat_batches, take};
+use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
+use cache::Cache;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use highwater_connector::{Asking, Context, Lookup};
+use highwater_core::batch::changes::weights;
 use highwater_core::batch::keys::nulls_in;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{JoinCondition, JoinKind, LookupStep};
+use highwater_plan::{Emit, LookupRetry, LookupStep};
+use joiner::Joiner;
 use pacing::Pace;
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use timely::container::NoopBuilder;
@@ -98,6 +101,7 @@ pub fn async_lookup<'scope>(
                         }
                     }
                 })?;
+                lookup.retry_misses()?;
                 lookup.check_stop()
             });
             if completed.is_none() || site.local.control.failed() {
@@ -108,7 +112,7 @@ pub fn async_lookup<'scope>(
             lookup.publish_room();
             for id in done {
                 let (capability, batch) = waiting.remove(&id).expect("what is done has waited");
-                let Some(joined) = site.attempt(|| lookup.join(&batch)) else { return };
+                let Some(joined) = site.attempt(|| lookup.joiner.join(&batch)) else { return };
                 let mut output = rows.activate();
                 let mut session = output.session_with_builder(&capability);
                 for batch in joined {
@@ -119,9 +123,10 @@ pub fn async_lookup<'scope>(
             let oldest = waiting.first_key_value().map(|(_, (capability, _))| *capability.time());
             let now = site.local.context.clock.monotonic();
             site.counters.set_next_epoch(oldest, now);
-            if oldest.is_some() && now >= check_at {
-                check_at = now + STOP_CHECK_INTERVAL;
-                activator.activate_after(STOP_CHECK_INTERVAL);
+            let wake_at = lookup.misses.front().map_or(Duration::MAX, |(at, _)| *at).min(now + STOP_CHECK_INTERVAL);
+            if oldest.is_some() && (now >= check_at || wake_at < check_at) {
+                check_at = wake_at;
+                activator.activate_after(wake_at.saturating_sub(now));
             }
         }
     });
@@ -131,7 +136,7 @@ pub fn async_lookup<'scope>(
 /// A batch with unresolved keys.
 struct Waiting {
     rows: Batch,
-    /// For each row, the index of its key among the batch's distinct keys; `None` if the key contains a NULL.
+    /// For each row, the index of its key among the batch's distinct keys; `None` if the key contains a NULL, and for a retraction.
     keys: Vec<Option<u32>>,
     results: Vec<Option<LookupResult>>,
     missing: usize,
@@ -139,28 +144,35 @@ struct Waiting {
 
 /// The lookup operator's cache, its open requests and its threads.
 struct AsyncLookup {
-    kind: JoinKind,
+    joiner: Joiner,
     /// The columns of the input that are the key.
     keys: Vec<usize>,
-    output: [Vec<usize>; 2],
-    condition: Option<JoinCondition>,
-    schema: SchemaRef,
-    /// The columns of results: those of the external table.
-    given: SchemaRef,
     /// The columns of requests: the table's key.
     request_keys: SchemaRef,
     coder: RowConverter,
     keys_max: usize,
     cache: Cache,
     pace: Pace,
-    /// Keys that are being looked up. For each, the batches that wait for it, with the index of the key in them.
-    open: HashMap<Key, Vec<(u64, usize)>>,
+    /// Keys that are being looked up, with the batches that wait for each.
+    open: HashMap<Key, Vec<Waiter>>,
+    retry: Option<LookupRetry>,
+    /// Keys that had no rows, each after the time of its next lookup, earliest first.
+    misses: VecDeque<(Duration, Key)>,
     /// Requests that wait for an idle thread.
     backlog: VecDeque<Request>,
     threads: Option<Threads>,
     /// Since when a run that is stopping has waited without an answer.
     unanswered_since: Option<Duration>,
     site: Site,
+}
+
+/// A batch that waits for a key.
+struct Waiter {
+    batch: u64,
+    /// The index of the key among the batch's distinct keys.
+    place: usize,
+    /// The lookups that have found nothing since the batch came.
+    misses: u32,
 }
 
 /// A lookup request: encoded keys, and the same keys as columns.
@@ -188,18 +200,16 @@ impl AsyncLookup {
         let fields = request_keys.fields().iter().map(|field| SortField::new(field.data_type().clone()));
         let limits = step.lookup.asking();
         Ok(AsyncLookup {
-            kind: step.kind,
+            joiner: Joiner::new(step, schema, site.local.plan.steps[site.id].emit == Emit::Updating),
             keys: step.keys.clone(),
-            output: step.output.clone(),
-            condition: step.condition.clone(),
-            schema,
-            given,
             coder: RowConverter::new(fields.collect()).map_err(from_arrow)?,
             request_keys,
             keys_max: limits.keys_max.max(1),
             cache: Cache::new(limits),
             pace: Pace::new(limits),
             open: HashMap::new(),
+            retry: step.retry,
+            misses: VecDeque::new(),
             backlog: VecDeque::new(),
             threads: Some(Threads::start(&step.table, &step.lookup, limits, &site.local.context, &wake)?),
             unanswered_since: None,
@@ -211,14 +221,16 @@ impl AsyncLookup {
     fn take(&mut self, id: u64, rows: Batch) -> Result<Waiting> {
         let columns: Vec<ArrayRef> = self.keys.iter().map(|column| Arc::clone(rows.column(*column))).collect();
         let nulls = nulls_in(&columns);
+        let weights = self.joiner.is_updating.then(|| weights(&rows));
         let coded = self.coder.convert_columns(&columns).map_err(from_arrow)?;
         let now = self.site.local.context.clock.monotonic();
         let mut numbers: HashMap<&[u8], u32> = HashMap::new();
         let mut keys = Vec::with_capacity(rows.num_rows());
-        let (mut results, mut fresh, mut fresh_rows) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut results, mut fresh) = (Vec::new(), Vec::new());
         let (mut hits, mut missing) = (0, 0);
         for row in 0..rows.num_rows() {
-            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) || weights.is_some_and(|weights| weights[row] < 0)
+            {
                 keys.push(None);
                 continue;
             }
@@ -234,13 +246,13 @@ impl AsyncLookup {
             hits += u64::from(known.is_some());
             if known.is_none() {
                 missing += 1;
+                let waiter = Waiter { batch: id, place: number as usize, misses: 0 };
                 match self.open.get_mut(bytes) {
-                    Some(waiting) => waiting.push((id, number as usize)),
+                    Some(waiting) => waiting.push(waiter),
                     None => {
                         let key: Key = bytes.into();
-                        self.open.insert(Arc::clone(&key), vec![(id, number as usize)]);
+                        self.open.insert(Arc::clone(&key), vec![waiter]);
                         fresh.push(key);
-                        fresh_rows.push(row as u32);
                     }
                 }
             }
@@ -248,18 +260,44 @@ impl AsyncLookup {
         }
         self.site.counters.count_lookup_keys(hits, missing as u64);
         self.pace.record_batch(rows.num_rows(), fresh.len());
-        let picks = UInt32Array::from(fresh_rows);
-        let columns = columns.iter().map(|column| take(column, &picks, None).map_err(from_arrow));
-        let request_keys = batch_of(Arc::clone(&self.request_keys), columns.collect::<Result<_>>()?, fresh.len())?;
-        let mut from = 0;
-        while from < fresh.len() {
-            let count = self.keys_max.min(fresh.len() - from);
-            let keys = fresh[from..from + count].to_vec();
-            self.backlog.push_back(Request { keys, rows: request_keys.slice(from, count) });
-            from += count;
+        self.request(&fresh)?;
+        Ok(Waiting { rows, keys, results, missing })
+    }
+
+    fn request(&mut self, keys: &[Key]) -> Result<()> {
+        let parser = self.coder.parser();
+        let columns = self.coder.convert_rows(keys.iter().map(|key| parser.parse(key))).map_err(from_arrow)?;
+        let rows = batch_of(Arc::clone(&self.request_keys), columns, keys.len())?;
+        for (number, keys) in keys.chunks(self.keys_max).enumerate() {
+            self.backlog
+                .push_back(Request { keys: keys.to_vec(), rows: rows.slice(number * self.keys_max, keys.len()) });
         }
         self.dispatch();
-        Ok(Waiting { rows, keys, results, missing })
+        Ok(())
+    }
+
+    /// Requests the keys whose retry is due.
+    fn retry_misses(&mut self) -> Result<()> {
+        let now = self.site.local.context.clock.monotonic();
+        let due = self.misses.partition_point(|(at, _)| *at <= now);
+        let keys: Vec<Key> = self.misses.drain(..due).map(|(_, key)| key).collect();
+        if keys.is_empty() { Ok(()) } else { self.request(&keys) }
+    }
+
+    /// Takes the waiters for which `result` is final. For the others `key` is looked up again.
+    fn resolve(&mut self, key: Key, result: &LookupResult, now: Duration) -> Vec<Waiter> {
+        let mut waiters = self.open.remove(&key).unwrap_or_default();
+        let Some(retry) = self.retry.filter(|_| result.num_rows() == 0) else {
+            self.cache.put(key, Arc::clone(result), now);
+            return waiters;
+        };
+        let exhausted = waiters.extract_if(.., |waiter| waiter.misses == retry.attempts).collect();
+        if !waiters.is_empty() {
+            waiters.iter_mut().for_each(|waiter| waiter.misses += 1);
+            self.misses.push_back((now.saturating_add(retry.delay), Arc::clone(&key)));
+            self.open.insert(key, waiters);
+        }
+        exhausted
     }
 
     /// Handles finished requests. `on_result` is called for each waiting batch, with the index of the key in it and the result.
@@ -281,14 +319,13 @@ impl AsyncLookup {
             let now = self.site.local.context.clock.monotonic();
             for (key, result) in keys.into_iter().zip(results) {
                 let result = Arc::new(result);
-                for (id, place) in self.open.remove(&key).unwrap_or_default() {
-                    on_result(id, place, &result);
+                for waiter in self.resolve(key, &result, now) {
+                    on_result(waiter.batch, waiter.place, &result);
                 }
-                self.cache.put(key, result, now);
             }
             self.dispatch();
         }
-        self.site.counters.set_cached_keys(self.cache.entries.len());
+        self.site.counters.set_cached_keys(self.cache.len());
         Ok(())
     }
 
@@ -326,78 +363,9 @@ impl AsyncLookup {
     /// Drops all requests and lets the threads end.
     fn close(&mut self) {
         self.backlog.clear();
+        self.misses.clear();
         self.open.clear();
         self.threads = None;
-    }
-
-    /// Joins the rows of a batch with the lookup results for its keys.
-    fn join(&self, batch: &Waiting) -> Result<Vec<Batch>> {
-        let results: Vec<&Batch> =
-            batch.results.iter().map(|result| result.as_deref().expect("all are there")).collect();
-        let mut starts = Vec::with_capacity(results.len() + 1);
-        let mut count = 0;
-        for result in &results {
-            starts.push(count);
-            count += result.num_rows();
-        }
-        starts.push(count);
-        let given = concat_batches(&self.given, results.iter().copied()).map_err(from_arrow)?;
-        let mut out = Vec::new();
-        let (mut left, mut right, mut from): (Vec<u32>, Vec<u32>, usize) = (Vec::new(), Vec::new(), 0);
-        let rows = batch.keys.len();
-        for row in 0..rows {
-            let range = batch.keys[row].map_or(0..0, |key| starts[key as usize]..starts[key as usize + 1]);
-            left.resize(left.len() + range.len(), row as u32);
-            right.extend(range.map(|place| place as u32));
-            if left.len() >= BATCH_ROWS || row + 1 == rows {
-                let pairs = (std::mem::take(&mut left), std::mem::take(&mut right));
-                out.push(self.leave(&batch.rows, &given, from..row + 1, pairs)?);
-                from = row + 1;
-            }
-        }
-        out.retain(|batch| batch.num_rows() > 0);
-        Ok(out)
-    }
-
-    /// The joined rows of those `pairs` that meet the condition. A left join adds the rows in `range` that are in no such pair.
-    fn leave(
-        &self,
-        rows: &Batch,
-        given: &Batch,
-        range: Range<usize>,
-        (mut left, mut right): (Vec<u32>, Vec<u32>),
-    ) -> Result<Batch> {
-        if let Some(condition) = &self.condition {
-            let picks = [UInt32Array::from(left.clone()), UInt32Array::from(right.clone())];
-            let read = |&(side, column): &(usize, usize)| {
-                let rows = if side == 0 { rows } else { given };
-                take(rows.column(column), &picks[side], None).map_err(from_arrow)
-            };
-            let columns = condition.reads.iter().map(read).collect::<Result<Vec<_>>>()?;
-            let holds = condition.expr.holds(&batch_of(Arc::clone(&condition.schema), columns, left.len())?)?;
-            let kept = (0..left.len()).filter(|&pair| holds[pair]);
-            (left, right) = kept.map(|pair| (left[pair], right[pair])).unzip();
-        }
-        let mut right: Vec<Option<u32>> = right.into_iter().map(Some).collect();
-        if self.kind == JoinKind::Left {
-            let mut unmatched = vec![true; range.len()];
-            left.iter().for_each(|row| unmatched[*row as usize - range.start] = false);
-            left.extend(range.clone().filter(|row| unmatched[row - range.start]).map(|row| row as u32));
-            right.resize(left.len(), None);
-        }
-        let count = left.len();
-        let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
-        let mut columns = Vec::with_capacity(self.schema.fields().len());
-        for &column in &self.output[0] {
-            columns.push(take(rows.column(column), &left, None).map_err(from_arrow)?);
-        }
-        for &column in &self.output[1] {
-            columns.push(match given.num_rows() {
-                0 => new_null_array(self.given.field(column).data_type(), count),
-                _ => take(given.column(column), &right, None).map_err(from_arrow)?,
-            });
-        }
-        batch_of(Arc::clone(&self.schema), columns, count)
     }
 }
 
@@ -436,106 +404,5 @@ impl Threads {
             thread.map_err(|error| Error::unavailable(format!("cannot start a thread for lookups: {error}")))?;
         }
         Ok(Threads { requests, responses })
-    }
-}
-
-/// LRU cache of lookup results.
-struct Cache {
-    rows_max: usize,
-    ttl: Option<Duration>,
-    entries: HashMap<Key, Entry>,
-    /// Uses of keys, oldest first. Only the last use of a key counts; older ones stay until [`Cache::evict`] removes them.
-    used: VecDeque<(u64, Key)>,
-    uses: u64,
-}
-
-struct Entry {
-    result: LookupResult,
-    since: Duration,
-    /// Number of the last use.
-    used: u64,
-}
-
-impl Cache {
-    fn new(limits: Asking) -> Self {
-        Cache {
-            rows_max: limits.cache_rows,
-            ttl: limits.cache_ttl,
-            entries: HashMap::new(),
-            used: VecDeque::new(),
-            uses: 0,
-        }
-    }
-
-    /// The cached result for `key`, if there is one that has not expired.
-    fn get(&mut self, key: &[u8], now: Duration) -> Option<LookupResult> {
-        let old = |entry: &Entry| self.ttl.is_some_and(|ttl| now.saturating_sub(entry.since) >= ttl);
-        let (known, entry) = self.entries.get_key_value(key)?;
-        if old(entry) {
-            self.entries.remove(key);
-            return None;
-        }
-        let known = Arc::clone(known);
-        self.uses += 1;
-        self.used.push_back((self.uses, Arc::clone(&known)));
-        let entry = self.entries.get_mut(key)?;
-        entry.used = self.uses;
-        let result = Arc::clone(&entry.result);
-        self.evict();
-        Some(result)
-    }
-
-    fn put(&mut self, key: Key, result: LookupResult, now: Duration) {
-        if self.rows_max == 0 {
-            return;
-        }
-        self.uses += 1;
-        self.used.push_back((self.uses, Arc::clone(&key)));
-        self.entries.insert(key, Entry { result, since: now, used: self.uses });
-        self.evict();
-    }
-
-    /// Evicts the least recently used keys while there are too many, and removes outdated entries of `used` when they pile up.
-    fn evict(&mut self) {
-        while self.entries.len() > self.rows_max {
-            let Some((use_, key)) = self.used.pop_front() else { return };
-            if self.entries.get(&key).is_some_and(|entry| entry.used == use_) {
-                self.entries.remove(&key);
-            }
-        }
-        if self.used.len() > 2 * self.entries.len() + BATCH_ROWS {
-            let entries = &self.entries;
-            self.used.retain(|(use_, key)| entries.get(key).is_some_and(|entry| entry.used == *use_));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use arrow::datatypes::Schema;
-
-    fn key(number: u32) -> Key {
-        number.to_be_bytes().as_slice().into()
-    }
-
-    #[test]
-    fn cache_evicts_by_lru_and_ttl() {
-        let ttl = Some(Duration::from_secs(10));
-        let mut cache = Cache::new(Asking { parallelism: 1, keys_max: 1, cache_rows: 3, cache_ttl: ttl });
-        let result: LookupResult = Arc::new(Batch::new_empty(Arc::new(Schema::empty())));
-        let at = Duration::from_secs;
-        (1..=3).for_each(|number| cache.put(key(number), Arc::clone(&result), at(0)));
-        assert!(cache.get(&key(1), at(1)).is_some());
-        cache.put(key(4), Arc::clone(&result), at(5));
-        assert!(cache.get(&key(2), at(5)).is_none(), "it was used least lately");
-        assert!([1, 3, 4].iter().all(|number| cache.get(&key(*number), at(9)).is_some()));
-        assert!(cache.get(&key(1), at(10)).is_none(), "it is too old");
-        assert!(cache.get(&key(4), at(14)).is_some());
-        for number in 0..100_000 {
-            cache.put(key(number % 7), Arc::clone(&result), at(20));
-            cache.get(&key(number % 5), at(20));
-            assert!(cache.entries.len() <= 3 && cache.used.len() <= 2 * 3 + BATCH_ROWS + 1);
-        }
     }
 }

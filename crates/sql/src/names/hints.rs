@@ -5,6 +5,7 @@
 //! [`StateTtl`] node around its plan.
 
 use super::errors::{at, to_datafusion};
+use super::lookup_hint;
 use super::windows::relation;
 use crate::text::calls::function_call;
 use crate::text::configuration;
@@ -32,7 +33,6 @@ use std::time::Duration;
 /// The name of the hidden function.
 const FUNCTION: &str = "\0STATE_TTL";
 
-/// The name of the only hint.
 const STATE_TTL: &str = "STATE_TTL";
 
 /// Sets the retention of the rows of `input` in state.
@@ -126,7 +126,7 @@ impl Visitor for HintSearch {
 }
 
 /// Flink's hints for join strategies, which do not change the result.
-const OF_JOINS: [&str; 6] = ["BROADCAST", "SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN", "LOOKUP"];
+const OF_JOINS: [&str; 5] = ["BROADCAST", "SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN"];
 
 struct Hints<'a> {
     text: Text<'a>,
@@ -139,7 +139,7 @@ impl VisitorMut for Hints<'_> {
         let start = select.select_token.0.span.start;
         let hints = std::mem::take(&mut select.optimizer_hints);
         for hint in hints.iter().filter(|hint| hint.prefix.is_empty()) {
-            for (name, ttl) in self.read(&hint.text, start)? {
+            for (name, ttl) in self.read(&hint.text, start, select)? {
                 let relations = select.from.iter_mut().flat_map(|table| {
                     std::iter::once(&mut table.relation).chain(table.joins.iter_mut().map(|join| &mut join.relation))
                 });
@@ -170,8 +170,8 @@ impl VisitorMut for Hints<'_> {
 }
 
 impl Hints<'_> {
-    /// Parses a hint: names of relations, each with its retention.
-    fn read(&self, hint: &str, start: Location) -> ControlFlow<Error, Vec<(String, String)>> {
+    /// Parses a hint: names of relations, each with its retention. A LOOKUP in it is applied to `select`.
+    fn read(&self, hint: &str, start: Location, select: &mut Select) -> ControlFlow<Error, Vec<(String, String)>> {
         let wrong = |error: Error| ControlFlow::Break(self.text.error_at(error, start));
         let malformed = || {
             Error::invalid(format!("this hint cannot be read: {}", hint.trim()))
@@ -186,8 +186,14 @@ impl Hints<'_> {
                 return wrong(malformed());
             };
             let name = name.to_string();
+            let _ = parser.consume_token(&Token::Comma);
+            if name.eq_ignore_ascii_case("LOOKUP") {
+                match lookup_hint::apply(&Vec::from_iter(list.args.iter().filter_map(pair)), select) {
+                    Ok(()) => continue,
+                    Err(error) => return wrong(error),
+                }
+            }
             if OF_JOINS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
-                let _ = parser.consume_token(&Token::Comma);
                 continue;
             }
             if !name.eq_ignore_ascii_case(STATE_TTL) {
@@ -198,15 +204,7 @@ impl Hints<'_> {
                 });
             }
             for argument in list.args {
-                let FunctionArg::Unnamed(FunctionArgExpr::Expr(ast::Expr::BinaryOp {
-                    left,
-                    op: BinaryOperator::Eq,
-                    right,
-                })) = argument
-                else {
-                    return wrong(malformed());
-                };
-                let (Some(relation), Some(ttl)) = (quoted(&left), quoted(&right)) else { return wrong(malformed()) };
+                let Some((relation, ttl)) = pair(&argument) else { return wrong(malformed()) };
                 // as in Flink, a number without a unit is of milliseconds
                 let ttl = configuration::duration(&ttl);
                 if settings::state_ttl(&ttl).is_err() {
@@ -215,10 +213,16 @@ impl Hints<'_> {
                 }
                 named.push((relation, ttl));
             }
-            let _ = parser.consume_token(&Token::Comma);
         }
         ControlFlow::Continue(named)
     }
+}
+
+/// The two sides of `'key' = 'value'`.
+fn pair(argument: &FunctionArg) -> Option<(String, String)> {
+    let FunctionArg::Unnamed(FunctionArgExpr::Expr(pair)) = argument else { return None };
+    let ast::Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = pair else { return None };
+    quoted(left).zip(quoted(right))
 }
 
 fn quoted(expr: &ast::Expr) -> Option<String> {

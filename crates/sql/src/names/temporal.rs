@@ -20,6 +20,7 @@ use datafusion_expr::logical_plan::builder::build_join_schema;
 use datafusion_expr::logical_plan::{Extension, Join, LogicalPlan, UserDefinedLogicalNodeCore};
 use datafusion_expr::utils::{conjunction, split_conjunction};
 use datafusion_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use highwater_plan::LookupRetry;
 use highwater_plan::expr::tree::rewrite_plan;
 use sqlparser::ast::{
     self, BinaryOperator, Ident, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem, Spanned,
@@ -30,6 +31,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The names of the other marker functions.
 const MATCH: &str = "MATCH_CONDITION";
@@ -45,6 +47,8 @@ pub(crate) struct TemporalJoin {
     pub newest: Newest,
     /// The condition that the newest row must meet, equal keys included.
     pub condition: Option<Expr>,
+    /// From the hint LOOKUP.
+    pub retry: Option<LookupRetry>,
     schema: DFSchemaRef,
 }
 
@@ -66,10 +70,11 @@ impl TemporalJoin {
         outer: bool,
         newest: Newest,
         condition: Option<Expr>,
+        retry: Option<LookupRetry>,
     ) -> Result<Self> {
         let kind = if outer { JoinType::Left } else { JoinType::Inner };
         let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &kind)?);
-        Ok(TemporalJoin { left: Arc::new(left), right: Arc::new(right), outer, newest, condition, schema })
+        Ok(TemporalJoin { left: Arc::new(left), right: Arc::new(right), outer, newest, condition, retry, schema })
     }
 }
 
@@ -117,7 +122,7 @@ impl UserDefinedLogicalNodeCore for TemporalJoin {
             Newest::Match(_) => exprs.next().map(Newest::Match),
         };
         let Some(newest) = newest else { return internal_err!("a join without its time") };
-        TemporalJoin::new(left, right, self.outer, newest, exprs.next())
+        TemporalJoin::new(left, right, self.outer, newest, exprs.next(), self.retry)
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
@@ -159,7 +164,7 @@ pub(crate) fn build_temporal_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
-    let mut newest = None;
+    let (mut newest, mut retry) = (None, None);
     let mut rest: Vec<Expr> = join.on.iter().map(|(left, right)| left.clone().eq(right.clone())).collect();
     for part in join.filter.iter().flat_map(split_conjunction) {
         match part {
@@ -169,7 +174,10 @@ fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
             Expr::ScalarFunction(call) if newest.is_none() && call.name() == MATCH => {
                 newest = call.args.first().cloned().map(Newest::Match);
             }
-            Expr::ScalarFunction(call) if newest.is_none() && call.name() == NOW => newest = Some(Newest::Lookup),
+            Expr::ScalarFunction(call) if newest.is_none() && call.name() == NOW => {
+                newest = Some(Newest::Lookup);
+                retry = call.args.first().and_then(retry_of);
+            }
             other => rest.push(other.clone()),
         }
     }
@@ -181,7 +189,27 @@ fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
         Newest::Match(_) => right,
     };
     let outer = join.join_type == JoinType::Left;
-    TemporalJoin::new(left, right, outer, newest, conjunction(rest)).map(Some)
+    TemporalJoin::new(left, right, outer, newest, conjunction(rest), retry).map(Some)
+}
+
+/// Makes `retry` the argument of the marker in `join`. False if that is no lookup join.
+pub(super) fn set_retry(join: &mut ast::Join, retry: LookupRetry) -> bool {
+    use JoinOperator::{Inner, Join, Left, LeftOuter};
+    let (Join(on) | Inner(on) | Left(on) | LeftOuter(on)) = &mut join.join_operator else { return false };
+    let JoinConstraint::On(ast::Expr::BinaryOp { right: marker, .. }) = on else { return false };
+    let ast::Expr::Function(call) = marker.as_ref() else { return false };
+    let is_lookup = call.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == NOW);
+    if is_lookup {
+        let text = ast::Value::SingleQuotedString(format!("{} {}", retry.attempts, retry.delay.as_millis()));
+        **marker = marker_call(NOW, ast::Expr::Value(text.with_span(marker.span())));
+    }
+    is_lookup
+}
+
+/// The inverse of [`set_retry`].
+fn retry_of(argument: &Expr) -> Option<LookupRetry> {
+    let (attempts, millis) = argument.as_literal()?.try_as_str()??.split_once(' ')?;
+    Some(LookupRetry { attempts: attempts.parse().ok()?, delay: Duration::from_millis(millis.parse().ok()?) })
 }
 
 /// The marker function `name`, if it is one, or that of the clock.

@@ -6,18 +6,26 @@ use super::stream::{Place, Role, Stream};
 use super::temporal::{equal, unfiltered, without_casts};
 use super::windows::assign_windows;
 use super::{Planner, bare, connector_name};
+use crate::names::compile::compile;
 use crate::names::tables::{ColumnDef, TableDef, TableRead};
 use crate::names::temporal::{Newest, TemporalJoin};
-use arrow::datatypes::{FieldRef, Schema};
+use arrow::datatypes::{Field, FieldRef, Fields, Schema, SchemaRef};
+use datafusion_common::DFSchema;
 use datafusion_expr::logical_plan::{LogicalPlan, TableScan};
 use datafusion_expr::utils::conjunction;
-use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast};
+use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast, ident};
+use datafusion_functions::core::expr_fn::get_field;
 use highwater_connector::{self as connector, Lookup};
 use highwater_core::error::{Error, Result};
-use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Emit, Input, JoinKind, LookupStep, Route};
+use highwater_plan::expr::{Expr, from_datafusion};
+use highwater_plan::{
+    Action, Emit, Input, JoinKind, LookupStep, RetractionMatching, Route, Stage, Transform, upstream,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// The name of the column with one row that a lookup has found.
+const MATCH: &str = "match";
 
 /// An external table, which can only be looked up.
 #[derive(Clone)]
@@ -100,21 +108,18 @@ impl Planner<'_> {
             let name = scan.table_name.table();
             Some((name, columns, self.lookup_tables.get(name).cloned()?))
         });
-        let Some((name, columns, outside)) = lookup_scan else { return self.join_present(join, keep, emit_final) };
+        let Some((name, columns, outside)) = lookup_scan else {
+            if join.retry.is_some() {
+                self.warnings.push("the hint LOOKUP retries nothing in a table that is read as a source. To wait for its rows, join it by event time".to_owned());
+            }
+            return self.join_present(join, keep, emit_final);
+        };
         let mut left = self.lower(&join.left, emit_final)?;
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
         }
         assign_windows(self, &mut left)?;
         self.error_location = join.condition.as_ref().and_then(place_of);
-        if left.emit == Emit::Updating {
-            let changing = self.changing(left.base);
-            let changing = changing.trim_end_matches(',');
-            return Err(Error::invalid(format!(
-                "a lookup join needs append-only rows on its left side, not {changing}: a looked-up row could not be retracted"
-            ))
-            .help("look up before the rows are aggregated, or count in windows"));
-        }
         left.compact();
         let mut results = Stream::of_step(left.base, outside.lookup.schema(), Emit::Append);
         let known = |column: &usize| {
@@ -146,14 +151,15 @@ impl Planner<'_> {
                 keys,
                 output,
                 condition,
+                retry: join.retry,
             },
-        );
+        )?;
         self.error_location = None;
         Ok(stream)
     }
 
     /// Adds a lookup for the rows of `left`. If they carry the place that each was read from, that is the last column of their output.
-    fn lookup_step(&mut self, mut left: Stream, mut step: LookupStep) -> Stream {
+    fn lookup_step(&mut self, mut left: Stream, mut step: LookupStep) -> Result<Stream> {
         let place = left.place.map(|_| step.output[0].len() - 1);
         let hidden_time = self.add_expiry_column(&left, &mut step.output[0]);
         let [own, found] = &step.output;
@@ -170,8 +176,14 @@ impl Planner<'_> {
         let called = format!("look up {} by {}", step.table, by.join(", "));
         let rows = Arc::new(Schema::new(fields));
         let input = Input { from: left.base, route: Route::Key(step.keys.clone()) };
-        let base = self.step(called, Action::Lookup(step), vec![input], Arc::clone(&rows), left.emit);
-        let mut stream = Stream::of_step(base, rows, left.emit);
+        let mut stream = match left.emit {
+            Emit::Updating => self.look_up_changes(called, step, input, rows)?,
+            emit => Stream::of_step(
+                self.step(called, Action::Lookup(step), vec![input], Arc::clone(&rows), emit),
+                rows,
+                emit,
+            ),
+        };
         stream.roles = roles;
         stream.hide_positions();
         stream.late = std::mem::take(&mut left.late);
@@ -179,7 +191,46 @@ impl Planner<'_> {
         stream.columns.retain(|column| Some(*column) != hidden_time.map(Place::Row));
         stream.place = place;
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
-        stream
+        Ok(stream)
+    }
+
+    /// Adds a lookup for a changelog, with the output columns `rows`. The matches of each row are kept for its retraction, since the
+    /// table may have changed by then.
+    fn look_up_changes(&mut self, name: String, mut step: LookupStep, input: Input, rows: SchemaRef) -> Result<Stream> {
+        let (own, found) = rows.fields().split_at(step.output[0].len());
+        // a struct needs a field
+        if found.is_empty() {
+            step.output[1].push(0);
+        }
+        let given = step.lookup.schema();
+        let field = |(n, column): (usize, &usize)| {
+            Field::new(format!("{} {n}", given.field(*column).name()), given.field(*column).data_type().clone(), true)
+        };
+        let fields: Fields = step.output[1].iter().enumerate().map(field).collect();
+        let element = Field::new_struct(MATCH, fields.clone(), true);
+        let with_last = |last: Field| Arc::new(Schema::new([own, &[Arc::new(last)]].concat()));
+        let listed = with_last(Field::new_list("matches", element.clone(), false));
+        let kept = format!("rows found in {}", step.table);
+        let base = self.step(name, Action::Lookup(step), vec![input], Arc::clone(&listed), Emit::Updating);
+        let mut stream = Stream::of_step(base, listed, Emit::Updating);
+        self.match_retractions(&mut stream, kept, own.len(), RetractionMatching::Lookups);
+        // otherwise each row is retracted in the end, and its retraction must find it
+        if upstream(&self.steps, base, |step| &step.inputs).any(|id| self.steps[id].forgets()) {
+            self.set_forgetting(stream.base, &stream);
+        }
+
+        let alone = Schema::new(vec![element.clone()]);
+        let scope = DFSchema::try_from(alone.clone()).map_err(from_datafusion)?;
+        let mut columns: Vec<Expr> = own.iter().enumerate().map(|(n, field)| Expr::column(field.name(), n)).collect();
+        for field in &fields[..found.len()] {
+            let value = compile(&get_field(ident(MATCH), field.name().as_str()), &scope, &alone)?;
+            columns.push(value.replace_columns(|_, _| Expr::column(MATCH, own.len()))?);
+        }
+        let stages = vec![
+            Stage { transform: Transform::Unnest { column: own.len(), numbered: false }, schema: with_last(element) },
+            Stage { transform: Transform::Project(columns), schema: Arc::clone(&rows) },
+        ];
+        Ok(Stream { stages, ..Stream::of_step(stream.base, rows, Emit::Updating) })
     }
 }
 

@@ -1,0 +1,59 @@
+//! Flink's hint `LOOKUP('table' = 'customers', 'retry-predicate' = 'lookup_miss', …)`. Only its retries change results; its other
+//! options are ignored.
+
+use super::temporal::set_retry;
+use crate::text::walk::walk_mut;
+use crate::text::{configuration, settings};
+use highwater_core::error::{Error, Result};
+use highwater_plan::LookupRetry;
+use sqlparser::ast::{Select, TableFactor, VisitorMut};
+use std::ops::ControlFlow;
+
+const HELP: &str = "write LOOKUP('table' = 'name', 'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '10s', 'max-attempts' = '3')";
+
+/// Applies the hint with these `options` to the lookup joins in `select`, which must have their markers.
+pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result<()> {
+    let option = |name: &str| options.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+    let fixed = [("retry-predicate", "lookup_miss"), ("retry-strategy", "fixed_delay")];
+    if fixed.iter().all(|(name, _)| option(name).is_none()) {
+        return Ok(());
+    }
+    let invalid = |name: &str| Error::invalid(format!("the hint LOOKUP has no valid '{name}'")).help(HELP);
+    for (name, only) in fixed {
+        option(name).filter(|value| value.eq_ignore_ascii_case(only)).ok_or_else(|| invalid(name))?;
+    }
+    let delay = option("fixed-delay").and_then(|text| settings::state_ttl(&configuration::duration(text)).ok());
+    let retry = LookupRetry {
+        attempts: option("max-attempts").and_then(|text| text.parse().ok()).ok_or_else(|| invalid("max-attempts"))?,
+        delay: delay.ok_or_else(|| invalid("fixed-delay"))?.unwrap_or_default(),
+    };
+    let table = option("table").ok_or_else(|| invalid("table"))?;
+    let mut joins = Joins { table: table.rsplit('.').next().unwrap_or(table), retry, is_found: false };
+    let _ = walk_mut(select, &mut joins);
+    if joins.is_found {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("the hint LOOKUP names '{table}', which this SELECT does not look up"))
+        .help("name a table that is joined FOR SYSTEM_TIME AS OF processing time, or its alias"))
+}
+
+struct Joins<'a> {
+    table: &'a str,
+    retry: LookupRetry,
+    is_found: bool,
+}
+
+impl VisitorMut for Joins<'_> {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        for join in select.from.iter_mut().flat_map(|table| &mut table.joins) {
+            let TableFactor::Table { name, alias, .. } = &join.relation else { continue };
+            let names = [name.0.last().and_then(|part| part.as_ident()), alias.as_ref().map(|alias| &alias.name)];
+            if names.iter().flatten().any(|name| name.value.eq_ignore_ascii_case(self.table)) {
+                self.is_found |= set_retry(join, self.retry);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}

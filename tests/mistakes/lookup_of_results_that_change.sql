@@ -1,4 +1,0 @@
-CREATE TABLE sales (id BIGINT, customer STRING, sold TIMESTAMP(3), WATERMARK FOR sold AS sold - INTERVAL '5' SECOND) WITH ('connector' = 'file', 'path' = 'sales.csv', 'format' = 'csv');
-CREATE TABLE customers (name STRING, country STRING) WITH ('connector' = 'http', 'url' = 'http://127.0.0.1:8080/customers/{name}', 'format' = 'json');
-SELECT s.n, c.country FROM (SELECT customer, count(*) AS n FROM sales GROUP BY customer) AS s
-JOIN customers FOR SYSTEM_TIME AS OF PROCTIME() AS c ON c.name = s.customer;
