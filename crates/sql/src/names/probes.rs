@@ -15,6 +15,8 @@ const NUMBER: &str = "highwater.probe";
 const REQUIRED: &str = "required";
 /// The first word of the hidden operator of [`limited`].
 const LIMITED: &str = "limited";
+/// The hidden operator of [`leftmost`].
+const LEFTMOST: &str = "leftmost";
 
 /// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
@@ -40,6 +42,11 @@ pub(crate) fn limited(name: &Ident, limit: usize, number: usize) -> ast::Expr {
 pub(crate) fn exceeded_limit(error: &DataFusionError) -> Option<usize> {
     let DataFusionError::Plan(text) = error.find_root() else { return None };
     text.strip_prefix(LIMITED)?.parse().ok()
+}
+
+/// Wraps `name` so that it resolves to the first of the columns that are called so.
+pub(crate) fn leftmost(name: &Ident) -> ast::Expr {
+    with_operator(name, LEFTMOST)
 }
 
 /// `name` as the operand of a hidden operator: its planner is the only hook that sees a resolved name.
@@ -68,6 +75,9 @@ impl ExprPlanner for WrappedNames {
             Expr::Column(column) if operator == REQUIRED && !schema.has_column_with_unqualified_name(&column.name) => {
                 let place = Diagnostic::new_error("unresolved", column.spans().first());
                 return Err(plan_datafusion_err!("unknown column '{column}'").with_diagnostic(place));
+            }
+            Expr::Column(ref column) | Expr::OuterReferenceColumn(_, ref column) if operator == LEFTMOST => {
+                schema.columns_with_unqualified_name(&column.name).into_iter().next().map_or(expr.left, Expr::Column)
             }
             Expr::OuterReferenceColumn(field, column) => {
                 let metadata = [(NUMBER.to_owned(), operator.to_owned())].into();

@@ -1,4 +1,4 @@
-//! Refuses the name of a column that `USING` has merged if a table outside that join has it, too.
+//! Refuses the name of a column that `USING` has merged as ambiguous if a table outside that join has it, too.
 //!
 //! The passes that qualify such a name see no schemas. So a copy of the query is planned, with probes that count the columns of that name.
 
@@ -12,7 +12,8 @@ use crate::text::walk::walk_mut;
 use datafusion_common::Result;
 use datafusion_expr::logical_plan::LogicalPlan;
 use sqlparser::ast::{
-    Ident, Join, JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, TableWithJoins, VisitMut, VisitorMut,
+    Ident, Join, JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins,
+    VisitMut, VisitorMut,
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -35,18 +36,26 @@ struct Merges {
     relations: usize,
     by_name: BTreeMap<String, usize>,
     natural: usize,
+    /// True if a relation is a join in parentheses, whose merges are not counted.
+    is_nested: bool,
 }
 
 impl Merges {
     fn of(from: &[TableWithJoins]) -> Self {
-        let mut merges = Merges { relations: from.len(), ..Merges::default() };
+        let mut merges = Merges::default();
+        from.iter().for_each(|table| merges.add_relation(&table.relation));
         from.iter().flat_map(|table| &table.joins).for_each(|join| merges.add(join));
         merges
     }
 
+    fn add_relation(&mut self, relation: &TableFactor) {
+        self.relations += 1;
+        self.is_nested |= matches!(relation, TableFactor::NestedJoin { .. });
+    }
+
     fn add(&mut self, join: &Join) {
         use JoinOperator as J;
-        self.relations += 1;
+        self.add_relation(&join.relation);
         let (J::Join(by)
         | J::Inner(by)
         | J::Left(by)
@@ -80,7 +89,7 @@ struct Probes(Vec<Ident>);
 impl Probes {
     /// Wraps the merged names in `tree`, except for those that may stand for one of the `selected` items.
     fn add_to(&mut self, tree: &mut impl VisitMut, merges: &Merges, selected: &[SelectItem]) {
-        if merges.by_name.is_empty() {
+        if merges.by_name.is_empty() || merges.is_nested {
             return;
         }
         replace_columns(tree, &mut |name, is_nested| {
@@ -103,7 +112,8 @@ impl VisitorMut for Probes {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for table in &mut select.from {
-            let mut so_far = Merges { relations: 1, ..Merges::default() };
+            let mut so_far = Merges::default();
+            so_far.add_relation(&table.relation);
             for join in &mut table.joins {
                 so_far.add(join);
                 self.add_to(&mut join.join_operator, &so_far, &[]);

@@ -74,6 +74,10 @@ impl Visitor for SupportCheck<'_> {
             let help = "write ON a.key = b.key, and coalesce(a.key, b.key) for the column of both";
             return unsupported(&join.relation, "this form of USING or NATURAL in a RIGHT or FULL JOIN is", help);
         }
+        let has_no_side = |join: &&Join| matches!(join.join_operator, JoinOperator::Semi(_) | JoinOperator::Anti(_));
+        if let Some(join) = select.from.iter().flat_map(|table| &table.joins).find(has_no_side) {
+            return unsupported(&join.relation, "SEMI or ANTI JOIN without a side is", "write LEFT before it");
+        }
         let asof = |join: &&Join| matches!(join.join_operator, JoinOperator::AsOf { .. });
         if let Some(join) = select.from.iter().flat_map(|table| &table.joins).find(asof) {
             if matches!(join.join_operator, JoinOperator::AsOf { constraint: JoinConstraint::On(_), .. }) {

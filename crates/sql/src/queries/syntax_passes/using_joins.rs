@@ -3,6 +3,7 @@
 //! For `*`, DataFusion keeps the one whose table's name sorts first, which after a LEFT JOIN may be NULL. It finds the name ambiguous in
 //! joins of three tables and in WHERE, where a subquery then reads the column of the query around it.
 
+use crate::names::probes::leftmost;
 use crate::text::dialect::normal;
 use crate::text::walk::{walk, walk_mut};
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -181,6 +182,10 @@ impl VisitorMut for Selects {
     type Break = ();
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        if matches!(self.scope, Scope::Select) && has_only_natural_joins(select) {
+            replace_columns(select, &mut |name, is_nested| (!is_nested).then(|| leftmost(name)));
+            self.has_changed = true;
+        }
         let tables = tables_of_merged(select);
         let scope = self.scope;
         let qualify = &mut |name: &Ident, is_nested: bool| {
@@ -199,6 +204,12 @@ impl VisitorMut for Selects {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// True if NATURAL merges all columns of `select` that have the same name.
+fn has_only_natural_joins(select: &Select) -> bool {
+    let is_natural = |join| by_names(join) == Some(&JoinConstraint::Natural);
+    matches!(&select.from[..], [table] if !table.joins.is_empty() && table.joins.iter().all(is_natural))
 }
 
 /// For each column of a USING in `select`, a table that is known to have its value.
