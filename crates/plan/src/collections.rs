@@ -18,6 +18,8 @@ pub struct CollectionInputStep {
     pub presence: PresentEpochs,
     /// Sources whose watermarks count in addition to the input's, because matching rows come from them.
     pub extra_sources: Vec<StepId>,
+    /// True if a row is retracted one epoch after it has expired, so that the windows which close in that epoch still have it.
+    pub feeds_windows: bool,
 }
 
 /// The epochs in which a row is present, relative to the one whose watermark ends its retention.

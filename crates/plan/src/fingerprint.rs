@@ -100,7 +100,10 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Transform(stages) => stages.iter().try_for_each(|part| stage(part, out)),
         Action::PreAggregate(spec) => aggregation("partial results", spec, out),
         Action::Aggregate(spec) => aggregation("results", spec, out),
-        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources }) => {
+        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources, feeds_windows }) => {
+            if *feeds_windows {
+                writeln!(out, "  before windows")?;
+            }
             writeln!(out, "  Keeping {{ ttl: {ttl:?}, there: {presence:?}, beside: {extra_sources:?} }}")
         }
         Action::EmitAtEnd => writeln!(out, "  standing"),

@@ -298,8 +298,14 @@ impl<'a> Planner<'a> {
         let carry = self.demands.of_sink(&query.table.name);
         let (places, append_only) = (query.needs_places(), self.append_only.contains(&query.table.name));
         let groups_arrive_first = query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All;
-        self.window_options =
-            WindowOptions { lateness: query.lateness, places, carry, append_only, groups_arrive_first };
+        self.window_options = WindowOptions {
+            lateness: query.lateness,
+            places,
+            carry,
+            append_only,
+            groups_arrive_first,
+            feeds_windows: false,
+        };
         let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
         self.window_options = WindowOptions::default();
         self.emits_at_end = false;

@@ -156,7 +156,11 @@ impl Planner<'_> {
         let (input_spec, behind) = match input_spec {
             Some(input_spec) => input_spec,
             None => (
-                CollectionInputStep { ttl: self.required_ttl(stream, what)?, ..CollectionInputStep::default() },
+                CollectionInputStep {
+                    ttl: self.required_ttl(stream, what)?,
+                    feeds_windows: self.window_options.feeds_windows,
+                    ..CollectionInputStep::default()
+                },
                 self.watermark_lag(stream.base),
             ),
         };

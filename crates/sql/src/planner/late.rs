@@ -37,6 +37,8 @@ pub(super) struct WindowOptions {
     pub append_only: bool,
     /// True if a group has the position of its first row, for a table that keeps the first result of each key.
     pub groups_arrive_first: bool,
+    /// True in the input of windows, if `state_ttl` retracts rows there.
+    pub feeds_windows: bool,
 }
 
 impl Planner<'_> {

@@ -101,7 +101,13 @@ impl Planner<'_> {
     /// does a query whose results must not change.
     pub(super) fn waits_for_first_row(&self, stream: &Stream, order: &[SortColumn]) -> bool {
         let expires = matches!(stream.retention, Some(Retention::For(_)));
-        (self.window_options.append_only || (self.dialect == Dialect::Flink && !expires && order.len() == 1))
+        // when a first row expires, its successor would enter a window that may have closed
+        let waits = if expires {
+            self.window_options.feeds_windows
+        } else {
+            self.dialect == Dialect::Flink && order.len() == 1
+        };
+        (self.window_options.append_only || waits)
             && !self.settings.revision().is_first()
             && stream.emit == Emit::Append
             && stream.is_ordered_by_event_time(order)

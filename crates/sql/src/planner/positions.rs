@@ -26,7 +26,7 @@ use highwater_plan::{
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A part of a pipeline that needs positions.
+/// A part of a pipeline that has to be lowered again: for positions, unless it says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Demand {
     /// A node, from its input.
@@ -39,6 +39,10 @@ pub(super) enum Demand {
     Read(String, Carry),
     /// The table with this name, from the queries that write it.
     Written(String, Carry),
+    /// The input of windows, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
+    Windowed(LogicalPlan),
+    /// A shared view in such an input.
+    WindowedView(String),
 }
 
 /// The demands for positions in a pipeline.
@@ -168,8 +172,11 @@ impl Planner<'_> {
         if self.demands.is_met(demand) { carry } else { Carry::Nothing }
     }
 
-    /// Notes that a scan of `name` needs positions, if it does.
+    /// Notes that a scan of `name` needs positions or feeds windows, if it does.
     pub(super) fn demand_from_scan(&mut self, name: &str) {
+        if self.window_options.feeds_windows {
+            self.demand(Demand::WindowedView(name.to_owned()));
+        }
         if self.window_options.carry != Carry::Nothing {
             self.demand(Demand::Read(table_of_source(name).to_owned(), self.window_options.carry));
         }

@@ -1,0 +1,34 @@
+-- Windows have their rows although the epoch that closes them also ends the rows' `state_ttl`, as in a backlog.
+
+SET 'state_ttl' = '2 min';
+CREATE TABLE t (id INT, k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND) WITH ('connector' = 'datagen');
+CREATE VIEW firsts AS SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts) = 1;
+CREATE VIEW newest AS SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
+CREATE VIEW of_first AS SELECT sum(id) AS ids FROM tumble(firsts, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;
+CREATE VIEW of_newest AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;
+CREATE VIEW by_minute AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
+
+TEST 'in one epoch';
+INSERT INTO t VALUES
+  (1, 1, TIMESTAMP '2026-01-01 10:00:00'),
+  (2, 1, TIMESTAMP '2026-01-01 10:00:05'),
+  (3, 2, TIMESTAMP '2026-01-01 10:00:30'),
+  (4, 3, TIMESTAMP '2026-01-01 10:05:00'),
+  (5, 3, TIMESTAMP '2026-01-01 10:05:01'),
+  (6, 4, TIMESTAMP '2026-01-01 10:09:00');
+END;
+ASSERT VIEW of_first IS VALUES (1), (3), (4), (6);
+ASSERT VIEW of_newest IS VALUES (2), (3), (5), (6);
+ASSERT VIEW by_minute IS VALUES (5), (5), (6);
+
+TEST 'row by row';
+INSERT INTO t VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'); TICK;
+INSERT INTO t VALUES (2, 1, TIMESTAMP '2026-01-01 10:00:05'); TICK;
+INSERT INTO t VALUES (3, 2, TIMESTAMP '2026-01-01 10:00:30'); TICK;
+INSERT INTO t VALUES (4, 3, TIMESTAMP '2026-01-01 10:05:00'); TICK;
+INSERT INTO t VALUES (5, 3, TIMESTAMP '2026-01-01 10:05:01'); TICK;
+INSERT INTO t VALUES (6, 4, TIMESTAMP '2026-01-01 10:09:00'); TICK;
+END;
+ASSERT VIEW of_first IS VALUES (1), (3), (4), (6);
+ASSERT VIEW of_newest IS VALUES (2), (3), (5), (6);
+ASSERT VIEW by_minute IS VALUES (5), (5), (6);
