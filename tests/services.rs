@@ -378,3 +378,32 @@ fn a_retraction_gets_what_was_looked_up_for_its_row() {
         }
     });
 }
+
+#[test]
+fn rows_that_differ_only_in_unread_columns_keep_their_own_matches() {
+    let requests = AtomicUsize::new(1);
+    let web = Web::start(move |_| (200, format!("{{\"size\": {}}}", requests.fetch_add(1, Ordering::SeqCst))));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let change = |op, side, id| format!("{{\"op\": \"{op}\", \"{side}\": {{\"id\": {id}, \"word\": \"a\"}}}}\n");
+    std::fs::write(&file, [change("c", "after", 1), change("c", "after", 2), change("d", "before", 2)].concat())
+        .unwrap();
+    let tables = format!(
+        "SET 'tick' = '1 rows'; SET 'inflight_epochs' = '1'; {}
+         CREATE TABLE c (id INT PRIMARY KEY NOT ENFORCED, word STRING) WITH ('connector' = 'file', 'path' = '{}', 'format' = 'debezium-json');",
+        sizes(&format!("{}/{{word}}", web.address), "").replace("word STRING", "word STRING PRIMARY KEY"),
+        file.path().display()
+    );
+    let from = "FROM c JOIN sizes /*+ OPTIONS('lookup.cache.max-rows' = '0') */ FOR SYSTEM_TIME AS OF PROCTIME() ON c.word = sizes.word";
+    let sink = MemorySink::new();
+    let connectors = Builtin::default().with_sink("out", Arc::new(sink.clone()));
+    let text = format!(
+        "{tables} CREATE TABLE out (size BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT size {from} EMIT FINAL;"
+    );
+    run_with(&text, &connectors, Shape::Threads(1)).1.unwrap();
+    assert_eq!(sorted(&sink), ["1"]);
+
+    // the key stays unique, so no step that could forget a row stands before the sink
+    let keyed = "SET 'dialect' = 'flink'; CREATE TABLE o (id INT PRIMARY KEY NOT ENFORCED, size BIGINT) WITH ('connector' = 'print');";
+    let steps = plan(&format!("{tables} {keyed} INSERT INTO o SELECT id, size {from};"), &connectors).explain_text();
+    assert!(!steps.contains("row of each key"), "{steps}");
+}

@@ -131,6 +131,8 @@ pub struct LookupStep {
     pub output: [Vec<usize>; 2],
     /// Residual condition on pairs with equal keys.
     pub condition: Option<JoinCondition>,
+    /// True if the table is looked up by its PRIMARY KEY, so that a row has one match at most.
+    pub is_unique: bool,
     /// Set if a key without rows is looked up again.
     pub retry: Option<LookupRetry>,
 }

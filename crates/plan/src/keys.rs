@@ -3,7 +3,7 @@
 use crate::expr::Expr;
 use crate::{
     Action, ChangeMode, Emit, Input, JoinKind, JoinScope, JoinStep, NetChangesStep, OutputColumn, Plan, Reduction,
-    Route, SinkStep, Stage, Step, StepId, Transform,
+    RetractionMatching, Route, SinkStep, Stage, Step, StepId, Transform,
 };
 use highwater_connector::{Changes, Sink};
 use highwater_core::error::{Error, Result};
@@ -152,6 +152,10 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
         Action::OfTouchedKeys | Action::KeptResults(_) => of_input(),
         Action::ProcessingTime | Action::MatchRetractions(_) => of_input(),
+        Action::Lookup(lookup) if lookup.is_unique => {
+            let place = |column: Option<usize>| lookup.output[0].iter().position(|own| Some(*own) == column);
+            of_input().into_iter().map(|key| key.into_iter().map(place).collect()).collect()
+        }
         // a row may lie in several windows
         Action::EmitOnClose(_) => Vec::new(),
         Action::Reduce(reduce_spec) => match reduce_spec.reduction {
@@ -172,9 +176,13 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::Transform(stages) => {
             let Some(input) = step.inputs.first() else { return Vec::new() };
             let (mut keys, mut rows) = (of_input(), &steps[input.from].schema);
-            for stage in stages {
+            let reads_matches =
+                matches!(steps[input.from].action, Action::MatchRetractions(RetractionMatching::Lookups));
+            for (number, stage) in stages.iter().enumerate() {
                 match &stage.transform {
                     Transform::Filter(_) => {}
+                    // a lookup passes keys on only if its lists have one match at most
+                    Transform::Unnest { .. } if reads_matches && number == 0 => {}
                     Transform::Project(columns) => {
                         // steps that make a key unique have normalised it
                         let copies =

@@ -15,7 +15,7 @@ pub(crate) mod include;
 pub(crate) mod json_syntax;
 pub(crate) mod namespace;
 pub(crate) mod nesting;
-mod option_hints;
+pub(crate) mod option_hints;
 pub(crate) mod parts;
 pub(crate) mod place;
 pub(crate) mod reads;

@@ -315,11 +315,11 @@ impl AsyncLookup {
             }
             self.site.counters.count_lookup_response(elapsed);
             self.pace.record_response(elapsed);
-            self.unanswered_since = None;
             let now = self.site.local.context.clock.monotonic();
             for (key, result) in keys.into_iter().zip(results) {
                 let result = Arc::new(result);
                 for waiter in self.resolve(key, &result, now) {
+                    self.unanswered_since = None;
                     on_result(waiter.batch, waiter.place, &result);
                 }
             }
@@ -329,7 +329,7 @@ impl AsyncLookup {
         Ok(())
     }
 
-    /// Fails if the run is to stop, and the table has not answered for [`STOP_TIMEOUT`] since. A drain waits.
+    /// Fails if the run is to stop, and no key has been resolved for [`STOP_TIMEOUT`] since. A drain waits.
     fn check_stop(&mut self) -> Result<()> {
         let control = &self.site.local.control;
         if self.open.is_empty() || !control.stopping() || control.draining() {

@@ -2,6 +2,7 @@
 //! options are ignored.
 
 use super::temporal::set_retry;
+use crate::text::option_hints::written_name;
 use crate::text::walk::walk_mut;
 use crate::text::{configuration, settings};
 use highwater_core::error::{Error, Result};
@@ -15,7 +16,7 @@ const HELP: &str = "write LOOKUP('table' = 'name', 'retry-predicate' = 'lookup_m
 pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result<()> {
     let option = |name: &str| options.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let fixed = [("retry-predicate", "lookup_miss"), ("retry-strategy", "fixed_delay")];
-    if fixed.iter().all(|(name, _)| option(name).is_none()) {
+    if ["retry-predicate", "retry-strategy", "fixed-delay", "max-attempts"].iter().all(|name| option(name).is_none()) {
         return Ok(());
     }
     let invalid = |name: &str| Error::invalid(format!("the hint LOOKUP has no valid '{name}'")).help(HELP);
@@ -28,10 +29,13 @@ pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result
         delay: delay.ok_or_else(|| invalid("fixed-delay"))?.unwrap_or_default(),
     };
     let table = option("table").ok_or_else(|| invalid("table"))?;
-    let mut joins = Joins { table: table.rsplit('.').next().unwrap_or(table), retry, is_found: false };
-    let _ = walk_mut(select, &mut joins);
-    if joins.is_found {
-        return Ok(());
+    for ignores_aliases in [false, true] {
+        let mut joins =
+            Joins { table: table.rsplit('.').next().unwrap_or(table), ignores_aliases, retry, is_found: false };
+        let _ = walk_mut(select, &mut joins);
+        if joins.is_found {
+            return Ok(());
+        }
     }
     Err(Error::invalid(format!("the hint LOOKUP names '{table}', which this SELECT does not look up"))
         .help("name a table that is joined FOR SYSTEM_TIME AS OF processing time, or its alias"))
@@ -39,6 +43,7 @@ pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result
 
 struct Joins<'a> {
     table: &'a str,
+    ignores_aliases: bool,
     retry: LookupRetry,
     is_found: bool,
 }
@@ -49,8 +54,11 @@ impl VisitorMut for Joins<'_> {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for join in select.from.iter_mut().flat_map(|table| &mut table.joins) {
             let TableFactor::Table { name, alias, .. } = &join.relation else { continue };
-            let names = [name.0.last().and_then(|part| part.as_ident()), alias.as_ref().map(|alias| &alias.name)];
-            if names.iter().flatten().any(|name| name.value.eq_ignore_ascii_case(self.table)) {
+            let called = match alias.as_ref().filter(|_| !self.ignores_aliases) {
+                Some(alias) => Some(alias.name.value.as_str()),
+                None => name.0.last().and_then(|part| part.as_ident()).map(|name| written_name(&name.value)),
+            };
+            if called.is_some_and(|called| called.eq_ignore_ascii_case(self.table)) {
                 self.is_found |= set_retry(join, self.retry);
             }
         }

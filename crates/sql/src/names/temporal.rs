@@ -11,6 +11,7 @@ use super::tables::{TableDef, ViewDef};
 use super::{clock, processing_time};
 use crate::text::calls::{function_call, unnamed};
 use crate::text::dialect::normal;
+use crate::text::option_hints::written_name;
 use crate::text::tokens::{ASOF_LEFT, ASOF_ON, SYSTEM_TIME};
 use crate::text::walk::walk_mut;
 use arrow::datatypes::DataType;
@@ -292,8 +293,9 @@ impl VisitorMut for Joins<'_> {
                 | JoinOperator::Left(JoinConstraint::On(on))
                 | JoinOperator::LeftOuter(JoinConstraint::On(on)) => {
                     if let Some(time) = system_time(&join.relation).cloned()
-                        && let TableFactor::Table { args, .. } = &mut join.relation
+                        && let TableFactor::Table { args, name, alias, .. } = &mut join.relation
                     {
+                        *alias = alias.take().or_else(|| alias_of_hinted(name));
                         *args = None;
                         *on = also(
                             on.clone(),
@@ -419,4 +421,12 @@ fn marker_call(name: &str, value: ast::Expr) -> ast::Expr {
 /// True if `plan` is such a join.
 pub(crate) fn is_temporal(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<TemporalJoin>())
+}
+
+/// The original name, as an alias, of a table that the hint OPTIONS has renamed. That rewrite cannot add one before FOR SYSTEM_TIME.
+fn alias_of_hinted(table: &ObjectName) -> Option<ast::TableAlias> {
+    let own =
+        table.0.last()?.as_ident().filter(|own| own.quote_style.is_some() && written_name(&own.value) != own.value)?;
+    let name = Ident { value: written_name(&own.value).to_owned(), ..own.clone() };
+    Some(ast::TableAlias { explicit: true, name, columns: Vec::new(), at: None })
 }

@@ -1,6 +1,7 @@
 //! Lowers `JOIN … FOR SYSTEM_TIME AS OF PROCTIME()` to a step that looks keys up in an external table.
 
 use super::join::condition;
+use super::positions::Demand;
 use super::rank::place_of;
 use super::stream::{Place, Role, Stream};
 use super::temporal::{equal, unfiltered, without_casts};
@@ -11,9 +12,9 @@ use crate::names::tables::{ColumnDef, TableDef, TableRead};
 use crate::names::temporal::{Newest, TemporalJoin};
 use arrow::datatypes::{Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion_common::DFSchema;
-use datafusion_expr::logical_plan::{LogicalPlan, TableScan};
+use datafusion_expr::logical_plan::{Extension, LogicalPlan, TableScan};
 use datafusion_expr::utils::conjunction;
-use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast, ident};
+use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast, ident, when};
 use datafusion_functions::core::expr_fn::get_field;
 use highwater_connector::{self as connector, Lookup};
 use highwater_core::error::{Error, Result};
@@ -32,6 +33,8 @@ const MATCH: &str = "match";
 pub(super) struct LookupTable {
     connector: String,
     lookup: Arc<dyn Lookup>,
+    /// See [`LookupStep::is_unique`].
+    is_unique: bool,
     /// For each column of the table: its index in a lookup result, if some query needs it.
     columns: Vec<Option<usize>>,
 }
@@ -78,7 +81,11 @@ impl Planner<'_> {
         let lookup = self.connectors.lookup(definition, &physical)?;
         let given = lookup.schema();
         let columns = table.schema.fields().iter().map(|field| given.index_of(field.name()).ok()).collect();
-        let outside = LookupTable { connector: connector_name(definition).to_owned(), lookup, columns };
+        let is_looked_up = |column: &usize| {
+            lookup.key().iter().any(|key| given.field(*key).name() == definition.schema.field(*column).name())
+        };
+        let is_unique = !definition.primary_key.is_empty() && definition.primary_key.iter().all(is_looked_up);
+        let outside = LookupTable { connector: connector_name(definition).to_owned(), lookup, is_unique, columns };
         self.lookup_tables.insert(table.name.clone(), outside);
         Ok(())
     }
@@ -114,7 +121,12 @@ impl Planner<'_> {
             }
             return self.join_present(join, keep, emit_final);
         };
-        let mut left = self.lower(&join.left, emit_final)?;
+        let node = LogicalPlan::Extension(Extension { node: Arc::new(join.clone()) });
+        let mut left = self.lower_input(&node, &join.left, emit_final)?;
+        if left.emit == Emit::Updating {
+            // positions tell apart the rows, and the versions of a row, that are equal in the columns which the query reads
+            self.demand(Demand::Node(node));
+        }
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
         }
@@ -129,8 +141,11 @@ impl Planner<'_> {
         results.columns = columns.iter().map(known).collect::<Result<_>>()?;
 
         let (mut pairs, mut rest) = equal(join);
-        let values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
+        let mut values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
         rest.extend(pairs.into_iter().map(|(_, part)| part));
+        if join.retry.is_some() {
+            skip_excluded_rows(&mut values, &rest, join.left.schema())?;
+        }
         rest.extend(kept);
         let keys = self.with_keys(&mut left, &values.iter().collect::<Vec<_>>(), join.left.schema())?;
         let streams = [left, results];
@@ -151,6 +166,7 @@ impl Planner<'_> {
                 keys,
                 output,
                 condition,
+                is_unique: outside.is_unique,
                 retry: join.retry,
             },
         )?;
@@ -265,6 +281,15 @@ fn key_values(
         });
     }
     Ok(values)
+}
+
+/// Makes the `key` NULL for the rows that fail those `conditions` which read only the `left` side, so that these wait for no retries.
+fn skip_excluded_rows(key: &mut [Logical], conditions: &[Logical], left: &DFSchema) -> Result<()> {
+    let reads_left = |condition: &&Logical| condition.column_refs().iter().all(|column| left.has_column(column));
+    if let (Some(guard), Some(value)) = (conjunction(conditions.iter().filter(reads_left).cloned()), key.first_mut()) {
+        *value = when(guard, value.clone()).end().map_err(from_datafusion)?;
+    }
+    Ok(())
 }
 
 /// The table that `plan` scans, and the table's column for each column of `plan`. None if it does anything but choose columns.

@@ -9,6 +9,14 @@ use sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 use std::collections::BTreeMap;
 
+/// A hint's table is named by the original name, this infix and a number: `orders_hint1`.
+const INFIX: &str = "_hint";
+
+/// `table` without the suffix that a hint has added.
+pub(crate) fn written_name(table: &str) -> &str {
+    table.rsplit_once(INFIX).filter(|(_, number)| number.parse::<usize>().is_ok()).map_or(table, |(name, _)| name)
+}
+
 /// Counts the hints of a text by their table, to name the tables that they declare.
 #[derive(Default)]
 pub(super) struct OptionHints(BTreeMap<String, usize>);
@@ -25,7 +33,7 @@ impl OptionHints {
                 let (table, name, span) = (table.clone(), name.value.to_lowercase(), hint.span);
                 let count = self.0.entry(name.clone()).or_default();
                 *count += 1;
-                let own = TokenWithSpan::new(Token::make_word(&format!("{name}_hint{count}"), Some('"')), table.span);
+                let own = TokenWithSpan::new(Token::make_word(&format!("{name}{INFIX}{count}"), Some('"')), table.span);
                 let keyword = |word: &str| TokenWithSpan::new(Token::make_keyword(word), span);
                 let head = [keyword("CREATE"), keyword("TABLE"), own.clone(), keyword("WITH")];
                 declarations.push(head.into_iter().chain(options).chain([keyword("LIKE"), table.clone()]).collect());
