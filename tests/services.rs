@@ -407,3 +407,14 @@ fn rows_that_differ_only_in_unread_columns_keep_their_own_matches() {
     let steps = plan(&format!("{tables} {keyed} INSERT INTO o SELECT id, size {from};"), &connectors).explain_text();
     assert!(!steps.contains("row of each key"), "{steps}");
 }
+
+#[test]
+fn a_part_of_the_key_may_be_a_constant() {
+    let (web, table, sink) = (Web::start(answer), words(&["now"]), MemorySink::new());
+    let sizes = sizes(&format!("{}/{{kind}}/{{word}}", web.address), "").replace("(word", "(kind STRING, word");
+    let connectors = Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(sink.clone()));
+    run_with(&pipeline(&table, &sizes, &format!("{JOIN} AND 'sizes' = s.kind")), &connectors, Shape::Threads(1))
+        .1
+        .unwrap();
+    assert_eq!(sorted(&sink), expected([row!("now".to_owned(), 1_i64, 3_i64)]));
+}

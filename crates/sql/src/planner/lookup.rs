@@ -14,7 +14,7 @@ use arrow::datatypes::{Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion_common::DFSchema;
 use datafusion_expr::logical_plan::{Extension, LogicalPlan, TableScan};
 use datafusion_expr::utils::conjunction;
-use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast, ident, when};
+use datafusion_expr::{BinaryExpr, Expr as Logical, ExprSchemable, Operator, TryCast, ident, when};
 use datafusion_functions::core::expr_fn::get_field;
 use highwater_connector::{self as connector, Lookup};
 use highwater_core::error::{Error, Result};
@@ -141,7 +141,7 @@ impl Planner<'_> {
         results.columns = columns.iter().map(known).collect::<Result<_>>()?;
 
         let (mut pairs, mut rest) = equal(join);
-        let mut values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
+        let mut values = key_values(&mut pairs, &rest, join, &right, &results, name, outside.lookup.key())?;
         rest.extend(pairs.into_iter().map(|(_, part)| part));
         if join.retry.is_some() {
             skip_excluded_rows(&mut values, &rest, join.left.schema())?;
@@ -230,7 +230,7 @@ impl Planner<'_> {
         let base = self.step(name, Action::Lookup(step), vec![input], Arc::clone(&listed), Emit::Updating);
         let mut stream = Stream::of_step(base, listed, Emit::Updating);
         self.match_retractions(&mut stream, kept, own.len(), RetractionMatching::Lookups);
-        // otherwise each row is retracted in the end, and its retraction must find it
+        // only rows that expire upstream are never retracted; expiring others would drop their deletions
         if upstream(&self.steps, base, |step| &step.inputs).any(|id| self.steps[id].forgets()) {
             self.set_forgetting(stream.base, &stream);
         }
@@ -251,9 +251,10 @@ impl Planner<'_> {
 }
 
 /// The values of the left side by which table `name` is looked up, one for each column of its `key`. Takes them out of `pairs`, which the
-/// condition of `join` equates. `results` has the columns of `right`.
+/// condition of `join` equates, or finds a constant in the `rest` of it. `results` has the columns of `right`.
 fn key_values(
     pairs: &mut Vec<([Logical; 2], Logical)>,
+    rest: &[Logical],
     join: &TemporalJoin,
     right: &LogicalPlan,
     results: &Stream,
@@ -264,14 +265,19 @@ fn key_values(
     for &key in key {
         let is_key =
             |expr: &Logical| results.column_place(without_casts(expr), right.schema()) == Some(Place::Row(key));
-        let Some(at) = pairs.iter().position(|([_, expr], _)| is_key(expr)) else {
+        let constant = |part: &Logical| {
+            let Logical::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = part else { return None };
+            // the optimiser has moved literals to the right
+            (is_key(left) && right.as_literal().is_some()).then(|| right.as_ref().clone())
+        };
+        let paired = pairs.extract_if(.., |([_, expr], _)| is_key(expr)).next().map(|([value, _], _)| value);
+        let Some(value) = paired.or_else(|| rest.iter().find_map(constant)) else {
             let key = results.rows.field(key).name();
             return Err(Error::invalid(format!(
                 "the join condition has no equality on '{key}', a lookup key of '{name}'"
             ))
             .help(format!("write ON … = {key}; other conditions may follow")));
         };
-        let ([value, _], _) = pairs.remove(at);
         let wanted = results.rows.field(key).data_type();
         let own = value.get_type(join.left.schema()).map_err(from_datafusion)?;
         // a value that does not fit the key's type is NULL, and finds nothing
@@ -283,7 +289,7 @@ fn key_values(
     Ok(values)
 }
 
-/// Makes the `key` NULL for the rows that fail those `conditions` which read only the `left` side, so that these wait for no retries.
+/// Pre-filters by the `conditions` on the `left` side alone: a row that fails them gets a NULL `key`, and so is not looked up or retried.
 fn skip_excluded_rows(key: &mut [Logical], conditions: &[Logical], left: &DFSchema) -> Result<()> {
     let reads_left = |condition: &&Logical| condition.column_refs().iter().all(|column| left.has_column(column));
     if let (Some(guard), Some(value)) = (conjunction(conditions.iter().filter(reads_left).cloned()), key.first_mut()) {
