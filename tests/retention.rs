@@ -493,3 +493,17 @@ fn first_rows_that_lose_their_place_with_an_update_are_warned_of() {
     assert!(warnings("c").contains("takes an updated row for a new one"));
     assert_eq!(warnings("a"), "");
 }
+
+#[test]
+fn windows_over_expiring_rankings_are_warned_of_or_refused() {
+    let planned = |ttl: &str, other_reader: &str| {
+        plan(&format!(
+            "SET 'state_ttl' = '{ttl}'; {} CREATE VIEW best AS SELECT v, ts FROM a ORDER BY v LIMIT 3; {other_reader}
+             SELECT sum(v) FROM tumble(best, ts, INTERVAL '10' MINUTE) GROUP BY window_start, window_end;",
+            tables("")
+        ))
+    };
+    assert!(planned("1 min", "").unwrap().warnings.concat().contains("longer than a window"));
+    assert!(planned("1 h", "").unwrap().warnings.concat().contains("in a backlog"));
+    assert!(planned("1 h", "SELECT v FROM best;").is_err_and(|error| error.to_string().contains("shared view")));
+}

@@ -14,6 +14,7 @@ mod distinct;
 mod earliest;
 mod emit;
 mod empty_result;
+mod expiring_windows;
 mod expression_errors;
 mod external;
 mod extremes;

@@ -43,7 +43,7 @@ impl Planner<'_> {
         let numbered = calls.len() == 1 && first.fun.name() == "row_number" && first.params.filter.is_none();
         // without a limit, append-only row numbers come from the step of other window functions
         let waits =
-            self.window_options.append_only && limit.is_none() && stream.is_ordered_by_event_time(&written_order);
+            self.needs_final_results(&stream) && limit.is_none() && stream.is_ordered_by_event_time(&written_order);
         let numbered = numbered && !waits;
         let ties = match limit {
             Some(1) if numbered => Some(Ties::Deduplication),

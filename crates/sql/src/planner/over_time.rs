@@ -31,7 +31,7 @@ impl Planner<'_> {
         compiled: &[OverCall],
     ) -> Option<Past> {
         // results that are kept up to date need all rows
-        let waits = self.dialect == Dialect::Flink || self.window_options.append_only || self.lacks_bound(stream);
+        let waits = self.dialect == Dialect::Flink || self.needs_final_results(stream) || self.lacks_bound(stream);
         if !waits || stream.emit == Emit::Updating || !stream.is_ordered_by_event_time(order) {
             return None;
         }
@@ -101,16 +101,15 @@ impl Planner<'_> {
     /// does a query whose results must not change.
     pub(super) fn waits_for_first_row(&self, stream: &Stream, order: &[SortColumn]) -> bool {
         let expires = matches!(stream.retention, Some(Retention::For(_)));
-        // when a first row expires, its successor would enter a window that may have closed
-        let waits = if expires {
-            self.window_options.feeds_windows
-        } else {
-            self.dialect == Dialect::Flink && order.len() == 1
-        };
-        (self.window_options.append_only || waits)
+        (self.needs_final_results(stream) || (self.dialect == Dialect::Flink && !expires && order.len() == 1))
             && !self.settings.revision().is_first()
             && stream.emit == Emit::Append
             && stream.is_ordered_by_event_time(order)
+    }
+
+    /// True if results over `stream` should be append-only: their table needs that, or expiry would change them under open windows.
+    pub(super) fn needs_final_results(&self, stream: &Stream) -> bool {
+        self.window_options.append_only || (self.window_options.feeds_windows && Planner::ttl(stream).is_some())
     }
 
     /// True if a step that keeps all rows of `stream` would be refused: they do not end, and no setting bounds them or allows that.

@@ -26,7 +26,7 @@ use highwater_plan::{
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A part of a pipeline that has to be lowered again: for positions, unless it says otherwise.
+/// A part of a pipeline that has to be lowered again. All but [`Demand::Windowed`] ask for positions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Demand {
     /// A node, from its input.
@@ -41,8 +41,6 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The input of windows, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
     Windowed(LogicalPlan),
-    /// A shared view in such an input.
-    WindowedView(String),
 }
 
 /// The demands for positions in a pipeline.
@@ -172,11 +170,8 @@ impl Planner<'_> {
         if self.demands.is_met(demand) { carry } else { Carry::Nothing }
     }
 
-    /// Notes that a scan of `name` needs positions or feeds windows, if it does.
+    /// Notes that a scan of `name` needs positions, if it does.
     pub(super) fn demand_from_scan(&mut self, name: &str) {
-        if self.window_options.feeds_windows {
-            self.demand(Demand::WindowedView(name.to_owned()));
-        }
         if self.window_options.carry != Carry::Nothing {
             self.demand(Demand::Read(table_of_source(name).to_owned(), self.window_options.carry));
         }

@@ -4,7 +4,6 @@
 //! that retracts its rows. Flink's time to live needs no column, and holds for every step whose rows have no retention of their own.
 
 use super::Planner;
-use super::positions::Demand;
 use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use crate::names::compile::compile;
@@ -178,21 +177,6 @@ impl Planner<'_> {
             }
             _ => Ok(Stream { retention: Some(retention), ..self.lower(plan, emit_final)? }),
         }
-    }
-
-    /// Lowers the `input` of windows. In a backlog one epoch may both close a window and expire its rows, which must not empty it.
-    pub(super) fn lower_input_of_windows(&mut self, input: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let (demand, outer) = (Demand::Windowed(input.clone()), self.window_options.feeds_windows);
-        self.window_options.feeds_windows |= self.demands.is_met(&demand);
-        let stream = self.lower(input, emit_final);
-        self.window_options.feeds_windows = outer;
-        let stream = stream?;
-        let expires =
-            upstream(&self.steps, stream.base, |step| &step.inputs).any(|id| self.steps[id].retracts_expired_rows());
-        if expires && stream.emit == Emit::Updating && self.settings.revision() >= Revision::Third {
-            self.demand(demand);
-        }
-        Ok(stream)
     }
 
     /// The union of `streams`, in which each row keeps its time to live.

@@ -1,7 +1,7 @@
 //! Reads tables and shared views.
 
 use super::dead_letters::DeadLetters;
-use super::positions::{Carry, Demand};
+use super::positions::Carry;
 use super::stream::{PLACE_COLUMN, Place, PositionOf, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, Reader, changes, connector_name};
@@ -207,7 +207,6 @@ impl Planner<'_> {
     ) -> Result<()> {
         self.error_location = None;
         self.window_options.append_only = self.append_only.contains(name);
-        self.window_options.feeds_windows = self.demands.is_met(&Demand::WindowedView(name.to_owned()));
         let first = self.steps.len();
         for emit_final in final_modes {
             self.emits_at_end = *emit_final;

@@ -35,7 +35,7 @@ impl WindowTraits {
 
 impl Planner<'_> {
     pub(super) fn assign(&mut self, assign: &WindowAssign, emit_final: bool) -> Result<Stream> {
-        let mut stream = self.lower_input_of_windows(&assign.input, emit_final)?;
+        let mut stream = self.lower_input_of_windows(assign, emit_final)?;
         let column = assign.input.schema().maybe_index_of_column(&assign.time);
         let column = column.ok_or_else(|| Error::internal(format!("no column {}", assign.time)))?;
         let updating = stream.emit == Emit::Updating;
