@@ -16,7 +16,7 @@ use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, lit};
 use datafusion_functions::expr_fn::concat_ws;
-use highwater_connector::{self as connector, Changes};
+use highwater_connector::{self as connector, Changes, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
@@ -26,16 +26,16 @@ use highwater_plan::{
 use std::sync::Arc;
 
 impl Planner<'_> {
-    /// Adds the steps that leave `table`, whose sink takes `changes`, with the right row of each key. `stream` has no pending stages.
+    /// Adds the steps that leave `table`, which `sink` writes, with the right row of each key. `stream` has no pending stages.
     /// True if its rows are partitioned by the key afterwards, and in order.
     pub(super) fn order_rows_of_keys(
         &mut self,
         stream: &mut Stream,
         table: &connector::Table,
-        changes: Changes,
+        sink: &dyn Sink,
         on_conflict: Option<OnConflict>,
     ) -> Result<bool> {
-        let key = &table.primary_key;
+        let (key, changes) = (&table.primary_key, sink.changes());
         if changes != Changes::AppendOnly || on_conflict.is_some() {
             self.replace_by_keys(stream, key)?;
             self.materialize(stream)?;
@@ -43,9 +43,9 @@ impl Planner<'_> {
         let is_keyed = !key.is_empty()
             && match changes {
                 Changes::Upsert | Changes::Keyed | Changes::Paired => true,
-                // in the default dialect `print` shows all changes, also those of several rows with one key
+                // in the default dialect `print` shows all changes, also of conflicting rows, and `blackhole` needs no order
                 Changes::All => {
-                    (self.dialect == Dialect::Flink || stream.emit != Emit::Updating)
+                    (self.dialect == Dialect::Flink || (sink.single() && stream.emit != Emit::Updating))
                         && self.settings.revision() >= Revision::Third
                 }
                 Changes::AppendOnly => false,

@@ -35,7 +35,7 @@ impl Planner<'_> {
             return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")
                 .help("write the same clause in each: it applies to the rows of all of them"));
         }
-        let sorted = self.order_rows_of_keys(&mut stream, &table, sink.changes(), on_conflict.first().copied())?;
+        let sorted = self.order_rows_of_keys(&mut stream, &table, sink.as_ref(), on_conflict.first().copied())?;
         self.project_to(&mut stream, &columns)?;
         self.materialize(&mut stream)?;
         let keyed = updating || matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
