@@ -336,7 +336,8 @@ fn odd_queries_are_refused_or_answered() {
         let theirs = UNSORTED.iter().fold(theirs, |query, (comment, text)| query.replace(comment, text));
         let first = if last { rows.epochs() - 1 } else { 0 };
         for epoch in first..rows.epochs() {
-            let found = if last { sums.last().unwrap() } else { &sums[epoch] };
+            // a run ends early if the optimiser has removed the scans of its tables
+            let found = sums.get(epoch).filter(|_| !last).or(sums.last()).unwrap();
             let expected = match asked(&rows, (epoch + 1) * rows.tick, &theirs) {
                 Ok(expected) => expected,
                 Err(error) => {
@@ -347,6 +348,9 @@ fn odd_queries_are_refused_or_answered() {
                 }
             };
             assert_eq!(*found, expected, "epoch {epoch}, {} rows an epoch: {query}", rows.tick);
+        }
+        if shows {
+            println!("answered in {} epochs:\n    {query}", sums.len());
         }
         answered.fetch_add(1, Ordering::Relaxed);
     });
