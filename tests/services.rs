@@ -343,7 +343,7 @@ fn the_hint_retries_a_key_that_has_no_row() {
     );
 }
 
-/// The service never gives the same answer twice, so a retraction that was looked up would leave its row behind.
+/// Each response differs, so a retraction matches its insertion only if it reuses the stored lookup result.
 #[test]
 fn a_retraction_gets_what_was_looked_up_for_its_row() {
     let requests = AtomicUsize::new(0);

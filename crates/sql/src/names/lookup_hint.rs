@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 const HELP: &str = "write LOOKUP('table' = 'name', 'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '10s', 'max-attempts' = '3')";
 
-/// Applies the hint with these `options` to the lookup joins in `select`, which must have their markers.
+/// Sets the retry strategy in `options` on the lookup joins of the hinted table. Must run after `mark_temporal_joins`.
 pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result<()> {
     let option = |name: &str| options.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let fixed = [("retry-predicate", "lookup_miss"), ("retry-strategy", "fixed_delay")];
@@ -38,7 +38,7 @@ pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result
         }
     }
     Err(Error::invalid(format!("the hint LOOKUP names '{table}', which this SELECT does not look up"))
-        .help("name a table that is joined FOR SYSTEM_TIME AS OF processing time, or its alias"))
+        .help("set 'table' to the name or alias of the table in JOIN … FOR SYSTEM_TIME AS OF PROCTIME()"))
 }
 
 struct Joins<'a> {

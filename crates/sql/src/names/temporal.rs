@@ -423,7 +423,7 @@ pub(crate) fn is_temporal(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<TemporalJoin>())
 }
 
-/// The original name, as an alias, of a table that the hint OPTIONS has renamed. That rewrite cannot add one before FOR SYSTEM_TIME.
+/// The alias `orders` for `orders_hint1`, the copy that an OPTIONS hint declares, so that `orders.id` still resolves in a temporal join.
 fn alias_of_hinted(table: &ObjectName) -> Option<ast::TableAlias> {
     let own =
         table.0.last()?.as_ident().filter(|own| own.quote_style.is_some() && written_name(&own.value) != own.value)?;

@@ -55,7 +55,7 @@ impl Planner<'_> {
             let time = Some(order[0].column);
             return Ok(self.earliest(stream, name, EarliestStep { time, ..EarliestStep::new(keys, order, 1) }));
         }
-        // under `state_ttl` any duplicate may become a first row, so all rows have to wait
+        // under `state_ttl` a duplicate is emitted if its key has expired by its event time, so all rows are sorted first
         let (fields, sorting) = (stream.rows.fields().to_vec(), (keys.clone(), order.clone(), Vec::new()));
         let sorted = self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &fields)?;
         self.deduplicate(sorted, name, EarliestStep::new(keys, order, 1))
@@ -72,7 +72,7 @@ impl Planner<'_> {
         let name = named_by("first row".to_owned(), &spec.keys, &stream);
         let mut first = self.deduplicate(stream, name, spec)?;
         first.columns.pop();
-        // a later step could apply the time to live only by retracting
+        // the time to live is not propagated: downstream it would cause retractions
         Ok(Stream { retention: None, ..first })
     }
 

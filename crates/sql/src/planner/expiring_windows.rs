@@ -39,8 +39,8 @@ impl Planner<'_> {
 /// The remaining risk of `windows` over the rows that `step` expires. An error if it is shared with readers that need them to expire on time.
 fn warning_for(step: &Step, windows: &WindowKind) -> Result<String> {
     let Action::CollectionInput(CollectionInputStep { ttl: Some(ttl), feeds_windows: true, .. }) = step.action else {
-        return Err(Error::invalid("windows over a shared view whose rows 'state_ttl' retracts are not supported")
-            .help("declare the view once more under another name, for these windows alone"));
+        return Err(Error::invalid("this window reads a shared view (one that is read more than once) whose rows expire by 'state_ttl', which is not supported")
+            .help("copy its CREATE VIEW under a new name, and let only this window read the copy"));
     };
     let risk = match windows {
         WindowKind::Fixed(windows) if windows.size >= ttl.keep => {

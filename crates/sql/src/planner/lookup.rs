@@ -267,7 +267,7 @@ fn key_values(
             |expr: &Logical| results.column_place(without_casts(expr), right.schema()) == Some(Place::Row(key));
         let constant = |part: &Logical| {
             let Logical::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = part else { return None };
-            // the optimiser has moved literals to the right
+            // DataFusion's simplifier canonicalises `literal = column` to `column = literal`
             (is_key(left) && right.as_literal().is_some()).then(|| right.as_ref().clone())
         };
         let paired = pairs.extract_if(.., |([_, expr], _)| is_key(expr)).next().map(|([value, _], _)| value);

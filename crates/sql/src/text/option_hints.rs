@@ -9,7 +9,7 @@ use sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 use std::collections::BTreeMap;
 
-/// A hint's table is named by the original name, this infix and a number: `orders_hint1`.
+/// The infix in the generated name of a table's copy, as in `orders_hint1`.
 const INFIX: &str = "_hint";
 
 /// `table` without the suffix that a hint has added.

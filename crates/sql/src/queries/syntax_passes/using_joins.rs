@@ -206,7 +206,7 @@ impl VisitorMut for Selects {
     }
 }
 
-/// True if NATURAL merges all columns of `select` that have the same name.
+/// True if FROM is one chain of inner or left NATURAL joins, in which no column name is ambiguous.
 fn has_only_natural_joins(select: &Select) -> bool {
     let is_natural = |join| by_names(join) == Some(&JoinConstraint::Natural);
     matches!(&select.from[..], [table] if !table.joins.is_empty() && table.joins.iter().all(is_natural))
