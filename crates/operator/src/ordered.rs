@@ -12,6 +12,7 @@ pub mod rank;
 mod ranking_state;
 pub mod sort;
 pub mod top;
+pub mod top_within_ttl;
 pub mod updating_over;
 pub mod updating_rank;
 pub mod updating_top;

@@ -72,7 +72,9 @@ impl Plan {
                 Reduction::First { order, limit, .. } => first_clause(&reduce.keys, order, *limit, input(0)),
                 Reduction::Over { order, .. } => format!("OVER ({})", window(&reduce.keys, order, input(0))),
             },
-            Action::Top(top) => first_clause(&top.keys, &top.order, Some(top.limit), schema),
+            Action::Top(top) | Action::TopWithinTtl(top, _) => {
+                first_clause(&top.keys, &top.order, Some(top.limit), schema)
+            }
             Action::Earliest(first) => first_clause(&first.keys, &first.order, Some(first.limit), schema),
             Action::Rank(rank) => first_clause(&rank.keys, &rank.order, rank.limit, schema) + " in each window",
             Action::OverTime(over) => format!("OVER ({})", window(&over.keys, &over.order, schema)),

@@ -4,7 +4,7 @@
 
 use crate::expr::{Expr, OverCall};
 use crate::upstream::{stateless_inputs, upstream};
-use crate::{Action, Aggregation, SortColumn, Stage, Step, StepId, Transform};
+use crate::{Action, Aggregation, SortColumn, Stage, Step, StepId, TopStep, Transform};
 use highwater_core::time::Micros;
 use std::sync::Arc;
 
@@ -69,6 +69,12 @@ impl ReduceStep {
             Reduction::Aggregate(_) => &[],
             Reduction::First { order, .. } | Reduction::Over { order, .. } => order,
         }
+    }
+
+    /// The reduction as a Top-N, if it is one.
+    pub fn as_top(&self) -> Option<TopStep> {
+        let Reduction::First { ref order, skip, limit: Some(limit), numbered } = self.reduction else { return None };
+        Some(TopStep { keys: self.keys.clone(), order: order.clone(), skip, limit, numbered })
     }
 
     /// Number of rows of a key that it needs, the first in that order. None: all.

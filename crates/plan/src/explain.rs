@@ -164,7 +164,9 @@ impl Plan {
                 vec![format!("rows {} by {}", describe_sessions(sessions.gap), step.schema.field(sessions.time).name())]
             }
             Action::Rank(ranking) => ranking_text(ranking, &step.schema),
-            Action::Top(top) => first_text(&top.keys, &top.order, top.skip, Some(top.limit), &step.schema),
+            Action::Top(top) | Action::TopWithinTtl(top, _) => {
+                first_text(&top.keys, &top.order, top.skip, Some(top.limit), &step.schema)
+            }
             Action::Earliest(earliest) => {
                 first_text(&earliest.keys, &earliest.order, 0, Some(earliest.limit), &step.schema)
             }
@@ -309,6 +311,7 @@ impl Plan {
                 (false, 1) => "by keys, 1 row of each".into(),
                 (false, kept) => format!("by keys, {kept} rows of each"),
             },
+            Action::TopWithinTtl(..) => "all rows".into(),
             Action::Earliest(earliest) if earliest.time.is_some() => format!("by keys, and {}", self.window_bound(id)),
             Action::Earliest(earliest) if earliest.keys.is_empty() => "a count of rows".into(),
             Action::Earliest(_) => "by keys, a count of rows for each".into(),
@@ -588,7 +591,7 @@ fn kind(action: &Action) -> &'static str {
         Action::Match(_) => "match",
         Action::AssignSessions(_) => "sessions",
         Action::Rank(_) => "rank",
-        Action::Top(_) => "top",
+        Action::Top(_) | Action::TopWithinTtl(..) => "top",
         Action::Earliest(_) => "earliest",
         Action::OverTime(_) => "over",
         Action::Sort(_) => "sort",

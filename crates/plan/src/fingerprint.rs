@@ -5,7 +5,7 @@
 
 use crate::{
     Action, Aggregation, CollectionInputStep, EarliestStep, ExpressionErrors, KeyedStep, NetChangesStep, OverTimeStep,
-    Past, Plan, Reduction, Settings, Stage, Step, TopStep, Transform,
+    Past, Plan, Reduction, Settings, Stage, Step, TopStep, Transform, Ttl,
 };
 use highwater_connector::Gives;
 use std::fmt::{self, Write};
@@ -146,6 +146,10 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Match(spec) => writeln!(out, "  {spec:#}"),
         Action::AssignSessions(sessions) => writeln!(out, "  {sessions:?}"),
         Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),
+        Action::TopWithinTtl(top, Ttl { time, keep, .. }) => {
+            let TopStep { keys, order, skip, limit, numbered } = top.as_ref();
+            writeln!(out, "  top {limit} after {skip} by {keys:?} {order:?} {numbered}, within {keep} of {time}")
+        }
         Action::Top(top) => {
             let TopStep { keys, order, skip, limit, numbered } = top.as_ref();
             writeln!(

@@ -238,6 +238,7 @@ pub(crate) fn has_state(action: &Action) -> bool {
         | Action::Rank(_)
         | Action::Match(_)
         | Action::Top(_)
+        | Action::TopWithinTtl(..)
         | Action::Earliest(_)
         | Action::OverTime(_)
         | Action::CurrentWatermark

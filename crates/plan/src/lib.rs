@@ -314,6 +314,8 @@ pub enum Action {
     Match(Arc<Matching>),
     /// Keeps the first rows of each key over the whole input, which is partitioned by key and never retracts.
     Top(Arc<TopStep>),
+    /// As [`Action::Top`], but only rows that are less than the time to live apart compete. Expiry retracts nothing.
+    TopWithinTtl(Arc<TopStep>, Ttl),
     /// Passes on the rows of each key that arrive first. The input is partitioned by key and never retracts.
     Earliest(Arc<EarliestStep>),
     /// Window functions in the order of event time. The input is partitioned by key and never retracts.

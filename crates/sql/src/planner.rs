@@ -438,7 +438,7 @@ impl<'a> Planner<'a> {
                 }
                 Ok(stream)
             }
-            LogicalPlan::Join(join) => self.join(join, emit_final),
+            LogicalPlan::Join(join) => self.feeding_windows(false, |planner| planner.join(join, emit_final)),
             LogicalPlan::Window(window) => self.rank(window, None, emit_final),
             LogicalPlan::Filter(filter) => {
                 if let Some(stream) = self.first_rows(filter, emit_final)? {

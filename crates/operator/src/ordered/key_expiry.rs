@@ -1,6 +1,6 @@
 //! The event times at which the keys of a [deduplication](super::earliest) expire under `state_ttl`.
 
-use crate::rows::waiting::without_late_rows;
+use crate::rows::waiting::without_expired_rows;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::time::{Micros, Watermark};
@@ -24,7 +24,7 @@ impl KeyExpiry {
 
     /// The `rows` that have not expired before their arrival, and the number of the others.
     pub fn admit(&self, rows: &Batch) -> Result<(Batch, u64)> {
-        without_late_rows(rows, Watermark::at(self.mark.saturating_sub(self.ttl.admit - 1)), self.ttl.time)
+        without_expired_rows(rows, self.mark, self.ttl)
     }
 
     /// Restarts the time to live of `key` if it has expired for a row at `time`. True if it has.

@@ -15,7 +15,7 @@ use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{ReduceStep, Reduction, TopStep};
+use highwater_plan::{ReduceStep, TopStep};
 use std::ops::Range;
 
 /// The Top-N operator for an input with retractions.
@@ -30,10 +30,7 @@ pub struct UpdatingTop {
 impl UpdatingTop {
     /// `spec` as a Top-N, if the operator can run it over rows of `input`.
     pub fn ranking_of(spec: &ReduceStep, input: &Schema) -> Option<TopStep> {
-        let Reduction::First { order, skip, limit: Some(limit), numbered } = spec.reduction.clone() else {
-            return None;
-        };
-        are_plain_keys(input, &spec.keys).then(|| TopStep { keys: spec.keys.clone(), order, skip, limit, numbered })
+        spec.as_top().filter(|top| are_plain_keys(input, &top.keys))
     }
 
     /// Makes the operator of `spec` over rows of `input`, which a weight may follow. The output has the columns of `schema` and the weight.

@@ -7,6 +7,7 @@ use arrow::datatypes::Schema;
 use highwater_core::batch::{Batch, bytes_of, from_arrow, select_rows, take_rows};
 use highwater_core::error::Result;
 use highwater_core::time::{Micros, Watermark};
+use highwater_plan::Ttl;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -29,6 +30,11 @@ pub fn without_late_rows(batch: &Batch, mark: Watermark, time: usize) -> Result<
     let timely: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize] >= mark.micros()).collect();
     let late_rows = (times.len() - timely.len()) as u64;
     Ok((select_rows(batch, timely)?, late_rows))
+}
+
+/// The rows of `batch` that `ttl` admits at the watermark `mark`, and the number of the others.
+pub fn without_expired_rows(batch: &Batch, mark: Micros, ttl: Ttl) -> Result<(Batch, u64)> {
+    without_late_rows(batch, Watermark::at(mark.saturating_sub(ttl.admit - 1)), ttl.time)
 }
 
 /// Rows that wait for the watermark to pass their time.

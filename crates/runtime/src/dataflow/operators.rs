@@ -44,6 +44,7 @@ use highwater_operator::ordered::over_time::OverTime;
 use highwater_operator::ordered::rank::Rank;
 use highwater_operator::ordered::sort::Sort;
 use highwater_operator::ordered::top::Top;
+use highwater_operator::ordered::top_within_ttl::TopWithinTtl;
 use highwater_operator::ordered::updating_over::UpdatingOver;
 use highwater_operator::ordered::updating_rank::{Ranks, UpdatingRank};
 use highwater_operator::ordered::updating_top::UpdatingTop;
@@ -234,6 +235,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::Top(spec) => {
             let schema = input(0);
             one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
+        }
+        Action::TopWithinTtl(spec, ttl) => {
+            one(Box::new(TopWithinTtl::new(Arc::clone(spec), *ttl, input(0), &step.schema)?), input(0))
         }
         Action::Earliest(spec) if let Some(time) = spec.time => {
             one(Box::new(EarliestByTime::new(spec, time, input(0), Arc::clone(&step.schema))?), input(0))

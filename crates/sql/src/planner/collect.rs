@@ -226,6 +226,9 @@ impl Planner<'_> {
         what: &str,
         schema: &Arc<Schema>,
     ) -> Result<Stream> {
+        if let Some((top, ttl)) = reduce_spec.as_top().zip(self.ttl_before_windows(stream)) {
+            return Ok(self.top_within_ttl(stream, top, ttl, name, schema));
+        }
         let (input, action) = match self.top_step(stream, &reduce_spec)? {
             Some(top) => {
                 let route = if top.keys.is_empty() { Route::Single } else { Route::Key(top.keys.clone()) };
@@ -244,20 +247,11 @@ impl Planner<'_> {
     /// `reduce_spec` as a step that keeps only the first rows of each key. None unless rows are never retracted: only then are the others
     /// not needed again.
     fn top_step(&self, stream: &Stream, reduce_spec: &ReduceStep) -> Result<Option<TopStep>> {
-        let Reduction::First { order, skip, limit: Some(limit), numbered } = &reduce_spec.reduction else {
-            return Ok(None);
-        };
+        let Some(top) = reduce_spec.as_top() else { return Ok(None) };
         let append_only = stream.emit != Emit::Updating
             && self.required_ttl(stream, "a ranking")?.is_none()
             && !is_in_recursion(&self.steps, stream.base);
-        let top_step = || TopStep {
-            keys: reduce_spec.keys.clone(),
-            order: order.clone(),
-            skip: *skip,
-            limit: *limit,
-            numbered: *numbered,
-        };
-        Ok(append_only.then(top_step))
+        Ok(append_only.then_some(top))
     }
 
     /// An aggregate over a changelog.

@@ -80,7 +80,8 @@ impl Planner<'_> {
         // in Flink, the last to arrive of a key's versions with the same time counts
         let by_arrival = Demand::Node(right.clone());
         let carry = self.carry_for(&by_arrival, Carry::Rows);
-        let mut streams = [left, self.carrying(carry, |planner| planner.versions(&right, emit_final))?];
+        let versions = |planner: &mut Self| planner.carrying(carry, |planner| planner.versions(&right, emit_final));
+        let mut streams = [left, self.feeding_windows(false, versions)?];
         if self.dialect == Dialect::Flink && streams[1].emit != Emit::Updating {
             self.demand(by_arrival);
         }
