@@ -14,4 +14,5 @@ pub mod of_touched_keys;
 pub mod omitted_values;
 pub mod passing;
 pub mod renewals;
+mod stable_positions;
 pub mod upsert;

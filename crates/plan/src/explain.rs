@@ -185,7 +185,7 @@ impl Plan {
             }
             Action::Recurse { .. } => vec!["round by round until there are no new rows".into()],
             Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
-            Action::Upsert { key, every } => {
+            Action::Upsert { key, every, .. } => {
                 let rows = if *every { "every new row" } else { "newest row" };
                 let kept =
                     if crate::copies::keeps_only_keys(self, id) { ", of which only the key is kept" } else { "" };

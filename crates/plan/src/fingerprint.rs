@@ -176,7 +176,15 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
                 .try_for_each(|condition| writeln!(out, "  on {:?} {:#}", condition.reads, condition.expr))
         }
         Action::LateRows { lateness, sources } => writeln!(out, "  late rows {lateness:?} of {sources:?}"),
-        Action::Upsert { key, every } => writeln!(out, "  upsert {key:?} every {every}"),
+        Action::Upsert { key, every, stable_positions } => {
+            for position in stable_positions {
+                position
+                    .determinants
+                    .iter()
+                    .try_for_each(|value| writeln!(out, "  position {} by {value:#}", position.column))?;
+            }
+            writeln!(out, "  upsert {key:?} every {every}")
+        }
         Action::NetChanges(NetChangesStep { key, mode }) => {
             writeln!(out, "  Settling {{ key: {key:?}, says: {mode:?} }}")
         }

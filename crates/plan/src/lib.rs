@@ -27,6 +27,7 @@ mod panes;
 mod position;
 mod ranking;
 mod revision;
+mod stable_positions;
 mod target;
 mod timed_deletions;
 mod upstream;
@@ -59,6 +60,7 @@ pub use panes::Span;
 pub use position::Position;
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 pub use revision::Revision;
+pub use stable_positions::{StablePosition, determinants_of_key};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
 pub use zone::Zone;
@@ -374,6 +376,8 @@ pub enum Action {
         key: Vec<usize>,
         /// True if every row of a key in an epoch makes a change, not only the last one.
         every: bool,
+        /// The columns that it fills with positions which survive updates.
+        stable_positions: Vec<StablePosition>,
     },
     /// Replaces each retraction by that of the oldest row with its values. The values are the first columns, by which the input is
     /// partitioned. The others tell when a change was read, so a retraction comes with its own.

@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef};
 use highwater_core::time::{Epoch, Micros};
 use std::sync::Arc;
 
+const COLUMN: &str = "__position";
 const PRECISION: u8 = 38;
 
 /// Bits of the two lower parts. The epoch has the 42 that a DECIMAL of [`PRECISION`] digits has left.
@@ -35,7 +36,17 @@ impl Position {
 
     /// The hidden column that holds positions.
     pub fn field() -> FieldRef {
-        Arc::new(Field::new("__position", DataType::Decimal128(PRECISION, 0), false))
+        Arc::new(Field::new(COLUMN, DataType::Decimal128(PRECISION, 0), false))
+    }
+
+    /// The hidden column that holds the [stable positions](crate::StablePosition) for writing `table`.
+    pub fn stable_field(table: &str) -> FieldRef {
+        Arc::new(Field::clone(&Position::field()).with_name(format!("{COLUMN} for {table}")).with_nullable(true))
+    }
+
+    /// True if `name` is that of one of these hidden columns.
+    pub fn is_column(name: &str) -> bool {
+        name.split(' ').next() == Some(COLUMN)
     }
 
     /// The position in `row` of a `column` of positions.

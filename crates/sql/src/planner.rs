@@ -38,6 +38,7 @@ mod single_row;
 mod sinks;
 mod sliding;
 mod sources;
+mod stable_positions;
 mod stages;
 mod stream;
 mod temporal;
@@ -212,6 +213,8 @@ pub(crate) struct Planner<'a> {
     zone: Option<Zone>,
     /// The tables and shared views whose queries are planned as [`WindowOptions::append_only`].
     append_only: BTreeSet<String>,
+    /// The table of each query that writes changes with `ON CONFLICT DO NOTHING`.
+    tables_of_first_rows: Vec<String>,
     /// The place in the text that the last error is about, if one closer than its statement is known.
     error_location: Option<Location>,
     /// The dialect whose rules for windows apply: see [`flink_windows`].
@@ -256,6 +259,7 @@ impl<'a> Planner<'a> {
             window_traits: BTreeMap::new(),
             zone: None,
             append_only: BTreeSet::new(),
+            tables_of_first_rows: Vec::new(),
             error_location: None,
             dialect: Dialect::default(),
             demands: Demands::default(),
@@ -298,13 +302,16 @@ impl<'a> Planner<'a> {
         self.emits_at_end = query.emit_final || query.sorted.is_some();
         let carry = self.demands.of_sink(&query.table.name);
         let (places, append_only) = (query.needs_places(), self.append_only.contains(&query.table.name));
-        let groups_arrive_first = query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All;
+        let keeps_first_rows_of = (query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All).then(|| {
+            self.tables_of_first_rows.push(query.table.name.clone());
+            self.tables_of_first_rows.len() - 1
+        });
         self.window_options = WindowOptions {
             lateness: query.lateness,
             places,
             carry,
             append_only,
-            groups_arrive_first,
+            keeps_first_rows_of,
             feeds_windows: false,
         };
         let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;

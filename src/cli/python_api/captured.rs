@@ -19,7 +19,12 @@ pub fn capture(plan: &mut Plan, id: StepId) {
         // a union that is updating gives its rows their weights
         from = append(plan, format!("changes of {table}"), Action::Union, Input { from, route: Route::Forward });
         let input = Input { from, route: Route::Key(key.clone()) };
-        from = append(plan, format!("rows of {table}"), Action::Upsert { key, every: false }, input);
+        from = append(
+            plan,
+            format!("rows of {table}"),
+            Action::Upsert { key, every: false, stable_positions: Vec::new() },
+            input,
+        );
     }
     append(plan, format!("view {table}"), Action::View(table), Input { from, route: Route::Single });
 }

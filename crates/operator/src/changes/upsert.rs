@@ -8,6 +8,7 @@
 //! The first release forwarded changes of `debezium-json` without keeping rows. After a restart from such a checkpoint those rows are
 //! *untracked*: if a key has no row here, the first row of it that is retracted is the one that was forwarded.
 
+use super::stable_positions;
 use crate::aggregate::panes::timestamps;
 use crate::aggregate::windowed::push_sliced;
 use crate::rows::segments::Segments;
@@ -23,8 +24,8 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_plan::Position;
 use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Position, StablePosition};
 use std::cmp::max_by_key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +52,7 @@ pub struct Upsert {
     tombstone_time: Option<usize>,
     /// True if rows are kept with NULL outside their keys.
     keeps_only_keys: bool,
+    stable_positions: Vec<StablePosition>,
     /// The columns of the input, including the weight. They may be NULL where the output's may not.
     input: SchemaRef,
     /// The columns of a row, without the weight.
@@ -131,6 +133,7 @@ impl Upsert {
             forwards_deletions: false,
             tombstone_time: None,
             keeps_only_keys: false,
+            stable_positions: Vec::new(),
             input,
             schema: Arc::clone(schema),
             numbers: FastMap::default(),
@@ -163,6 +166,11 @@ impl Upsert {
     /// key. So only sinks that write and delete by key may follow.
     pub fn with_only_keys(self, keeps_only_keys: bool) -> Self {
         Upsert { keeps_only_keys, ..self }
+    }
+
+    /// Sets the columns that the operator fills with positions which survive updates.
+    pub fn with_stable_positions(self, stable_positions: Vec<StablePosition>) -> Self {
+        Upsert { stable_positions, ..self }
     }
 
     /// The columns of `rows` as they are kept.
@@ -376,9 +384,13 @@ impl Operator for Upsert {
         if self.pending.is_empty() {
             return Ok(());
         }
-        let rows = concat_batches(&self.input, &std::mem::take(&mut self.pending)).map_err(from_arrow)?;
+        let mut rows = concat_batches(&self.input, &std::mem::take(&mut self.pending)).map_err(from_arrow)?;
         if !self.untracked.is_empty() {
             self.add_untracked(&rows)?;
+        }
+        if !self.stable_positions.is_empty() {
+            let kept = self.rows_of_keys(&rows.project(&self.key).map_err(from_arrow)?)?;
+            rows = stable_positions::fill(&rows, kept, &self.key, &self.stable_positions)?;
         }
         let (changes, before, unknown) = self.changes(&rows)?;
         if self.forwards_deletions {

@@ -293,7 +293,7 @@ impl Suppliers<'_> {
             return Ok(Supply::StateAndInput);
         }
         let mut columns = self.null_columns[&id].clone();
-        columns.remove(Position::field().name());
+        columns.retain(|name| !Position::is_column(name));
         let lacking = match columns.is_empty() {
             true => "their order of arrival".to_owned(),
             false => format!("columns ({})", Vec::from_iter(columns).join(", ")),

@@ -316,12 +316,13 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(Box::new(EmitOnClose::new(&step.schema, *windows, routed_by(step))), input(0))
         }
         Action::EmitAtEnd => one(Box::new(EmitAtEnd::new(&step.schema, routed_by(step))), input(0)),
-        Action::Upsert { key, every } => {
+        Action::Upsert { key, every, stable_positions } => {
             let schema = input(0);
             let upsert = Upsert::new(key, *every, Arc::clone(&schema), &step.schema)?;
             let upsert = upsert.with_forwarded_deletions(copies::forwards_deletions(plan, id));
             let time = copies::source_of(plan, id).and_then(|source| source.time.as_ref());
             let upsert = upsert.with_tombstones(time.filter(|_| plan.emits_tombstones(id)).map(|time| time.column));
+            let upsert = upsert.with_stable_positions(stable_positions.clone());
             let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }

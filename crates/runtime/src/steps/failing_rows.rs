@@ -153,8 +153,8 @@ impl Screen {
 
     /// The bad record for `row`: its values as a JSON object, if JSON can hold them.
     fn refuse(&self, row: &Batch, error: &Error) -> Refused {
-        let position = Position::field();
-        let is_shown = |column: &usize| ![WEIGHT, position.name()].contains(&&**row.schema_ref().field(*column).name());
+        let is_hidden = |name: &str| name == WEIGHT || Position::is_column(name);
+        let is_shown = |column: &usize| !is_hidden(row.schema_ref().field(*column).name());
         let values = row.project(&(0..row.num_columns()).filter(is_shown).collect::<Vec<_>>()).ok();
         let record = values
             .and_then(|values| objects_of(&with_distinct_names(&values).ok()?).ok()?.pop())

@@ -10,6 +10,7 @@ use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::{Batch, batch_of, from_arrow, select_rows};
 use highwater_core::error::Result;
+use highwater_plan::Position;
 use highwater_plan::copies::source_of;
 use highwater_plan::operator::MultiInputOperator;
 use std::collections::HashMap;
@@ -38,7 +39,10 @@ impl KeptRows {
     pub(super) fn of(site: &Site) -> Option<Self> {
         let source = source_of(&site.local.plan, site.id)?;
         let lacking = site.local.backfill().completed_columns.get(&site.id).cloned().unwrap_or_default();
-        let compared = source.value_columns().into_iter().filter(|column| !lacking.contains(column)).collect();
+        let schema = &site.local.plan.steps[site.id].schema;
+        let is_compared =
+            |column: &usize| !lacking.contains(column) && !Position::is_column(schema.field(*column).name());
+        let compared = source.value_columns().into_iter().filter(is_compared).collect();
         Some(KeptRows { key: source.key.clone(), compared, lacking })
     }
 

@@ -62,8 +62,11 @@ impl Planner<'_> {
         };
         let is_distinct = aggregate.aggr_expr.is_empty();
         let never_changes = is_distinct && stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none();
-        let position =
-            if is_distinct || self.window_options.groups_arrive_first { min(position) } else { max(position) };
+        let position = if is_distinct || self.window_options.keeps_first_rows_of.is_some() {
+            min(position)
+        } else {
+            max(position)
+        };
         let calls = ordered.aggr_expr.into_iter().chain([position]).collect();
         let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Default::default());
         let last = last.and_then(|last| aggregate.schema.join(&last));
@@ -89,7 +92,7 @@ impl Planner<'_> {
         emit_final: bool,
     ) -> Result<(Stream, Aggregate, Vec<Logical>)> {
         let outer = self.window_options;
-        self.window_options.groups_arrive_first &= !self.needs_order(aggregate);
+        self.window_options.keeps_first_rows_of = outer.keeps_first_rows_of.filter(|_| !self.needs_order(aggregate));
         let stream = self.carrying(carry, |planner| planner.lower(&aggregate.input, emit_final));
         self.window_options = outer;
         let mut stream = stream?;

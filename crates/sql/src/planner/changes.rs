@@ -53,7 +53,7 @@ impl Planner<'_> {
         let input = Input { from: base, route: Route::Key(key.clone()) };
         self.step(
             format!("newest rows of {name}"),
-            Action::Upsert { key, every: false },
+            Action::Upsert { key, every: false, stable_positions: Vec::new() },
             vec![input],
             Arc::clone(schema),
             emit,

@@ -70,7 +70,7 @@ impl Planner<'_> {
                 let carry = if expects_conflicts { Carry::All } else { Carry::RowsAndWindows };
                 self.demand(Demand::Written(table.name.clone(), carry));
                 if on_conflict == Some(OnConflict::Nothing) {
-                    self.warn_of_updated_first_rows(stream.base, table);
+                    self.fill_stable_positions(stream.base, table)?;
                 }
                 self.keep_rows_of_keys(stream, table, on_conflict.unwrap_or(OnConflict::Deduplicate))?;
             }
@@ -91,20 +91,6 @@ impl Planner<'_> {
         }
         stream.columns.pop();
         Ok(false)
-    }
-
-    /// Warns if an update gives a row of step `id` a later position, so that it is no longer the first of its key.
-    fn warn_of_updated_first_rows(&mut self, id: StepId, table: &connector::Table) {
-        let replaces_rows = |id: StepId| {
-            matches!(self.steps[id].action, Action::Upsert { .. } | Action::MatchRetractions(_) | Action::Top(_))
-        };
-        if upstream(&self.steps, id, |step| &step.inputs).any(replaces_rows) {
-            self.warnings.push(format!(
-                "ON CONFLICT DO NOTHING into table '{}' takes an updated row for a new one, so another row with its key replaces it. To keep \
-                 the oldest, choose it by a column that does not change: row_number() OVER (PARTITION BY key ORDER BY created) = 1",
-                table.name
-            ));
-        }
     }
 
     /// Has the sources whose rows reach step `id` read their files one after the other.

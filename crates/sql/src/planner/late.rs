@@ -35,8 +35,9 @@ pub(super) struct WindowOptions {
     /// True if the query cannot run with updating results. Then OVER by event time waits for the watermark in every dialect, and one bound
     /// of a window stands for the window.
     pub append_only: bool,
-    /// True if a group has the position of its first row, for a table that keeps the first result of each key.
-    pub groups_arrive_first: bool,
+    /// Set for `ON CONFLICT DO NOTHING` over changes, to an index into `Planner::tables_of_first_rows`. A group then has the position of
+    /// its first row, and an updated row keeps its own.
+    pub keeps_first_rows_of: Option<usize>,
     /// True in the input of windows, if `state_ttl` retracts rows there.
     pub feeds_windows: bool,
 }

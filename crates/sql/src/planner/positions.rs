@@ -23,7 +23,7 @@ use highwater_plan::{
     Action, Emit, JoinKind, JoinScope, JoinStep, KeyFit, Position, Revision, SortColumn, StepId, is_declared_key,
     key_fit,
 };
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// A part of a pipeline that has to be lowered again. All but [`Demand::Windowed`] ask for positions.
@@ -39,6 +39,8 @@ pub(super) enum Demand {
     Read(String, Carry),
     /// The table with this name, from the queries that write it.
     Written(String, Carry),
+    /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
+    Stable { read: String, written: String },
     /// The input of windows, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
     Windowed(LogicalPlan),
 }
@@ -76,6 +78,15 @@ impl Demands {
     /// The positions that the sink of table `name` needs.
     pub(super) fn of_sink(&self, name: &str) -> Carry {
         self.highest(|carry| Demand::Written(name.to_owned(), carry))
+    }
+
+    /// The tables that need stable positions from the change stream `name`.
+    pub(super) fn of_stable_positions(&self, name: &str) -> BTreeSet<&str> {
+        let written = self.met.iter().filter_map(|demand| match demand {
+            Demand::Stable { read, written } if table_of_source(read) == name => Some(written.as_str()),
+            _ => None,
+        });
+        written.collect()
     }
 
     fn highest(&self, demand: impl Fn(Carry) -> Demand) -> Carry {
@@ -161,8 +172,13 @@ impl Planner<'_> {
 
     /// Lowers the `input` of `node`, with positions if `node` or its reader needs them.
     pub(super) fn lower_input(&mut self, node: &LogicalPlan, input: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let carry = self.carry_for(&Demand::Node(node.clone()), Carry::Rows).max(self.window_options.carry);
-        self.carrying(carry, |planner| planner.lower(input, emit_final))
+        let (own, outer) = (self.carry_for(&Demand::Node(node.clone()), Carry::Rows), self.window_options);
+        // an order by processing time goes by the last update of a row
+        let is_ordered = own != Carry::Nothing && matches!(node, LogicalPlan::Window(_) | LogicalPlan::Sort(_));
+        self.window_options.keeps_first_rows_of.take_if(|_| is_ordered);
+        let stream = self.carrying(own.max(outer.carry), |planner| planner.lower(input, emit_final));
+        self.window_options = outer;
+        stream
     }
 
     /// `carry` if an earlier round has noted `demand`.

@@ -6,7 +6,7 @@ use super::stream::{PLACE_COLUMN, Place, PositionOf, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, Reader, changes, connector_name};
 use crate::names::clock::{self, CLOCK};
-use crate::names::compile::{compile, compile_with_random};
+use crate::names::compile::{compile, compile_with_random, null_of};
 use crate::names::hints::Retention;
 use crate::names::processing_time;
 use crate::names::tables::{ColumnDef, TableDef, TableRead, ViewRead, WorkTable};
@@ -82,7 +82,16 @@ impl Planner<'_> {
         let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
         let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
         let positions = self.demands.of_readers(&table.name) != Carry::Nothing;
-        let fields = fields.map(|(_, field)| Arc::clone(field)).chain(positions.then(Position::field)).chain(place);
+        let stable =
+            Vec::from_iter(self.demands.of_stable_positions(&table.name).into_iter().map(Position::stable_field));
+        for field in &stable {
+            columns.push(compile(&null_of(field.data_type())?, &DFSchema::empty(), &Schema::empty())?);
+        }
+        let fields = fields
+            .map(|(_, field)| Arc::clone(field))
+            .chain(stable)
+            .chain(positions.then(Position::field))
+            .chain(place);
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         let time = match &table.time {
             Some((time, watermark)) => {
@@ -241,7 +250,7 @@ impl Planner<'_> {
         self.refuse_scan(&name)?;
         self.demand_from_scan(&name);
         let known = scan.source.is::<TableRead>() || scan.source.is::<ViewRead>();
-        let reader = self.readers.get(&(name, emit_final)).filter(|_| known);
+        let reader = self.readers.get(&(name.clone(), emit_final)).filter(|_| known);
         let reader = reader.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
         let mut stream = reader.stream.clone();
         stream.place = stream.place.filter(|_| self.window_options.places);
@@ -252,6 +261,7 @@ impl Planner<'_> {
         });
         stream.columns = columns.collect::<Result<_>>()?;
         self.match_scanned_retractions(&mut stream)?;
+        self.scan_stable_positions(&name, &mut stream);
         stream.keep_only(self.window_options.carry);
         for filter in &scan.filters {
             self.filter(&mut stream, filter, &scan.projected_schema)?;

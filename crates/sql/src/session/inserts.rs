@@ -10,7 +10,7 @@ use crate::queries::row_casts::cast_row;
 use crate::queries::{columns_of, project};
 use crate::text::dialect::normal;
 use crate::text::types::assignable;
-use crate::text::{EmitClause, Insert, TrailingClauses};
+use crate::text::{EmitClause, Insert, OnConflict, TrailingClauses};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -54,6 +54,11 @@ impl Session<'_> {
         };
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
+        let plan = match insert.ending.on_conflict {
+            // a shared view has the positions of the last updates
+            Some((OnConflict::Nothing, _)) => late::with_own_views(plan).map_err(from_datafusion)?,
+            _ => plan,
+        };
         let emit = insert.ending.emit.map(|(clause, _)| clause);
         let sorted = self.sorted_at(&insert.query, emit);
         let emit_final = emit == Some(EmitClause::Final) || sorted.is_some();
