@@ -150,6 +150,7 @@ fn planned(
             });
             continue;
         }
+        session.check_lookup_hints(&statement.kind);
         let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
             Kind::Set { .. } | Kind::CreateMirror(_) => Ok(()),

@@ -176,24 +176,24 @@ impl<'a> Session<'a> {
 
     /// True if the statement reads or writes a table, a view or a function whose own statement has errors.
     pub fn reads_broken(&self, statement: &Kind) -> bool {
+        if let Kind::Insert(insert) | Kind::Explain(insert) = statement
+            && insert.table.iter().chain(&insert.ending.late).any(|table| self.broken.contains(&normal(table)))
+        {
+            return true;
+        }
+        let Some(query) = query_of(statement) else { return false };
         let mut names = Reads(BTreeMap::new());
-        let query = match statement {
-            Kind::CreateView(view) => &view.query,
-            Kind::CreateTable(table) => match &table.query {
-                Some(query) => query,
-                None => return false,
-            },
-            Kind::Insert(insert) | Kind::Explain(insert) => {
-                let mut written = insert.table.iter().chain(&insert.ending.late);
-                if written.any(|table| self.broken.contains(&normal(table))) {
-                    return true;
-                }
-                &insert.query
-            }
-            _ => return false,
-        };
         let _ = walk(query, &mut names);
         names.0.keys().any(|name| self.broken.contains(name))
+    }
+
+    /// Warns of the hints LOOKUP in `statement` that have no effect. Errors of other hints are left to its planning.
+    pub fn check_lookup_hints(&mut self, statement: &Kind) {
+        // the query of CREATE TABLE … AS comes again as an INSERT
+        let query = query_of(statement).filter(|_| !matches!(statement, Kind::CreateTable(_)));
+        let Some(query) = query.filter(|query| hints::has_hint(query, hints::LOOKUP)) else { return };
+        let warnings = hints::wrap_hinted_tables(&mut self.queries().with_rewritten_syntax(query), self.text);
+        self.warnings.extend(warnings.unwrap_or_default());
     }
 
     /// Refuses a name that is declared already. True if the statement is to be skipped, as it has IF NOT EXISTS.
@@ -210,15 +210,26 @@ impl<'a> Session<'a> {
     }
 }
 
+fn query_of(statement: &Kind) -> Option<&sqlparser::ast::Query> {
+    match statement {
+        Kind::CreateView(view) => Some(&view.query),
+        Kind::CreateTable(table) => Some(table.query.as_ref()?),
+        Kind::Insert(insert) | Kind::Explain(insert) => Some(&insert.query),
+        _ => None,
+    }
+}
+
 /// The names that the queries in `statements` with a hint STATE_TTL read, also through views.
 fn hinted_names(statements: &[Statement]) -> BTreeSet<String> {
     let mut reads = Reads(BTreeMap::new());
     for statement in statements.iter().rev() {
         let query = match &statement.kind {
-            Kind::CreateView(view) if reads.0.contains_key(&normal(&view.name)) || hints::has_hint(&view.query) => {
+            Kind::CreateView(view)
+                if reads.0.contains_key(&normal(&view.name)) || hints::has_hint(&view.query, hints::STATE_TTL) =>
+            {
                 &view.query
             }
-            Kind::Insert(insert) if hints::has_hint(&insert.query) => &insert.query,
+            Kind::Insert(insert) if hints::has_hint(&insert.query, hints::STATE_TTL) => &insert.query,
             _ => continue,
         };
         let _ = walk(query, &mut reads);

@@ -33,7 +33,7 @@ use std::time::Duration;
 /// The name of the hidden function.
 const FUNCTION: &str = "\0STATE_TTL";
 
-const STATE_TTL: &str = "STATE_TTL";
+pub(crate) const STATE_TTL: &str = "STATE_TTL";
 
 /// Sets the retention of the rows of `input` in state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd)]
@@ -98,38 +98,43 @@ impl From<Option<Duration>> for Retention {
     }
 }
 
-/// Applies the hints in `query` to the relations that they name.
+/// Applies the hints in `query` to the relations that they name. Returns a warning for each hint LOOKUP that is ignored.
 ///
 /// # Errors
 /// An unknown hint, or one that names a relation which its SELECT does not read. The error is placed at the SELECT.
-pub(crate) fn wrap_hinted_tables(query: &mut Query, text: Text) -> Result<()> {
-    match walk_mut(query, &mut Hints { text }) {
+pub(crate) fn wrap_hinted_tables(query: &mut Query, text: Text) -> Result<Vec<String>> {
+    let mut hints = Hints { text, warnings: Vec::new() };
+    match walk_mut(query, &mut hints) {
         ControlFlow::Break(error) => Err(error),
-        ControlFlow::Continue(()) => Ok(()),
+        ControlFlow::Continue(()) => Ok(hints.warnings),
     }
 }
 
-/// True if a SELECT in `query` has a hint STATE_TTL.
-pub(crate) fn has_hint(query: &Query) -> bool {
-    walk(query, &mut HintSearch).is_break()
+/// True if a SELECT in `query` has the hint `name`.
+pub(crate) fn has_hint(query: &Query, name: &'static str) -> bool {
+    walk(query, &mut HintSearch(name)).is_break()
 }
 
-struct HintSearch;
+struct HintSearch(&'static str);
 
 impl Visitor for HintSearch {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
-        let is_hinted = select.optimizer_hints.iter().any(|hint| hint.text.to_uppercase().contains(STATE_TTL));
+        let is_hinted = select.optimizer_hints.iter().any(|hint| hint.text.to_uppercase().contains(self.0));
         if is_hinted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
+
+/// The name of the hint for [lookups](lookup_hint).
+pub(crate) const LOOKUP: &str = "LOOKUP";
 
 /// Flink's hints for join strategies, which do not change the result.
 const OF_JOINS: [&str; 5] = ["BROADCAST", "SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN"];
 
 struct Hints<'a> {
     text: Text<'a>,
+    warnings: Vec<String>,
 }
 
 impl VisitorMut for Hints<'_> {
@@ -171,7 +176,7 @@ impl VisitorMut for Hints<'_> {
 
 impl Hints<'_> {
     /// Parses a hint: names of relations, each with its retention. A LOOKUP in it is applied to `select`.
-    fn read(&self, hint: &str, start: Location, select: &mut Select) -> ControlFlow<Error, Vec<(String, String)>> {
+    fn read(&mut self, hint: &str, start: Location, select: &mut Select) -> ControlFlow<Error, Vec<(String, String)>> {
         let wrong = |error: Error| ControlFlow::Break(self.text.error_at(error, start));
         let malformed = || {
             Error::invalid(format!("this hint cannot be read: {}", hint.trim()))
@@ -187,11 +192,12 @@ impl Hints<'_> {
             };
             let name = name.to_string();
             let _ = parser.consume_token(&Token::Comma);
-            if name.eq_ignore_ascii_case("LOOKUP") {
-                match lookup_hint::apply(&Vec::from_iter(list.args.iter().filter_map(pair)), select) {
-                    Ok(()) => continue,
-                    Err(error) => return wrong(error),
+            if name.eq_ignore_ascii_case(LOOKUP) {
+                // no error, because a release has accepted any such hint
+                if let Err(reason) = lookup_hint::apply(&Vec::from_iter(list.args.iter().filter_map(pair)), select) {
+                    self.warnings.push(format!("the hint {LOOKUP} in line {} retries nothing: {reason}", start.line));
                 }
+                continue;
             }
             if OF_JOINS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
                 continue;

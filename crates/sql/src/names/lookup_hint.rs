@@ -5,21 +5,20 @@ use super::temporal::set_retry;
 use crate::text::option_hints::written_name;
 use crate::text::walk::walk_mut;
 use crate::text::{configuration, settings};
-use highwater_core::error::{Error, Result};
 use highwater_plan::LookupRetry;
 use sqlparser::ast::{Select, TableFactor, VisitorMut};
 use std::ops::ControlFlow;
 
-const HELP: &str = "write LOOKUP('table' = 'name', 'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '10s', 'max-attempts' = '3')";
+const HELP: &str = "Write LOOKUP('table' = 'name', 'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '10s', 'max-attempts' = '3')";
 
-/// Sets the retry strategy in `options` on the lookup joins of the hinted table. Must run after `mark_temporal_joins`.
-pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result<()> {
+/// Sets the retry strategy in `options` on the lookup joins of the hinted table, or returns why it cannot. Must run after `mark_temporal_joins`.
+pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result<(), String> {
     let option = |name: &str| options.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let fixed = [("retry-predicate", "lookup_miss"), ("retry-strategy", "fixed_delay")];
     if ["retry-predicate", "retry-strategy", "fixed-delay", "max-attempts"].iter().all(|name| option(name).is_none()) {
         return Ok(());
     }
-    let invalid = |name: &str| Error::invalid(format!("the hint LOOKUP has no valid '{name}'")).help(HELP);
+    let invalid = |name: &str| format!("it has no valid '{name}'. {HELP}");
     for (name, only) in fixed {
         option(name).filter(|value| value.eq_ignore_ascii_case(only)).ok_or_else(|| invalid(name))?;
     }
@@ -37,8 +36,10 @@ pub(super) fn apply(options: &[(String, String)], select: &mut Select) -> Result
             return Ok(());
         }
     }
-    Err(Error::invalid(format!("the hint LOOKUP names '{table}', which this SELECT does not look up"))
-        .help("set 'table' to the name or alias of the table in JOIN … FOR SYSTEM_TIME AS OF PROCTIME()"))
+    Err(format!(
+        "its SELECT does not look up '{table}'. Put it into the SELECT that has the JOIN … FOR SYSTEM_TIME AS OF PROCTIME(), and set \
+         'table' to the name or alias there"
+    ))
 }
 
 struct Joins<'a> {

@@ -295,7 +295,7 @@ impl VisitorMut for Joins<'_> {
                     if let Some(time) = system_time(&join.relation).cloned()
                         && let TableFactor::Table { args, name, alias, .. } = &mut join.relation
                     {
-                        *alias = alias.take().or_else(|| alias_of_hinted(name));
+                        *alias = alias.take().or_else(|| alias_of_hinted(name, self.catalog));
                         *args = None;
                         *on = also(
                             on.clone(),
@@ -424,9 +424,11 @@ pub(crate) fn is_temporal(plan: &LogicalPlan) -> bool {
 }
 
 /// The alias `orders` for `orders_hint1`, the copy that an OPTIONS hint declares, so that `orders.id` still resolves in a temporal join.
-fn alias_of_hinted(table: &ObjectName) -> Option<ast::TableAlias> {
-    let own =
-        table.0.last()?.as_ident().filter(|own| own.quote_style.is_some() && written_name(&own.value) != own.value)?;
-    let name = Ident { value: written_name(&own.value).to_owned(), ..own.clone() };
+fn alias_of_hinted(table: &ObjectName, catalog: &Catalog) -> Option<ast::TableAlias> {
+    let own = table.0.last()?.as_ident().filter(|own| own.quote_style.is_some())?;
+    let written = Some(written_name(&own.value)).filter(|written| *written != own.value)?;
+    // the name of the copy is in lower case
+    let declared = catalog.tables.keys().rfind(|table| table.to_lowercase() == written)?;
+    let name = Ident { value: declared.clone(), ..own.clone() };
     Some(ast::TableAlias { explicit: true, name, columns: Vec::new(), at: None })
 }
