@@ -20,6 +20,7 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
+use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, Epoch, Rewind, SystemClock};
 use highwater_core::tls::Tls;
 use highwater_plan::{Connectors, Plan, Settings};
@@ -165,6 +166,9 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     name_found?;
     let process = assignment.as_ref().map(|child| child.process).or(arguments.process);
     fail::set_process(process.unwrap_or_default());
+    if process.unwrap_or_default() == 0 {
+        plan.warnings.iter().for_each(|warning| tracing::warn!("{}", visible(warning)));
+    }
     let on_machine = assignment.as_ref().map_or(0, |child| child.process);
     let listener = arguments.metrics.open(on_machine)?;
     let broker = if standalone && plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
