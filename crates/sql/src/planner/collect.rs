@@ -174,7 +174,10 @@ impl Planner<'_> {
             Some(_) if input_spec.presence == PresentEpochs::Before => self.parts_without_ttl(stream.base),
             Some(_) => Vec::new(),
         };
-        kept_for_ever.into_iter().try_for_each(|id| self.refuse_unbounded(id, what))?;
+        for id in kept_for_ever {
+            self.refuse_unbounded(id, what)?;
+            self.warn_of_repeated_keys(id, what);
+        }
         let emit = if input_spec.ttl.is_some() { Emit::Updating } else { stream.emit };
         let verb = if input_spec.presence == PresentEpochs::Last { "wait with" } else { "keep" };
         let name = format!("{verb} {}", self.steps[stream.base].name);

@@ -7,7 +7,10 @@ use super::stream::{Place, Role, Stream};
 use arrow::datatypes::Schema;
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use highwater_core::error::Result;
-use highwater_plan::{Action, EarliestStep, Emit, Expiry, Input, Past, Position, Revision, Route, SortColumn};
+use highwater_plan::{
+    Action, EarliestStep, Emit, Expiry, Input, Past, Position, Revision, Route, SortColumn, StepId, stateless_inputs,
+    upstream,
+};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -74,6 +77,19 @@ impl Planner<'_> {
         first.columns.pop();
         // the time to live is not propagated: downstream it would cause retractions
         Ok(Stream { retention: None, ..first })
+    }
+
+    /// Warns if `what` keeps all rows of step `id`, and they come from a deduplication whose keys expire. It is not refused, because
+    /// releases in which these keys did not expire have run it.
+    pub(super) fn warn_of_repeated_keys(&mut self, id: StepId, what: &str) {
+        let mut before = upstream(&self.steps, id, stateless_inputs).map(|id| &self.steps[id]);
+        if let Some(step) = before.find(|step| matches!(&step.action, Action::Earliest(spec) if spec.ttl.is_some())) {
+            self.warnings.push(format!(
+                "step \"{}\" emits a key again after each 'state_ttl', and {what} keeps all of these rows. To get each key once, give \
+                 its SELECT the hint /*+ STATE_TTL('alias' = 'off') */",
+                step.name
+            ));
+        }
     }
 
     /// True if an earlier round has lowered `plan` by [`Planner::distinct_within_ttl`], which passes on the positions of its rows.
