@@ -8,6 +8,7 @@ use super::key_expiry::KeyExpiry;
 use super::sort::Sort;
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
+use crate::rows::key_table::columns_of;
 use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use highwater_core::batch::{Batch, batch_of, bytes_of, event_time_type, from_arrow, select_rows, take_rows};
@@ -73,13 +74,9 @@ impl Earliest {
         Ok(numbers)
     }
 
-    fn keys_of(&self, rows: &Batch) -> Vec<ArrayRef> {
-        self.key_columns.iter().map(|column| Arc::clone(rows.column(*column))).collect()
-    }
-
     /// The `rows` whose keys have not reached the limit.
-    pub(super) fn below_limit(&mut self, rows: &Batch) -> Result<Batch> {
-        let keys = self.intern(&self.keys_of(rows), rows.num_rows())?;
+    pub(super) fn without_duplicates(&mut self, rows: &Batch) -> Result<Batch> {
+        let keys = self.intern(&columns_of(rows, &self.key_columns), rows.num_rows())?;
         select_rows(
             rows,
             (0..).zip(keys).filter(|(_, key)| self.emitted[*key] < self.limit).map(|(row, _)| row).collect(),
@@ -105,7 +102,7 @@ impl Earliest {
     fn emit(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
         let times = self.expiry.as_ref().map(|expiry| event_times(rows.column(expiry.ttl.time))).transpose()?;
         let (mut kept, mut keys, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
-        for (row, key) in self.intern(&self.keys_of(rows), rows.num_rows())?.into_iter().enumerate() {
+        for (row, key) in self.intern(&columns_of(rows, &self.key_columns), rows.num_rows())?.into_iter().enumerate() {
             let emitted = &mut self.emitted[key];
             if let (Some(expiry), Some(times)) = (&mut self.expiry, &times)
                 && expiry.restart(key, times[row])
@@ -124,7 +121,7 @@ impl Earliest {
         }
         let rows = take_rows(rows, kept)?;
         if self.unsaved.is_some() {
-            let state = self.state_of(self.keys_of(&rows), &keys)?;
+            let state = self.state_of(columns_of(&rows, &self.key_columns), &keys)?;
             self.unsaved.get_or_insert_default().push(state);
         }
         let mut columns = rows.columns().to_vec();

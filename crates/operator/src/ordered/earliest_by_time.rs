@@ -66,7 +66,7 @@ impl EarliestByTime {
 
     /// The rows of `batches` whose keys are not emitted.
     fn candidates(&mut self, batches: &[Batch]) -> Result<Vec<Batch>> {
-        batches.iter().map(|rows| self.first.below_limit(rows)).collect()
+        batches.iter().map(|rows| self.first.without_duplicates(rows)).collect()
     }
 
     fn table(&mut self, batches: &[Batch]) -> Result<Option<Table>> {
@@ -79,7 +79,7 @@ impl Operator for EarliestByTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let (timely, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
         self.late_rows += late_rows;
-        self.waiting.arrived.push(self.first.below_limit(&timely)?);
+        self.waiting.arrived.push(self.first.without_duplicates(&timely)?);
         Ok(())
     }
 
