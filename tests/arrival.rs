@@ -9,6 +9,7 @@ use highwater::error::Result;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
@@ -428,5 +429,86 @@ fn only_rows_whose_order_is_needed_carry_positions() {
         ] {
             assert_eq!(with_positions(&statements), ["scans"], "{statements}");
         }
+    });
+}
+
+#[test]
+fn the_first_row_of_a_key_stays_through_its_updates() {
+    for_seeds(3, |rng| {
+        // the rows that pass the filter, in the order in which they got their keys
+        let (mut present, mut written, mut lines) = (BTreeMap::new(), Vec::<[i64; 3]>::new(), String::new());
+        for _ in 0..150 {
+            let id = rng.random_range(0..20);
+            let before: Option<[i64; 3]> = present.remove(&id);
+            let k = before.filter(|_| rng.random_bool(0.7)).map_or(rng.random_range(0..8), |row| row[1]);
+            let after = (before.is_none() || rng.random_bool(0.85)).then_some([id, k, rng.random_range(0..100)]);
+            present.extend(after.map(|row| (id, row)));
+            let passed = after.filter(|row| row[2] > 15);
+            if let Some((new, old)) = passed.zip(written.iter_mut().find(|old| old[0] == id && old[1] / 2 == k / 2)) {
+                *old = new;
+            } else {
+                written.retain(|old| old[0] != id);
+                written.extend(passed);
+            }
+            let op = after.map_or("d", |_| before.map_or("c", |_| "u"));
+            let [before, after] = [before, after].map(|row| row.map(|[id, k, n]| json!({"id": id, "k": k, "n": n})));
+            lines += &format!("{}\n", json!({"op": op, "before": before, "after": after}));
+        }
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("changes.jsonl"), lines).unwrap();
+        let first: BTreeMap<i64, i64> = written.iter().rev().map(|[_, k, n]| (k / 2, *n)).collect();
+        for (setting, rows) in [
+            ("'dialect' = 'flink'", "v"),
+            ("'state_memory' = '0'", "v"),
+            ("'table.exec.state.ttl' = '1 h'", "v"),
+            ("'dialect' = 'highwater'", "v JOIN (VALUES (0), (1)) AS d (odd) ON id % 2 = odd"),
+            ("'dialect' = 'highwater'", "(SELECT k, max(n) * count(DISTINCT n) AS n FROM v GROUP BY id, k)"),
+        ] {
+            let text = format!(
+                "SET 'tick' = '{} rows'; SET {setting};
+                 CREATE TABLE t (id BIGINT, k BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+                   WITH ('connector' = 'file', 'path' = '{}/changes.jsonl', 'format' = 'debezium-json');
+                 CREATE TABLE out (id BIGINT, step BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
+                 CREATE TABLE other (n BIGINT, PRIMARY KEY (n) NOT ENFORCED) WITH ('connector' = 'blackhole');
+                 CREATE VIEW v AS SELECT id, k / 2 AS k, n FROM t WHERE n > 15;
+                 INSERT INTO other SELECT n FROM v ON CONFLICT DO NOTHING;
+                 INSERT INTO out SELECT k, n FROM {rows} ON CONFLICT DO NOTHING;",
+                [1, 20, 1000].choose(rng).unwrap(),
+                folder.path().display()
+            );
+            assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), first, "{text}");
+        }
+    });
+}
+
+#[test]
+fn rows_before_windows_are_ranked_within_their_time_to_live() {
+    for_seeds(8, |rng| {
+        let (folder, mut scans) = (tempfile::tempdir().unwrap(), random_scans(rng));
+        scans
+            .iter_mut()
+            .for_each(|scan| (scan.step, scan.second) = (scan.step % 3 + 1, scan.second + rng.random_range(0..2)));
+        let (ttl, limit, size) = (rng.random_range(1..9), rng.random_range(1..4), *[2, 20].choose(rng).unwrap());
+        let (order, weight) = *[("ts DESC, step", -100), ("step, ts", 0)].choose(rng).unwrap();
+        let sort_key = |n: usize| (scans[n].second * weight + scans[n].step, scans[n].second, n);
+        let mut sums = BTreeMap::new();
+        for (n, scan) in scans.iter().enumerate() {
+            let competes =
+                |other: &usize| scans[*other].id == scan.id && (scans[*other].second - scan.second).abs() < ttl;
+            let rank = (0..scans.len()).filter(competes).filter(|other| sort_key(*other) <= sort_key(n)).count() as i64;
+            if rank <= limit {
+                *sums.entry(scan.second / size * size).or_default() += scan.step * rank;
+            }
+        }
+        // with this lateness no retraction comes after its window has closed
+        let text = format!(
+            "SET 'state_ttl' = '{ttl} s'; {} {}
+             CREATE VIEW ranked AS SELECT step, ts, row_number() OVER (PARTITION BY id ORDER BY {order}) AS n FROM scans QUALIFY n <= {limit};
+             INSERT INTO out SELECT second(window_start), sum(step * CAST(n AS BIGINT)) FROM tumble(ranked, ts, INTERVAL '{size}' SECOND)
+             GROUP BY window_start, window_end ALLOWED LATENESS INTERVAL '{ttl}' SECOND;",
+            ["", "SET 'state_memory' = '0';"].choose(rng).unwrap(),
+            declare(rng, folder.path(), &scans),
+        );
+        assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), sums, "{text}");
     });
 }

@@ -484,26 +484,63 @@ fn a_clock_that_would_be_stale_is_warned_of() {
 }
 
 #[test]
-fn first_rows_that_lose_their_place_with_an_update_are_warned_of() {
-    let warnings = |table: &str| {
+fn first_rows_that_are_replaced_by_new_ones_are_warned_of() {
+    let warnings = |rows: &str| {
         let out = "CREATE TABLE o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'print');";
-        let text = format!("{} {out} INSERT INTO o SELECT k, v FROM {table} ON CONFLICT DO NOTHING;", tables(""));
+        let text = format!("{} {out} INSERT INTO o SELECT k, v FROM {rows} ON CONFLICT DO NOTHING;", tables(""));
         plan(&text).unwrap().warnings.concat()
     };
-    assert!(warnings("c").contains("takes an updated row for a new one"));
-    assert_eq!(warnings("a"), "");
+    assert!(
+        warnings("a QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1")
+            .contains("replaces rows by new ones")
+    );
+    assert_eq!([warnings("a"), warnings("c")], ["", ""]);
 }
 
 #[test]
-fn windows_over_expiring_rankings_are_warned_of_or_refused() {
-    let planned = |ttl: &str, other_reader: &str| {
+fn windows_over_expiring_rankings_of_changes_are_warned_of_or_refused() {
+    let planned = |table: &str, ttl: &str, other_reader: &str| {
         plan(&format!(
-            "SET 'state_ttl' = '{ttl}'; {} CREATE VIEW best AS SELECT v, ts FROM a ORDER BY v LIMIT 3; {other_reader}
+            "SET 'state_ttl' = '{ttl}'; {} CREATE VIEW best AS SELECT v, ts FROM {table} ORDER BY v LIMIT 3; {other_reader}
              SELECT sum(v) FROM tumble(best, ts, INTERVAL '10' MINUTE) GROUP BY window_start, window_end;",
             tables("")
         ))
     };
-    assert!(planned("1 min", "").unwrap().warnings.concat().contains("longer than a window"));
-    assert!(planned("1 h", "").unwrap().warnings.concat().contains("in a backlog"));
-    assert!(planned("1 h", "SELECT v FROM best;").is_err_and(|error| error.to_string().contains("shared view")));
+    assert_eq!(planned("a", "1 min", "").unwrap().warnings.concat(), "");
+    assert!(planned("c", "1 min", "").unwrap().warnings.concat().contains("longer than a window"));
+    assert!(planned("c", "1 h", "").unwrap().warnings.concat().contains("in a backlog"));
+    assert!(planned("c", "1 h", "SELECT v FROM best;").is_err_and(|error| error.to_string().contains("shared view")));
+}
+
+#[test]
+fn a_ranking_before_windows_frees_its_rows() {
+    let query = "CREATE VIEW newest AS SELECT * FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
+                 SELECT sum(v) FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;";
+    let plan = plan(&format!("SET 'state_ttl' = '8 s'; {} {query}", tables(""))).unwrap();
+    check_freed(&plan, plan.steps.iter().position(|step| step.row_ttl().is_some()).unwrap(), false);
+}
+
+#[test]
+fn a_join_that_keeps_repeated_keys_is_warned_of() {
+    let warnings = |hint: &str| {
+        let text = format!(
+            "SET 'state_ttl' = '1 h'; {} CREATE TABLE o (k BIGINT) WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json');
+             INSERT INTO o SELECT x.k FROM (SELECT {hint} DISTINCT k FROM a t) x JOIN (SELECT {hint} DISTINCT k FROM b t) y ON x.k = y.k;",
+            tables("")
+        );
+        plan(&text).unwrap().warnings.concat()
+    };
+    assert!(warnings("").contains("emits a key again after each 'state_ttl'"));
+    assert_eq!(warnings("/*+ STATE_TTL('t' = 'off') */"), "");
+}
+
+#[test]
+fn a_lookup_hint_that_cannot_retry_is_warned_of() {
+    let warnings = |rest: &str| {
+        let hint = format!("LOOKUP('table' = 'd', 'retry-predicate' = 'lookup_miss'{rest})");
+        plan(&format!("{} SELECT /*+ {hint} */ k FROM a;", tables(""))).unwrap().warnings.concat()
+    };
+    assert!(warnings("").contains("no valid 'retry-strategy'"));
+    let complete = ", 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '1s', 'max-attempts' = '3'";
+    assert!(warnings(complete).contains("does not look up 'd'"));
 }

@@ -7,6 +7,7 @@ CREATE VIEW newest AS SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k 
 CREATE VIEW of_first AS SELECT sum(id) AS ids FROM tumble(firsts, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;
 CREATE VIEW of_newest AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;
 CREATE VIEW by_minute AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
+CREATE VIEW by_hour AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;
 CREATE VIEW counted AS SELECT ts, count(*) OVER (ORDER BY ts) AS n FROM t;
 CREATE VIEW of_counts AS SELECT max(n) AS n FROM tumble(counted, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
 
@@ -36,3 +37,13 @@ ASSERT VIEW of_counts IS VALUES (3), (2), (1);
 ASSERT VIEW of_first IS VALUES (1), (3), (4), (6);
 ASSERT VIEW of_newest IS VALUES (2), (3), (5), (6);
 ASSERT VIEW by_minute IS VALUES (5), (5), (6);
+
+TEST 'a key returns after its time to live, in a longer window';
+INSERT INTO t VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'), (2, 1, TIMESTAMP '2026-01-01 10:05:00'); TICK;
+INSERT INTO t VALUES (4, 1, TIMESTAMP '2026-01-01 10:05:01'); TICK;
+INSERT INTO t VALUES (8, 1, TIMESTAMP '2026-01-01 10:05:02'); TICK;
+INSERT INTO t VALUES (16, 2, TIMESTAMP '2026-01-01 10:30:00'); TICK;
+INSERT INTO t VALUES (32, 2, TIMESTAMP '2026-01-01 10:32:00'); TICK;
+END;
+ASSERT VIEW by_minute IS VALUES (1), (8), (16), (32);
+ASSERT VIEW by_hour IS VALUES (57);
