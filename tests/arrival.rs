@@ -462,7 +462,7 @@ fn the_first_row_of_a_key_stays_through_its_updates() {
             ("'state_memory' = '0'", "v"),
             ("'table.exec.state.ttl' = '1 h'", "v"),
             ("'dialect' = 'highwater'", "v JOIN (VALUES (0), (1)) AS d (odd) ON id % 2 = odd"),
-            ("'dialect' = 'highwater'", "(SELECT k, max(n) * count(DISTINCT n) AS n FROM v GROUP BY id, k)"),
+            ("'dialect' = 'highwater'", "v WHERE n + id BETWEEN 1 AND 1000"),
         ] {
             let text = format!(
                 "SET 'tick' = '{} rows'; SET {setting};

@@ -484,17 +484,25 @@ fn a_clock_that_would_be_stale_is_warned_of() {
 }
 
 #[test]
-fn first_rows_that_are_replaced_by_new_ones_are_warned_of() {
+fn first_rows_that_may_lose_their_place_with_an_update_are_warned_of() {
     let warnings = |rows: &str| {
         let out = "CREATE TABLE o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'print');";
-        let text = format!("{} {out} INSERT INTO o SELECT k, v FROM {rows} ON CONFLICT DO NOTHING;", tables(""));
-        plan(&text).unwrap().warnings.concat()
+        let insert = format!("INSERT INTO o SELECT k, v FROM {rows} ON CONFLICT DO NOTHING");
+        plan(&format!("SET 'unbounded_state' = 'true'; {} {out} {insert};", tables(""))).unwrap().warnings.concat()
     };
-    assert!(
-        warnings("a QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1")
-            .contains("replaces rows by new ones")
-    );
-    assert_eq!([warnings("a"), warnings("c")], ["", ""]);
+    for rows in [
+        "a QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1",
+        "c QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1",
+        "c GROUP BY k, v",
+        "c UNION ALL SELECT v, k FROM c",
+        "(SELECT unnest([k, v]) AS k, v FROM c)",
+        "c WHERE v < (SELECT max(v) FROM b)",
+    ] {
+        assert!(warnings(rows).contains("cannot follow an updated row"), "{rows}");
+    }
+    for rows in ["a", "c WHERE k + v BETWEEN 1 AND 9", "c WHERE v IN (SELECT v FROM b)"] {
+        assert_eq!(warnings(rows), "", "{rows}");
+    }
 }
 
 #[test]

@@ -89,7 +89,8 @@ impl Plan {
                 Some(_) => FirstReleaseState::Same,
                 None => self.first_release_state(id, step).expect(known),
             };
-            let description = self.state_of(step).expect(known);
+            let description =
+                self.state_of(step).expect(known) + &self.stable_position_identity(id).unwrap_or_default();
             let feeds_inexact_calls = inexact.contains(&id);
             let forms = self.forms_of(step, feeds_inexact_calls);
             Identity {

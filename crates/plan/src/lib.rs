@@ -60,7 +60,7 @@ pub use panes::Span;
 pub use position::Position;
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 pub use revision::Revision;
-pub use stable_positions::{StablePosition, determinants_of_key};
+pub use stable_positions::{Determinants, StablePosition, determinants_of_key};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
 pub use zone::Zone;

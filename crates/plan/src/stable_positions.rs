@@ -4,10 +4,10 @@
 //! decide this are traced back to the step that keeps the newest rows.
 
 use crate::expr::Expr;
-use crate::{Action, Position, Reduction, Stage, Step, StepId, Transform};
+use crate::{Action, JoinCondition, Plan, Position, Stage, Step, StepId, Transform, upstream};
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A column that an [`Action::Upsert`] fills with the position at which a row was inserted, or at which one of some values last changed.
 #[derive(Debug, Clone)]
@@ -18,23 +18,33 @@ pub struct StablePosition {
     pub determinants: Vec<Expr>,
 }
 
-/// For each step from which positions can come to `id`, the values of its rows that determine whether they reach step `id`, and with which `key`.
-pub fn determinants_of_key(steps: &[Step], id: StepId, key: &[usize]) -> Result<BTreeMap<StepId, Vec<Expr>>> {
-    let mut found = BTreeMap::from([(id, columns(&steps[id].schema, key))]);
+/// The values of a step's rows that determine whether they reach a table, and with which key.
+#[derive(Clone)]
+pub struct Determinants {
+    /// None if any update may change that.
+    pub values: Option<Vec<Expr>>,
+    /// A later step through which they are not traced exactly, so that an update may move a key to another row.
+    pub inexact_at: Option<StepId>,
+}
+
+/// Limit for the column references in a determinant: nested projections could make it exponentially large.
+const REFERENCES_MAX: usize = 256;
+
+/// The determinants of the `key` of step `id` in each step from which its positions can come.
+pub fn determinants_of_key(steps: &[Step], id: StepId, key: &[usize]) -> Result<BTreeMap<StepId, Determinants>> {
+    let of_key = Determinants { values: Some(columns(&steps[id].schema, key)), inexact_at: None };
+    let mut found = BTreeMap::from([(id, of_key)]);
     for (id, step) in steps[..=id].iter().enumerate().rev() {
-        let Some(values) = found.get(&id).cloned() else { continue };
+        let Some(own) = found.get(&id).cloned() else { continue };
         for (port, input) in step.inputs.iter().enumerate().filter(|(_, input)| may_have_positions(&steps[input.from]))
         {
-            let known = found.entry(input.from).or_default();
-            for value in of_input(step, port, &steps[input.from].schema, &values)? {
-                // `min(position)` has a filter for NULL
-                let is_position = |column: usize| Position::is_column(steps[input.from].schema.field(column).name());
-                if !columns_read(&value).into_iter().any(is_position)
-                    && known.iter().all(|other| other.inner() != value.inner())
-                {
-                    known.push(value);
-                }
-            }
+            let mut tracer = Tracer { values: own.values.clone().unwrap_or_default(), is_exact: true };
+            let is_traced = own.values.is_some() && tracer.through_step(step, port, &steps[input.from].schema)?;
+            let inexact_at = own.inexact_at.or((!is_traced || !tracer.is_exact).then_some(id));
+            let traced = Determinants { values: is_traced.then_some(tracer.values), inexact_at };
+            // a row has one position for all paths
+            let on_two_paths = Determinants { values: None, inexact_at: Some(input.from) };
+            found.entry(input.from).and_modify(|known| *known = on_two_paths).or_insert(traced);
         }
     }
     Ok(found)
@@ -47,83 +57,114 @@ fn may_have_positions(step: &Step) -> bool {
         && step.schema.fields().iter().any(|field| field.data_type() == position.data_type())
 }
 
-/// The determinants in input `port` of `step`, whose own are `values`.
-fn of_input(step: &Step, port: usize, input: &Schema, values: &[Expr]) -> Result<Vec<Expr>> {
-    let copy = |column: usize| Some(Expr::column(input.fields().get(column)?.name(), column));
-    let (keys, mut traced, condition) = match &step.action {
-        Action::Transform(stages) => return stages.iter().try_rfold(values.to_vec(), before_stage),
-        Action::OfTouchedKeys if port == 1 => return Ok(Vec::new()),
-        Action::Reduce(spec) if matches!(spec.reduction, Reduction::Aggregate(_)) => {
-            return Ok(columns(input, &spec.keys));
+impl Plan {
+    /// The part of the identity of step `id` that names the stable positions in its state. Retractions with others would miss its rows.
+    pub(crate) fn stable_position_identity(&self, id: StepId) -> Option<String> {
+        if matches!(self.steps[id].action, Action::Upsert { .. }) || !may_have_positions(&self.steps[id]) {
+            return None;
         }
-        Action::Reduce(spec) => (spec.keys.as_slice(), trace(values, copy)?, &None),
-        Action::Join(join) => {
-            let (side, before) = (&join.sides[port], port * join.sides[0].output.len());
-            let traced = trace(values, |column| copy(*side.output.get(column.checked_sub(before)?)?))?;
-            (side.keys.as_slice(), traced, &join.condition)
-        }
-        Action::Lookup(lookup) => {
-            (lookup.keys.as_slice(), trace(values, |column| copy(*lookup.output[0].get(column)?))?, &lookup.condition)
-        }
-        Action::KeptResults(call) if values.iter().flat_map(columns_read).any(|column| copy(column).is_none()) => {
-            (call.arguments.as_slice(), trace(values, copy)?, &None)
-        }
-        _ => return trace(values, copy),
-    };
-    traced.extend(columns(input, keys));
-    if let Some(condition) = condition {
-        let of_side = |read: usize| {
-            Some(condition.reads[read]).filter(|(side, _)| *side == port).and_then(|(_, column)| copy(column))
-        };
-        traced.extend(trace(&repeatable(&condition.expr), of_side)?);
+        let before = |id: StepId| upstream(&self.steps, id, |step| &step.inputs);
+        let (_, sink) = self.sinks().find(|(sink_id, sink)| {
+            let field = Position::stable_field(&sink.table);
+            let has_column = |from: StepId| self.steps[from].schema.column_with_name(field.name()).is_some();
+            before(id).any(has_column) && before(*sink_id).any(|from| from == id)
+        })?;
+        Some(format!("  with positions for {:?}\n", sink.table))
     }
-    Ok(traced)
 }
 
-fn before_stage(values: Vec<Expr>, stage: &Stage) -> Result<Vec<Expr>> {
-    let width = stage.schema.fields().len();
-    // these stages compute the columns from `first` on, and perhaps `origin` itself, from the column `origin`
-    let (origin, first) = match &stage.transform {
-        Transform::Filter(keep) => return Ok([values, repeatable(keep)].concat()),
-        Transform::Project(columns) => return trace(&values, |column| columns.get(column).cloned()),
-        Transform::Unnest { column, numbered } => (*column, width - usize::from(*numbered)),
-        Transform::AssignWindows { time, .. } => (*time, width - 3),
-    };
-    let copy = |column: usize| {
-        (column < first && column != origin).then(|| Expr::column(stage.schema.field(column).name(), column))
-    };
-    Ok([trace(&values, copy)?, columns(&stage.schema, &[origin])].concat())
+/// Rewrites determinants from the output of a step to its input.
+struct Tracer {
+    values: Vec<Expr>,
+    /// False once a value has been replaced by the columns that it reads.
+    is_exact: bool,
 }
 
-/// `values` over an input, where `origin` has the value of each column that comes from it. A value that reads other columns, or computed
-/// ones, is replaced by those that it reads: nesting could make it exponentially large.
-fn trace(values: &[Expr], origin: impl Fn(usize) -> Option<Expr>) -> Result<Vec<Expr>> {
-    let mut traced = Vec::new();
-    for value in values {
-        let read = columns_read(value);
+impl Tracer {
+    /// Traces the values to input `port` of `step`. False if its results depend on other rows of that input.
+    fn through_step(&mut self, step: &Step, port: usize, input: &Schema) -> Result<bool> {
+        let copy = |column: usize| Some(Expr::column(input.fields().get(column)?.name(), column));
+        match &step.action {
+            Action::Transform(stages) => stages.iter().rev().try_for_each(|stage| self.through_stage(stage))?,
+            Action::Join(join) => {
+                let (side, before) = (&join.sides[port], port * join.sides[0].output.len());
+                self.substitute(|column| copy(*side.output.get(column.checked_sub(before)?)?))?;
+                self.add_join(&side.keys, join.condition.as_ref(), port, input)?;
+            }
+            Action::Lookup(lookup) => {
+                self.substitute(|column| copy(*lookup.output[0].get(column)?))?;
+                self.add_join(&lookup.keys, lookup.condition.as_ref(), port, input)?;
+            }
+            Action::KeptResults(kept) => self.substitute(|column| copy(column).or_else(|| Some(kept.call.clone())))?,
+            // a newer time may bring an expired row back
+            Action::CollectionInput(spec) if let Some(ttl) = spec.ttl => {
+                self.values.extend(copy(ttl.time));
+                self.is_exact = false;
+            }
+            Action::CollectionInput(_)
+            | Action::Union
+            | Action::Consolidate
+            | Action::MatchRetractions(_)
+            | Action::ProcessingTime => {
+                self.substitute(copy)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn through_stage(&mut self, stage: &Stage) -> Result<()> {
+        let width = stage.schema.fields().len();
+        let copy = |column: usize| Some(Expr::column(stage.schema.field(column).name(), column));
+        // the other stages compute the columns from `first` on, and perhaps `origin` itself, from the column `origin`
+        let (origin, first) = match &stage.transform {
+            Transform::Filter(keep) => return self.add(keep, copy),
+            Transform::Project(columns) => return self.substitute(|column| columns.get(column).cloned()),
+            Transform::Unnest { column, numbered } => (*column, width - usize::from(*numbered)),
+            Transform::AssignWindows { time, .. } => (*time, width - 3),
+        };
+        self.substitute(|column| copy(column).filter(|_| column < first && column != origin))?;
+        self.values.extend(copy(origin));
+        self.is_exact = false;
+        Ok(())
+    }
+
+    fn add_join(
+        &mut self,
+        keys: &[usize],
+        condition: Option<&JoinCondition>,
+        port: usize,
+        input: &Schema,
+    ) -> Result<()> {
+        self.values.extend(columns(input, keys));
+        let Some(condition) = condition else { return Ok(()) };
+        self.add(&condition.expr, |read| {
+            let (side, column) = condition.reads[read];
+            (side == port).then(|| Expr::column(input.field(column).name(), column))
+        })
+    }
+
+    fn substitute(&mut self, origin: impl Fn(usize) -> Option<Expr>) -> Result<()> {
+        std::mem::take(&mut self.values).iter().try_for_each(|value| self.add(value, &origin))
+    }
+
+    /// Adds `value`. `origin` has the expression over the input for each of its columns that comes from there.
+    fn add(&mut self, value: &Expr, origin: impl Fn(usize) -> Option<Expr>) -> Result<()> {
+        let mut read = Vec::new();
+        value.collect_columns(&mut read);
         let origins: BTreeMap<usize, Expr> =
             read.iter().filter_map(|column| Some((*column, origin(*column)?))).collect();
-        if read.iter().all(|column| origins.get(column).and_then(Expr::as_column).is_some()) {
-            traced.push(value.replace_columns(|column, _| origins[&column].clone())?);
+        let mut inputs = Vec::new();
+        read.iter().filter_map(|column| origins.get(column)).for_each(|origin| origin.collect_columns(&mut inputs));
+        let is_repeatable = origins.values().chain([value]).all(|part| !part.is_volatile() && !part.calls_external());
+        if is_repeatable && inputs.len() <= REFERENCES_MAX && read.iter().all(|column| origins.contains_key(column)) {
+            self.values.push(value.replace_columns(|column, _| origins[&column].clone())?);
         } else {
-            traced.extend(origins.values().flat_map(repeatable));
+            self.values.extend(BTreeSet::from_iter(inputs).into_iter().map(|column| Expr::column("input", column)));
+            self.is_exact = false;
         }
+        Ok(())
     }
-    Ok(traced)
-}
-
-/// `value` if it may be evaluated once more, else the columns that it reads.
-fn repeatable(value: &Expr) -> Vec<Expr> {
-    if value.is_volatile() || value.calls_external() {
-        return columns_read(value).into_iter().map(|column| Expr::column("argument", column)).collect();
-    }
-    vec![value.clone()]
-}
-
-fn columns_read(value: &Expr) -> Vec<usize> {
-    let mut read = Vec::new();
-    value.collect_columns(&mut read);
-    read
 }
 
 fn columns(schema: &Schema, columns: &[usize]) -> Vec<Expr> {

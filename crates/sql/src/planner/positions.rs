@@ -172,13 +172,8 @@ impl Planner<'_> {
 
     /// Lowers the `input` of `node`, with positions if `node` or its reader needs them.
     pub(super) fn lower_input(&mut self, node: &LogicalPlan, input: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let (own, outer) = (self.carry_for(&Demand::Node(node.clone()), Carry::Rows), self.window_options);
-        // an order by processing time goes by the last update of a row
-        let is_ordered = own != Carry::Nothing && matches!(node, LogicalPlan::Window(_) | LogicalPlan::Sort(_));
-        self.window_options.keeps_first_rows_of.take_if(|_| is_ordered);
-        let stream = self.carrying(own.max(outer.carry), |planner| planner.lower(input, emit_final));
-        self.window_options = outer;
-        stream
+        let carry = self.carry_for(&Demand::Node(node.clone()), Carry::Rows).max(self.window_options.carry);
+        self.carrying(carry, |planner| planner.lower(input, emit_final))
     }
 
     /// `carry` if an earlier round has noted `demand`.

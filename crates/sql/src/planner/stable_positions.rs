@@ -8,7 +8,7 @@ use super::stream::Stream;
 use highwater_connector as connector;
 use highwater_core::error::Result;
 use highwater_plan::expr::Expr;
-use highwater_plan::{Action, Position, RetractionMatching, StablePosition, StepId, determinants_of_key};
+use highwater_plan::{Action, Determinants, Position, RetractionMatching, StablePosition, StepId, determinants_of_key};
 
 impl Planner<'_> {
     /// Lets a scan of `name` carry its stable positions instead of the usual ones, if its query keeps the first row of each key.
@@ -26,27 +26,33 @@ impl Planner<'_> {
         }
     }
 
-    /// Lets the steps before `id`, whose rows are written to `table`, compute their stable positions. Warns of those that have none.
+    /// Lets the steps before `id`, whose rows are written to `table`, compute their stable positions. Warns if an update may lose one.
     pub(super) fn fill_stable_positions(&mut self, id: StepId, table: &connector::Table) -> Result<()> {
-        for (id, values) in determinants_of_key(&self.steps, id, &table.primary_key)? {
+        let mut lost_at = None;
+        for (id, Determinants { values, inexact_at }) in determinants_of_key(&self.steps, id, &table.primary_key)? {
             let step = &mut self.steps[id];
-            let has_positions = step.schema.index_of(Position::field().name()).is_ok();
-            match (&mut step.action, step.schema.index_of(Position::stable_field(&table.name).name())) {
-                (Action::Upsert { stable_positions, .. }, Ok(column)) => {
+            let Ok(usual) = step.schema.index_of(Position::field().name()) else { continue };
+            match &mut step.action {
+                Action::Upsert { stable_positions, .. } => {
+                    lost_at = lost_at.or(inexact_at);
+                    let Ok(column) = step.schema.index_of(Position::stable_field(&table.name).name()) else { continue };
+                    let values = values.unwrap_or_else(|| vec![Expr::column(Position::field().name(), usual)]);
                     // they are also evaluated for rows that a filter would have kept from them
                     let determinants = values.iter().map(Expr::with_null_for_failures).collect::<Result<_>>()?;
                     stable_positions.push(StablePosition { column, determinants });
                 }
-                (Action::MatchRetractions(RetractionMatching::Positions) | Action::Top(_), _) if has_positions => {
-                    self.warnings.push(format!(
-                        "step \"{}\" replaces rows by new ones, so ON CONFLICT DO NOTHING then writes the next oldest row of a key to table \
-                         '{}'. To keep a row through updates, read a change stream with a PRIMARY KEY, or choose the row by a column that \
-                         does not change: row_number() OVER (PARTITION BY key ORDER BY created) = 1",
-                        step.name, table.name
-                    ));
-                }
+                Action::MatchRetractions(RetractionMatching::Positions) | Action::Top(_) => lost_at = Some(id),
+                Action::Reduce(spec) if spec.needs().is_some() => lost_at = Some(id),
                 _ => {}
             }
+        }
+        if let Some(id) = lost_at {
+            self.warnings.push(format!(
+                "ON CONFLICT DO NOTHING cannot follow an updated row through step \"{}\", so an update may give a key of table '{}' to \
+                 another of its rows. To keep the oldest, choose it by a column that does not change: row_number() OVER (PARTITION BY key \
+                 ORDER BY created) = 1",
+                self.steps[id].name, table.name
+            ));
         }
         Ok(())
     }
