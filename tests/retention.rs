@@ -552,3 +552,12 @@ fn a_lookup_hint_that_cannot_retry_is_warned_of() {
     let complete = ", 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '1s', 'max-attempts' = '3'";
     assert!(warnings(complete).contains("does not look up 'd'"));
 }
+
+#[test]
+fn the_rows_of_local_windows_over_a_ranking_expire() {
+    let text = "SET 'dialect' = 'flink'; SET 'table.local-time-zone' = 'America/New_York'; SET 'state_ttl' = '1 h';
+        CREATE TABLE t (k BIGINT, ts TIMESTAMP_LTZ(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
+        CREATE VIEW newest AS SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
+        SELECT k, count(*) FROM tumble(newest, ts, INTERVAL '1' DAY) GROUP BY k;";
+    assert!(plan(text).unwrap().steps.iter().any(|step| step.retracts_expired_rows()));
+}

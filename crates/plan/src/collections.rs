@@ -51,6 +51,11 @@ pub struct Ttl {
 impl Ttl {
     /// The time of rows that do not expire. No watermark reaches it, and any time to live can be added to it.
     pub const NEVER: Micros = Micros::MAX / 2;
+
+    /// The lag behind the watermark from which on no row that is still admitted is within the time to live of a row.
+    pub fn reach(self) -> Micros {
+        self.keep.saturating_add(self.admit)
+    }
 }
 
 /// A reduction of all rows of each key.

@@ -311,7 +311,7 @@ impl Plan {
                 (false, 1) => "by keys, 1 row of each".into(),
                 (false, kept) => format!("by keys, {kept} rows of each"),
             },
-            Action::TopWithinTtl(..) => "all rows".into(),
+            Action::TopWithinTtl(..) => "all rows that may compete with a new one".into(),
             Action::Earliest(earliest) if earliest.time.is_some() => format!("by keys, and {}", self.window_bound(id)),
             Action::Earliest(earliest) if earliest.keys.is_empty() => "a count of rows".into(),
             Action::Earliest(_) => "by keys, a count of rows for each".into(),

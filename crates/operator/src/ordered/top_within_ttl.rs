@@ -3,7 +3,7 @@
 //! Expiry changes no rank, so the results do not depend on how far an epoch moves the watermark.
 //!
 //! Rows are kept sorted in buckets of one time to live. A row competes only with its own bucket and both neighbours, and all emitted rows
-//! are among the first N of their key in a bucket. State: the rows that have not expired, with their ranks. A delta has the changed ones.
+//! are among the first N of their key in a bucket. State: the rows that a new one may compete with, and their ranks. A delta has the changed ones.
 
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
@@ -20,8 +20,9 @@ use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{TopStep, Ttl, compared};
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BinaryHeap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -42,6 +43,49 @@ struct Rank {
     preceding: u64,
     /// The number of equal rows, which have consecutive ranks.
     copies: u64,
+}
+
+/// The rows that an epoch has changed, each with its rank before the epoch and its present one.
+type Changed = FastMap<Row, [Rank; 2]>;
+
+fn update(row: &Row, rank: &mut Rank, new: Rank, changed: &mut Changed) {
+    changed.entry(Arc::clone(row)).or_insert([*rank; 2])[1] = new;
+    *rank = new;
+}
+
+/// Counts, in one pass over the sorted `competitors` of one bucket, those that precede each of the sorted rows of another.
+struct Counter<I: Iterator> {
+    competitors: Peekable<I>,
+    /// The bucket of the rows minus that of the competitors: -1, 0 or 1. Times are multiplied by it, so that the greatest is the nearest.
+    direction: i64,
+    keep: Micros,
+    limit: usize,
+    /// The `limit` nearest times of the competitors so far, ascending.
+    nearest: VecDeque<Micros>,
+}
+
+impl<'a, I: Iterator<Item = (&'a Row, &'a Rank)>> Counter<I> {
+    fn new(competitors: I, direction: i64, keep: Micros, limit: usize) -> Self {
+        Counter { competitors: competitors.peekable(), direction, keep, limit, nearest: VecDeque::new() }
+    }
+
+    /// [`Rank::preceding`] of `row`, with these competitors added.
+    fn preceding(&mut self, row: &Row, rank: &Rank) -> u64 {
+        let too_far = (rank.time * self.direction).saturating_sub(self.keep);
+        let mut count =
+            rank.preceding + (self.nearest.len() - self.nearest.partition_point(|time| *time <= too_far)) as u64;
+        while count < self.limit as u64
+            && let Some((_, competitor)) = self.competitors.next_if(|(other, _)| *other < row)
+        {
+            let time = competitor.time * self.direction;
+            for _ in 0..competitor.copies {
+                self.nearest.insert(self.nearest.partition_point(|other| *other <= time), time);
+                count += u64::from(time > too_far);
+            }
+            self.nearest.drain(..self.nearest.len().saturating_sub(self.limit));
+        }
+        count.min(self.limit as u64)
+    }
 }
 
 /// The operator. Its output has the columns of its input, the row number if it is asked for, and the weight.
@@ -103,43 +147,58 @@ impl TopWithinTtl {
         })
     }
 
-    /// Ranks a new `row`, and moves its competitors down. `changed` gets the rank of each such row before the epoch, and its present one.
-    fn insert(&mut self, key: &[u8], row: &Row, time: Micros, changed: &mut FastMap<Row, [Rank; 2]>) {
-        let mut update = |row: &Row, rank: &mut Rank, new: Rank| {
-            changed.entry(Arc::clone(row)).or_insert([*rank; 2])[1] = new;
-            *rank = new;
-        };
-        let (own, limit, mut preceding) = (self.bucket_of(time), self.spec.kept() as u64, 0);
-        // all rows of its own bucket compete, so that one is the most likely to end the search
-        for bucket in [own, own - 1, own + 1] {
-            let Some(rows) = self.buckets.get_mut(&bucket) else { continue };
+    /// Moves the rows of `key` down that the sorted `new` rows of bucket `own` precede.
+    fn displace(&mut self, key: &[u8], own: i64, new: &[(Row, Rank)], changed: &mut Changed) {
+        let limit = self.spec.kept();
+        for (bucket, rows) in self.buckets.range_mut(own - 1..=own + 1) {
+            let competitors = new.iter().map(|(row, rank)| (row, rank));
+            let mut counter = Counter::new(competitors, bucket - own, self.ttl.keep, limit);
             let from_key = rows.range_mut::<[u8], _>((Bound::Included(key), Bound::Unbounded));
-            for (index, (other, rank)) in (0..).zip(from_key.take_while(|(other, _)| other.starts_with(key))) {
-                match other.cmp(row) {
-                    order if index >= limit && (order.is_ge() || preceding >= limit) => break,
-                    _ if rank.time.abs_diff(time) >= self.ttl.keep.unsigned_abs() => {}
-                    Ordering::Less => preceding += rank.copies,
-                    Ordering::Greater if rank.preceding < limit => {
-                        update(other, rank, Rank { preceding: rank.preceding + 1, ..*rank });
-                    }
-                    Ordering::Greater | Ordering::Equal => {}
+            for (row, rank) in from_key.take_while(|(row, _)| row.starts_with(key)).take(limit) {
+                let preceding = counter.preceding(row, rank);
+                if preceding > rank.preceding {
+                    update(row, rank, Rank { preceding, ..*rank }, changed);
                 }
             }
         }
-        let rank = self.rank_of(row, Rank { time, preceding: preceding.min(limit), copies: 0 });
-        update(row, rank, Rank { copies: limit.min(rank.copies + 1), ..*rank });
+    }
+
+    /// Ranks and stores the sorted `new` rows of `key` in bucket `own`, which are ranked among themselves.
+    fn insert(&mut self, key: &[u8], own: i64, new: &mut [(Row, Rank)], changed: &mut Changed) {
+        let limit = self.spec.kept();
+        // all rows of their own bucket compete, so most need no look at its neighbours
+        for bucket in [own, own - 1, own + 1] {
+            let Some(rows) = self.buckets.get(&bucket) else { continue };
+            let from_key = rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded));
+            let competitors = from_key.take_while(|(row, _)| row.starts_with(key));
+            let mut counter = Counter::new(competitors, own - bucket, self.ttl.keep, limit);
+            new.iter_mut().take(limit).for_each(|(row, rank)| rank.preceding = counter.preceding(row, rank));
+        }
+        for (row, new) in new {
+            let rank = self.rank_of(row, Rank { copies: 0, ..*new });
+            update(row, rank, Rank { copies: (rank.copies + 1).min(limit as u64), ..*rank }, changed);
+        }
     }
 
     /// Ranks `rows`, and emits the changes of the ranking.
     fn apply(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
         let (keys, encoded) = (self.key_coder.encode(rows)?, self.row_coder.encode(rows)?);
         let times = event_times(rows.column(self.ttl.time))?;
-        // in this order, no row displaces another of its epoch
-        let mut order = Vec::from_iter(0..rows.num_rows());
-        order.sort_unstable_by_key(|row| encoded.row(*row));
-        let mut changed = FastMap::with_capacity_and_hasher(order.len(), Default::default());
-        for row in order {
-            self.insert(keys.row(row), &encoded.row(row).into(), times[row], &mut changed);
+        let mut order =
+            Vec::from_iter((0..rows.num_rows()).map(|row| (self.bucket_of(times[row]), encoded.row(row), row)));
+        order.sort_unstable();
+        let (mut changed, mut new) = (Changed::with_capacity_and_hasher(order.len(), Default::default()), Vec::new());
+        for group in order.chunk_by(|a, b| a.0 == b.0 && keys.row(a.2) == keys.row(b.2)) {
+            new.clear();
+            for (index, &(_, encoded, row)) in group.iter().enumerate() {
+                new.push((
+                    encoded.into(),
+                    Rank { time: times[row], preceding: index.min(self.spec.kept()) as u64, copies: 1 },
+                ));
+            }
+            let (bucket, _, first) = group[0];
+            self.displace(keys.row(first), bucket, &new, &mut changed);
+            self.insert(keys.row(first), bucket, &mut new, &mut changed);
         }
         if self.unsaved.is_some() {
             let state = self.state_of(changed.iter().map(|(row, [_, rank])| (row, rank)))?;
@@ -149,7 +208,7 @@ impl TopWithinTtl {
         Ok(())
     }
 
-    fn changelog(&self, changed: &FastMap<Row, [Rank; 2]>) -> Result<Batch> {
+    fn changelog(&self, changed: &Changed) -> Result<Batch> {
         let (skip, limit, mut changes) = (self.spec.skip as u64, self.spec.kept() as u64, EncodedChanges::default());
         for (row, ranks) in changed {
             let start = changes.len();
@@ -181,12 +240,12 @@ impl TopWithinTtl {
         Ok(Table::of_batches(TABLE, &self.saved, batches, self.spec.keys.clone())?.into_iter().collect())
     }
 
-    /// Advances the watermark, and removes the expired rows.
+    /// Advances the watermark, and removes the rows that are out of reach.
     fn advance(&mut self, mark: Watermark) {
         if mark != Watermark::END {
             self.mark = mark.micros();
         }
-        while self.by_time.peek().is_some_and(|Reverse((time, _))| time.saturating_add(self.ttl.keep) <= self.mark)
+        while self.by_time.peek().is_some_and(|Reverse((time, _))| time.saturating_add(self.ttl.reach()) <= self.mark)
             && let Some(Reverse((time, row))) = self.by_time.pop()
         {
             self.row_bytes -= row.len() + ROW_OVERHEAD;
