@@ -1104,3 +1104,21 @@ fn a_copy_deletes_a_row_from_before_its_changes_began() {
         assert_eq!(net_rows(&world.log.batches()).concat(), if others.is_empty() { "" } else { "0 1" });
     }
 }
+
+#[test]
+fn rows_can_be_deleted_after_a_change_of_on_conflict() {
+    let mut world = World::new();
+    let phases = [
+        ("NOTHING", [(1, Some((1, 7))), (2, Some((1, 7))), (1, Some((1, 8)))], "1 1"),
+        ("DEDUPLICATE", [(3, Some((2, 7))), (1, None), (2, None)], "2 3"),
+        ("NOTHING", [(4, Some((3, 7))), (5, Some((3, 7))), (3, None)], "3 4"),
+    ];
+    for (action, users, expected) in phases {
+        world.change_users(&users);
+        let insert = keyed("t", &format!("SELECT coalesce(team, 0), id FROM users ON CONFLICT DO {action}"));
+        let run = world.start(&insert, with(|options| options.drop_state = true));
+        wait_for_rows(&run, "source users", users.len());
+        run.stop();
+        assert_eq!(world.tables["t"].rows(), [expected], "{action}");
+    }
+}
