@@ -1106,12 +1106,13 @@ fn a_copy_deletes_a_row_from_before_its_changes_began() {
 }
 
 #[test]
-fn rows_can_be_deleted_after_a_change_of_on_conflict() {
+fn rows_keep_their_order_and_can_be_deleted_after_a_change_of_on_conflict() {
     let mut world = World::new();
     let phases = [
         ("NOTHING", [(1, Some((1, 7))), (2, Some((1, 7))), (1, Some((1, 8)))], "1 1"),
-        ("DEDUPLICATE", [(3, Some((2, 7))), (1, None), (2, None)], "2 3"),
-        ("NOTHING", [(4, Some((3, 7))), (5, Some((3, 7))), (3, None)], "3 4"),
+        ("DEDUPLICATE", [(5, Some((2, 7))), (1, None), (2, None)], "2 5"),
+        ("DEDUPLICATE", [(4, Some((2, 7))), (3, Some((2, 7))), (6, Some((2, 7)))], "2 6"),
+        ("NOTHING", [(5, None), (6, Some((2, 8))), (4, Some((2, 8)))], "2 4"),
     ];
     for (action, users, expected) in phases {
         world.change_users(&users);

@@ -494,6 +494,7 @@ fn first_rows_that_may_lose_their_place_with_an_update_are_warned_of() {
         "a QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1",
         "c QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1",
         "c GROUP BY k, v",
+        "c EXCEPT ALL SELECT k, v FROM b",
         "c UNION ALL SELECT v, k FROM c",
         "(SELECT unnest([k, v]) AS k, v FROM c)",
         "c WHERE v < (SELECT max(v) FROM b)",

@@ -52,7 +52,7 @@ impl Ttl {
     /// The time of rows that do not expire. No watermark reaches it, and any time to live can be added to it.
     pub const NEVER: Micros = Micros::MAX / 2;
 
-    /// The lag behind the watermark from which on no row that is still admitted is within the time to live of a row.
+    /// How long a row has to be kept, by the watermark, to meet all admitted rows that are within its time to live.
     pub fn reach(self) -> Micros {
         self.keep.saturating_add(self.admit)
     }

@@ -9,12 +9,12 @@ use arrow::datatypes::Schema;
 use highwater_core::error::Result;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A column that an [`Action::Upsert`] fills with the position at which a row was inserted, or at which one of some values last changed.
+/// A column that an [`Action::Upsert`] fills with the position at which a row was inserted, or at which one of its `determinants` last changed.
 #[derive(Debug, Clone)]
 pub struct StablePosition {
     /// The column. It is NULL in the input.
     pub column: usize,
-    /// Those values.
+    /// The values that decide whether the row is written, and with which key.
     pub determinants: Vec<Expr>,
 }
 
@@ -89,7 +89,10 @@ impl Tracer {
             Action::Join(join) => {
                 let (side, before) = (&join.sides[port], port * join.sides[0].output.len());
                 self.substitute(|column| copy(*side.output.get(column.checked_sub(before)?)?))?;
-                self.add_join(&side.keys, join.condition.as_ref(), port, input)?;
+                // an outer join passes a row on whatever it matches
+                if !(self.is_exact && join.kind.gives_pairs() && join.kind.gives_unmatched(port)) {
+                    self.add_join(&side.keys, join.condition.as_ref(), port, input)?;
+                }
             }
             Action::Lookup(lookup) => {
                 self.substitute(|column| copy(*lookup.output[0].get(column)?))?;

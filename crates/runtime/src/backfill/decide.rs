@@ -509,7 +509,7 @@ impl Decider<'_> {
         let backfill = &self.decision.backfill;
         let (mut awaited, mut null_columns) = (BTreeMap::new(), self.suppliers.null_columns.clone());
         // rows that get no position now stay the oldest, since steps will hold them as such
-        null_columns.values_mut().for_each(|columns| _ = columns.remove(Position::field().name()));
+        null_columns.values_mut().for_each(|columns| columns.retain(|name| !Position::is_column(name)));
         null_columns.retain(|id, columns| {
             !columns.is_empty() && !self.suppliers.empty.contains(id) && !self.completed.contains(id)
         });

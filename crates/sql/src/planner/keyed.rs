@@ -70,7 +70,7 @@ impl Planner<'_> {
                 let carry = if expects_conflicts { Carry::All } else { Carry::RowsAndWindows };
                 self.demand(Demand::Written(table.name.clone(), carry));
                 if on_conflict == Some(OnConflict::Nothing) {
-                    self.fill_stable_positions(stream.base, table)?;
+                    self.fill_stable_positions(stream, table)?;
                 }
                 self.keep_rows_of_keys(stream, table, on_conflict.unwrap_or(OnConflict::Deduplicate))?;
             }

@@ -261,7 +261,7 @@ impl Planner<'_> {
         });
         stream.columns = columns.collect::<Result<_>>()?;
         self.match_scanned_retractions(&mut stream)?;
-        self.scan_stable_positions(&name, &mut stream);
+        self.scan_stable_positions(&name, &mut stream)?;
         stream.keep_only(self.window_options.carry);
         for filter in &scan.filters {
             self.filter(&mut stream, filter, &scan.projected_schema)?;

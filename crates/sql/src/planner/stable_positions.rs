@@ -3,33 +3,48 @@
 //! The stream has a column of them for each such table, beside the positions of the last updates, which other queries may need.
 
 use super::Planner;
+use super::late::WindowOptions;
 use super::positions::{Carry, Demand};
-use super::stream::Stream;
+use super::stream::{ProjectBuilder, Stream};
+use crate::names::compile::compile;
+use datafusion_common::DFSchema;
+use datafusion_expr::{ident, when};
 use highwater_connector as connector;
 use highwater_core::error::Result;
-use highwater_plan::expr::Expr;
-use highwater_plan::{Action, Determinants, Position, RetractionMatching, StablePosition, StepId, determinants_of_key};
+use highwater_plan::expr::{Expr, from_datafusion};
+use highwater_plan::{
+    Action, Determinants, Position, RetractionMatching, StablePosition, determinants_of_key, retraction_origin,
+};
+use std::sync::Arc;
 
 impl Planner<'_> {
     /// Lets a scan of `name` carry its stable positions instead of the usual ones, if its query keeps the first row of each key.
-    pub(super) fn scan_stable_positions(&mut self, name: &str, stream: &mut Stream) {
-        let Some(number) = self.window_options.keeps_first_rows_of else { return };
-        if self.window_options.carry == Carry::Nothing
-            || !matches!(self.steps[stream.base].action, Action::Upsert { .. })
-        {
-            return;
-        }
+    pub(super) fn scan_stable_positions(&mut self, name: &str, stream: &mut Stream) -> Result<()> {
+        let is_keyed = matches!(self.steps[stream.base].action, Action::Upsert { .. });
+        let WindowOptions { keeps_first_rows_of, carry, .. } = self.window_options;
+        let Some(number) = keeps_first_rows_of.filter(|_| is_keyed && carry != Carry::Nothing) else { return Ok(()) };
         let written = self.tables_of_first_rows[number].clone();
-        match (stream.rows.index_of(Position::stable_field(&written).name()), stream.positions().as_slice()) {
-            (Ok(stable), [usual]) => stream.roles.swap(stable, *usual),
-            _ => self.demand(Demand::Stable { read: name.to_owned(), written }),
-        }
+        let stable = Position::stable_field(&written);
+        let (Ok(_), &[usual]) = (stream.rows.index_of(stable.name()), stream.positions().as_slice()) else {
+            self.demand(Demand::Stable { read: name.to_owned(), written });
+            return Ok(());
+        };
+        // it is NULL in the rows that were stored before this query was added
+        let stable = ident(stable.name());
+        let value = when(stable.clone().is_not_null(), stable).otherwise(ident(Position::field().name()));
+        let schema = DFSchema::try_from(Arc::clone(&stream.rows)).map_err(from_datafusion)?;
+        let mut builder = ProjectBuilder::of_all(stream);
+        builder.exprs[usual] = compile(&value.map_err(from_datafusion)?, &schema, &stream.rows)?;
+        builder.apply(stream);
+        Ok(())
     }
 
-    /// Lets the steps before `id`, whose rows are written to `table`, compute their stable positions. Warns if an update may lose one.
-    pub(super) fn fill_stable_positions(&mut self, id: StepId, table: &connector::Table) -> Result<()> {
-        let mut lost_at = None;
-        for (id, Determinants { values, inexact_at }) in determinants_of_key(&self.steps, id, &table.primary_key)? {
+    /// Lets the steps before `stream`, which is written to `table`, compute their stable positions. Warns if an update may lose one.
+    pub(super) fn fill_stable_positions(&mut self, stream: &Stream, table: &connector::Table) -> Result<()> {
+        let mut lost_at = stream.positions().is_empty().then(|| retraction_origin(&self.steps, stream.base));
+        for (id, Determinants { values, inexact_at }) in
+            determinants_of_key(&self.steps, stream.base, &table.primary_key)?
+        {
             let step = &mut self.steps[id];
             let Ok(usual) = step.schema.index_of(Position::field().name()) else { continue };
             match &mut step.action {
