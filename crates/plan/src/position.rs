@@ -24,7 +24,8 @@ impl Position {
 
     /// The position of row `index` of `split` in `epoch`.
     pub fn new(epoch: Epoch, split: u32, index: u64) -> Self {
-        Position((i128::from(epoch) << SPLIT_BITS | i128::from(split)) << INDEX_BITS | i128::from(index))
+        let packed = (i128::from(epoch) << SPLIT_BITS | i128::from(split)) << INDEX_BITS | i128::from(index);
+        Position(Position::UNKNOWN.0 + 1 + packed)
     }
 
     /// The positions of rows that are sorted by event time, in runs of equal `times`.
@@ -67,6 +68,7 @@ mod tests {
 
     #[test]
     fn epochs_decide_before_splits_and_splits_before_indexes() {
+        assert!(Position::UNKNOWN < Position::new(0, 0, 0));
         let last_index = (1 << INDEX_BITS) - 1;
         assert!(Position::new(0, 0, last_index) < Position::new(0, 1, 0));
         assert!(Position::new(0, u32::MAX, last_index) < Position::new(1, 0, 0));
