@@ -288,6 +288,11 @@ pub enum Route {
 }
 
 impl Route {
+    /// Hash partitioning by `columns`, or a single partition if there are none.
+    pub fn by_key(columns: Vec<usize>) -> Self {
+        if columns.is_empty() { Route::Single } else { Route::Key(columns) }
+    }
+
     /// The columns by which rows are exchanged; empty without a key.
     pub fn key(&self) -> &[usize] {
         match self {

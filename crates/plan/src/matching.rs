@@ -107,7 +107,7 @@ pub enum Skip {
 impl Matching {
     /// Distribution of the input's rows over the workers.
     pub fn route(&self) -> Route {
-        if self.keys.is_empty() { Route::Single } else { Route::Key(self.keys.clone()) }
+        Route::by_key(self.keys.clone())
     }
 
     /// Refuses patterns whose matches would have no end, no rows, or no row to resume from.

@@ -115,7 +115,7 @@ impl<'scope> Collections<'scope> {
         let values = &local.plan.steps[input.from].schema;
         let nullable = keys.iter().any(|key| values.field(*key).is_nullable());
         let nulls = if nullable { nulls } else { Nulls::Equal };
-        let by = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
+        let by = Route::by_key(keys.to_vec());
         // a step that leaves out failing rows reads other rows than its neighbours
         let has_own_rows = local.plan.source_of_failing_rows(id).is_some();
         let known = (input.from, has_own_rows.then_some(id), by, nulls, order.to_vec());

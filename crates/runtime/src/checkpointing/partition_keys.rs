@@ -24,7 +24,7 @@ pub(crate) fn with_stored_keys(plan: &Arc<Plan>, beginning: &Beginning) -> Arc<P
         let stored = beginning.state_of(&step.name).and_then(|state| state.partition_key.clone());
         let Some(key) = stored.filter(|key| key != step.inputs[0].route.key()) else { continue };
         let steps = &mut Arc::make_mut(&mut adapted).steps;
-        steps[id].inputs[0].route = if key.is_empty() { Route::Single } else { Route::Key(key) };
+        steps[id].inputs[0].route = Route::by_key(key);
         let keyed_readers =
             steps.iter_mut().filter(|reader| matches!(reader.action, Action::Join(_) | Action::Reduce(_)));
         for input in keyed_readers.flat_map(|reader| &mut reader.inputs) {

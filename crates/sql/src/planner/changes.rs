@@ -109,7 +109,7 @@ impl Planner<'_> {
         values: usize,
         matching: RetractionMatching,
     ) {
-        let route = if values == 0 { Route::Single } else { Route::Key((0..values).collect()) };
+        let route = Route::by_key((0..values).collect());
         let (action, input) = (Action::MatchRetractions(matching), Input { from: stream.base, route });
         stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), Emit::Updating);
     }

@@ -41,7 +41,7 @@ impl Planner<'_> {
         what: &str,
         input_spec: Option<(CollectionInputStep, Micros)>,
     ) -> Result<Input> {
-        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
+        let route = Route::by_key(keys.to_vec());
         if input_spec.is_none() && is_fully_recomputed(&self.steps, stream.base) {
             return Ok(Input { from: stream.base, route });
         }
@@ -234,7 +234,7 @@ impl Planner<'_> {
         }
         let (input, action) = match self.top_step(stream, &reduce_spec)? {
             Some(top) => {
-                let route = if top.keys.is_empty() { Route::Single } else { Route::Key(top.keys.clone()) };
+                let route = Route::by_key(top.keys.clone());
                 (Input { from: stream.base, route }, Action::Top(Arc::new(top)))
             }
             None if self.forgets_after(stream).is_some() => {
@@ -417,7 +417,7 @@ impl Planner<'_> {
         let action = Action::PreAggregate(Arc::clone(aggregation));
         let first = self.step(format!("{name}, partial"), action, vec![forward], partial, Emit::Append);
         let keys = aggregation.partial_keys();
-        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys) };
+        let route = Route::by_key(keys);
         let input = Input { from: first, route };
         Ok(self.step(name.to_owned(), Action::Aggregate(Arc::clone(aggregation)), vec![input], rows, emit))
     }

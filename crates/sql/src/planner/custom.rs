@@ -28,7 +28,7 @@ impl Planner<'_> {
         };
         let key = call.key.iter().map(place).collect::<Result<Vec<_>>>()?;
         let rows = call.operator.schema(&stream.rows)?;
-        let route = if key.is_empty() { Route::Single } else { Route::Key(key) };
+        let route = Route::by_key(key);
         let called = match call.key.is_empty() {
             true => name,
             false => format!("{name} by {}", call.key.iter().map(Column::name).collect::<Vec<_>>().join(", ")),

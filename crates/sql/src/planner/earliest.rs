@@ -16,7 +16,7 @@ use std::sync::Arc;
 impl Planner<'_> {
     /// Adds the step of `spec`. The row number becomes the last column of the query.
     pub(super) fn earliest(&mut self, stream: Stream, name: String, spec: EarliestStep) -> Stream {
-        let route = if spec.keys.is_empty() { Route::Single } else { Route::Key(spec.keys.clone()) };
+        let route = Route::by_key(spec.keys.clone());
         let position = (spec.time.is_some() && self.needs_positions_by_time()).then(Position::field);
         let unnumbered = Schema::new([stream.rows.fields(), position.as_slice()].concat());
         let rows = Arc::new(Schema::new(with_row_number(&unnumbered)));

@@ -58,7 +58,7 @@ impl Planner<'_> {
         name: String,
         rows: &SchemaRef,
     ) -> Stream {
-        let route = if top.keys.is_empty() { Route::Single } else { Route::Key(top.keys.clone()) };
+        let route = Route::by_key(top.keys.clone());
         let (action, input) = (Action::TopWithinTtl(Arc::new(top), ttl), Input { from: stream.base, route });
         let base = self.step(name, action, vec![input], Arc::clone(rows), Emit::Updating);
         self.steps[base].expiry = Some(Expiry::Rows(ttl.keep));

@@ -59,7 +59,7 @@ impl Planner<'_> {
                 (Lateness::Windows { time, windows }, Route::Forward, "all its windows have closed")
             }
             Pending::Sessions { gap, partition: Some(keys) } => {
-                let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
+                let route = Route::by_key(keys.clone());
                 (Lateness::Sessions { time, gap, keys }, route, "its session would have closed")
             }
             Pending::Sessions { partition: None, .. } => {

@@ -63,7 +63,7 @@ impl Planner<'_> {
         fields: &[FieldRef],
     ) -> Result<Stream> {
         let width = stream.rows.fields().len();
-        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
+        let route = Route::by_key(keys.clone());
         let input = Input { from: stream.base, route };
         let position = self.needs_positions_by_time().then(Position::field);
         let rows = Arc::new(Schema::new([fields, position.as_slice()].concat()));

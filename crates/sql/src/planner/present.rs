@@ -96,7 +96,7 @@ impl Planner<'_> {
     fn pass_on(&mut self, stream: &mut Stream, keys: &[usize]) -> usize {
         let mark = Arc::new(Field::new("odd epoch", DataType::Boolean, false));
         let rows = Arc::new(Schema::new(stream.rows.fields().iter().cloned().chain([mark]).collect::<Vec<_>>()));
-        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
+        let route = Route::by_key(keys.to_vec());
         let name = format!("pass on {}", self.steps[stream.base].name);
         let input = Input { from: stream.base, route };
         let input_spec = CollectionInputStep { presence: PresentEpochs::Own, ..CollectionInputStep::default() };

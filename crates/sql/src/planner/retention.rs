@@ -340,10 +340,9 @@ impl Planner<'_> {
         name: String,
         rows: &SchemaRef,
     ) -> Stream {
-        let route = |keys: Vec<usize>| if keys.is_empty() { Route::Single } else { Route::Key(keys) };
-        let of_input = route(spec.keys.clone());
+        let of_input = Route::by_key(spec.keys.clone());
         let of_results = match spec.reduction {
-            Reduction::Aggregate(_) => route((0..spec.keys.len()).collect()),
+            Reduction::Aggregate(_) => Route::by_key((0..spec.keys.len()).collect()),
             Reduction::First { .. } | Reduction::Over { .. } => of_input.clone(),
         };
         let kept = Input { from: self.forgetting_input(stream, of_input.clone()), route: Route::Forward };

@@ -177,7 +177,7 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
         Pending::Sessions { gap, partition: Some(keys) } => {
             planner.materialize(stream)?;
             planner.add_branches(std::slice::from_mut(stream));
-            let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
+            let route = Route::by_key(keys.clone());
             let input = Input { from: stream.base, route };
             let action = Action::AssignSessions(SessionsStep { time, gap: *gap, keys: keys.clone() });
             let name = format!("rows {}", describe_sessions(*gap));
