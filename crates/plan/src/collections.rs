@@ -52,8 +52,8 @@ impl Ttl {
     /// The time of rows that do not expire. No watermark reaches it, and any time to live can be added to it.
     pub const NEVER: Micros = Micros::MAX / 2;
 
-    /// How long a row has to be kept, by the watermark, to meet all admitted rows that are within its time to live.
-    pub fn reach(self) -> Micros {
+    /// The time to live plus the allowed lateness: until then, another row within the time to live of a row may still arrive.
+    pub fn cleanup_delay(self) -> Micros {
         self.keep.saturating_add(self.admit)
     }
 }

@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A column that an [`Action::Upsert`] fills with the position at which a row was inserted, or at which one of its `determinants` last changed.
 #[derive(Debug, Clone)]
 pub struct StablePosition {
-    /// The column. It is NULL in the input.
+    /// Index of the hidden column that holds the position. The source emits NULL there.
     pub column: usize,
-    /// The values that decide whether the row is written, and with which key.
+    /// The sink's key expressions, and the filter predicates and join keys before the sink, rewritten over the source's columns.
     pub determinants: Vec<Expr>,
 }
 
-/// The values of a step's rows that determine whether they reach a table, and with which key.
+/// The [determinants](StablePosition::determinants) of a sink, rewritten over the output of an upstream step.
 #[derive(Clone)]
 pub struct Determinants {
-    /// None if any update may change that.
+    /// None if they cannot be pushed down to this step: then every update resets the position.
     pub values: Option<Vec<Expr>>,
     /// A later step through which they are not traced exactly, so that an update may move a key to another row.
     pub inexact_at: Option<StepId>,
@@ -89,7 +89,7 @@ impl Tracer {
             Action::Join(join) => {
                 let (side, before) = (&join.sides[port], port * join.sides[0].output.len());
                 self.substitute(|column| copy(*side.output.get(column.checked_sub(before)?)?))?;
-                // an outer join passes a row on whatever it matches
+                // the preserved side of an outer join is emitted with or without a match
                 if !(self.is_exact && join.kind.gives_pairs() && join.kind.gives_unmatched(port)) {
                     self.add_join(&side.keys, join.condition.as_ref(), port, input)?;
                 }

@@ -18,8 +18,8 @@ pub(super) fn fill(upserts: &Batch, kept: Option<Batch>, key: &[usize], stable: 
     let kept = kept.map(|rows| added(&rows, &schema)).transpose()?;
     let rows = concat_batches(&schema, kept.iter().chain([upserts])).map_err(from_arrow)?;
     let first = rows.num_rows() - upserts.num_rows();
-    let usual = rows.column(schema.index_of(Position::field().name()).map_err(from_arrow)?);
-    let own = usual.as_primitive::<Decimal128Type>().values();
+    let last_update = rows.column(schema.index_of(Position::field().name()).map_err(from_arrow)?);
+    let own = last_update.as_primitive::<Decimal128Type>().values();
     let updated = updated_rows(&rows, key, own)?;
     let mut columns = upserts.columns().to_vec();
     for StablePosition { column, determinants } in stable {
@@ -29,7 +29,7 @@ pub(super) fn fill(upserts: &Batch, kept: Option<Batch>, key: &[usize], stable: 
             RowConverter::new(fields).and_then(|converter| converter.convert_columns(&values)).map_err(from_arrow)?;
         // a row that was stored without a stable position counts from its last update
         let stored = rows.column(*column).as_primitive::<Decimal128Type>().iter().take(first).enumerate();
-        let of_update = |row: usize| (Position::at(usual, row) != Position::UNKNOWN).then_some(own[row]);
+        let of_update = |row: usize| (Position::at(last_update, row) != Position::UNKNOWN).then_some(own[row]);
         let mut positions = Vec::from_iter(stored.map(|(row, stable)| stable.or_else(|| of_update(row))));
         for row in first..rows.num_rows() {
             let unchanged = updated[row].filter(|old| values.is_empty() || encoded.row(*old) == encoded.row(row));

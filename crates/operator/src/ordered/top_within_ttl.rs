@@ -1,4 +1,5 @@
-//! Top-N before windows under `state_ttl`: a row is ranked among the rows of its key that are less than the time to live before or after it.
+//! Top-N upstream of a window under `state_ttl`. A row at event time `t` is ranked among its *competitors*: the rows of its partition in
+//! the open interval `(t - ttl, t + ttl)`.
 //!
 //! Expiry changes no rank, so the results do not depend on how far an epoch moves the watermark.
 //!
@@ -147,8 +148,8 @@ impl TopWithinTtl {
         })
     }
 
-    /// Moves the rows of `key` down that the sorted `new` rows of bucket `own` precede.
-    fn displace(&mut self, key: &[u8], own: i64, new: &[(Row, Rank)], changed: &mut Changed) {
+    /// Adds to the rank of each stored row of `key` the `new` competitors that sort before it. `new` is sorted, and lies in bucket `own`.
+    fn demote_stored_rows(&mut self, key: &[u8], own: i64, new: &[(Row, Rank)], changed: &mut Changed) {
         let limit = self.spec.kept();
         for (bucket, rows) in self.buckets.range_mut(own - 1..=own + 1) {
             let competitors = new.iter().map(|(row, rank)| (row, rank));
@@ -197,7 +198,7 @@ impl TopWithinTtl {
                 ));
             }
             let (bucket, _, first) = group[0];
-            self.displace(keys.row(first), bucket, &new, &mut changed);
+            self.demote_stored_rows(keys.row(first), bucket, &new, &mut changed);
             self.insert(keys.row(first), bucket, &mut new, &mut changed);
         }
         if self.unsaved.is_some() {
@@ -240,12 +241,15 @@ impl TopWithinTtl {
         Ok(Table::of_batches(TABLE, &self.saved, batches, self.spec.keys.clone())?.into_iter().collect())
     }
 
-    /// Advances the watermark, and removes the rows that are out of reach.
+    /// Advances the watermark, and evicts the rows whose [cleanup delay](Ttl::cleanup_delay) has passed.
     fn advance(&mut self, mark: Watermark) {
         if mark != Watermark::END {
             self.mark = mark.micros();
         }
-        while self.by_time.peek().is_some_and(|Reverse((time, _))| time.saturating_add(self.ttl.reach()) <= self.mark)
+        while self
+            .by_time
+            .peek()
+            .is_some_and(|Reverse((time, _))| time.saturating_add(self.ttl.cleanup_delay()) <= self.mark)
             && let Some(Reverse((time, row))) = self.by_time.pop()
         {
             self.row_bytes -= row.len() + ROW_OVERHEAD;

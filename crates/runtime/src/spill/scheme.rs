@@ -45,8 +45,8 @@ pub enum Access {
 pub enum Timer {
     /// The times in this table and column.
     Column(&'static str, usize),
-    /// The time at which each row is out of [reach](Ttl::reach).
-    Expiry(Ttl),
+    /// A cleanup timer for each row, at its event time plus [`Ttl::cleanup_delay`].
+    Cleanup(Ttl),
     /// The time of each row, in column `time`, until the watermark has passed it. From then on the time at which the row leaves all frames,
     /// if they reach back by `span`.
     Frames { time: usize, span: Option<Micros> },
@@ -169,7 +169,7 @@ impl Scheme {
         let timers = |column: usize, delay: Micros| self.timers(table, column, delay);
         match self.access {
             Access::Keyed { timer: Some(Timer::Column(name, column)) } if name == table.name => timers(column, 0),
-            Access::Keyed { timer: Some(Timer::Expiry(ttl)) } => timers(ttl.time, ttl.reach()),
+            Access::Keyed { timer: Some(Timer::Cleanup(ttl)) } => timers(ttl.time, ttl.cleanup_delay()),
             Access::Keyed { timer: Some(Timer::Interval(bounds, kind)) } => {
                 let side = usize::from(table.name == window_join::TABLES[1]);
                 let (open, kept) = (bounds.end(side, kind).keep, bounds.retention(side, kind).keep);
@@ -248,7 +248,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
             Access::Keyed { timer: None }
         }
-        Action::TopWithinTtl(_, ttl) => Access::Keyed { timer: Some(Timer::Expiry(*ttl)) },
+        Action::TopWithinTtl(_, ttl) => Access::Keyed { timer: Some(Timer::Cleanup(*ttl)) },
         Action::Earliest(spec) if spec.ttl.is_some() => {
             Access::Keyed { timer: Some(Timer::Column(earliest::TABLE, spec.keys.len() + 1)) }
         }

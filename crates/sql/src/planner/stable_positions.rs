@@ -1,6 +1,6 @@
 //! Gives the rows of a keyed change stream [positions that survive updates](StablePosition), on their way to `ON CONFLICT DO NOTHING`.
 //!
-//! The stream has a column of them for each such table, beside the positions of the last updates, which other queries may need.
+//! The source gets one hidden column for each such sink. Other queries still read the position of a row's last update.
 
 use super::Planner;
 use super::late::WindowOptions;
@@ -18,23 +18,23 @@ use highwater_plan::{
 use std::sync::Arc;
 
 impl Planner<'_> {
-    /// Lets a scan of `name` carry its stable positions instead of the usual ones, if its query keeps the first row of each key.
+    /// Under `ON CONFLICT DO NOTHING`, projects the sink's stable position into the position column of a scan of `name`.
     pub(super) fn scan_stable_positions(&mut self, name: &str, stream: &mut Stream) -> Result<()> {
         let is_keyed = matches!(self.steps[stream.base].action, Action::Upsert { .. });
         let WindowOptions { keeps_first_rows_of, carry, .. } = self.window_options;
         let Some(number) = keeps_first_rows_of.filter(|_| is_keyed && carry != Carry::Nothing) else { return Ok(()) };
         let written = self.tables_of_first_rows[number].clone();
         let stable = Position::stable_field(&written);
-        let (Ok(_), &[usual]) = (stream.rows.index_of(stable.name()), stream.positions().as_slice()) else {
+        let (Ok(_), &[last_update]) = (stream.rows.index_of(stable.name()), stream.positions().as_slice()) else {
             self.demand(Demand::Stable { read: name.to_owned(), written });
             return Ok(());
         };
-        // it is NULL in the rows that were stored before this query was added
+        // the stable position is NULL in the rows that were stored before this query was added
         let stable = ident(stable.name());
         let value = when(stable.clone().is_not_null(), stable).otherwise(ident(Position::field().name()));
         let schema = DFSchema::try_from(Arc::clone(&stream.rows)).map_err(from_datafusion)?;
         let mut builder = ProjectBuilder::of_all(stream);
-        builder.exprs[usual] = compile(&value.map_err(from_datafusion)?, &schema, &stream.rows)?;
+        builder.exprs[last_update] = compile(&value.map_err(from_datafusion)?, &schema, &stream.rows)?;
         builder.apply(stream);
         Ok(())
     }
@@ -46,13 +46,13 @@ impl Planner<'_> {
             determinants_of_key(&self.steps, stream.base, &table.primary_key)?
         {
             let step = &mut self.steps[id];
-            let Ok(usual) = step.schema.index_of(Position::field().name()) else { continue };
+            let Ok(last_update) = step.schema.index_of(Position::field().name()) else { continue };
             match &mut step.action {
                 Action::Upsert { stable_positions, .. } => {
                     lost_at = lost_at.or(inexact_at);
                     let Ok(column) = step.schema.index_of(Position::stable_field(&table.name).name()) else { continue };
-                    let values = values.unwrap_or_else(|| vec![Expr::column(Position::field().name(), usual)]);
-                    // they are also evaluated for rows that a filter would have kept from them
+                    let values = values.unwrap_or_else(|| vec![Expr::column(Position::field().name(), last_update)]);
+                    // determinants are evaluated upstream of the filters that guard them
                     let determinants = values.iter().map(Expr::with_null_for_failures).collect::<Result<_>>()?;
                     stable_positions.push(StablePosition { column, determinants });
                 }

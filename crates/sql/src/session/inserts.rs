@@ -55,7 +55,7 @@ impl Session<'_> {
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
         let plan = match insert.ending.on_conflict {
-            // a shared view has the positions of the last updates
+            // views are inlined, because a shared subplan cannot carry this sink's stable positions
             Some((OnConflict::Nothing, _)) => late::with_own_views(plan).map_err(from_datafusion)?,
             _ => plan,
         };
