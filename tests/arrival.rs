@@ -513,3 +513,52 @@ fn rows_before_windows_are_ranked_within_their_time_to_live() {
         assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), sums, "{text}");
     });
 }
+
+#[test]
+fn window_functions_before_windows_see_the_rows_within_their_time_to_live() {
+    fn lower(own: i64, seen: &[i64]) -> impl Iterator<Item = &i64> {
+        seen.iter().filter(move |step| **step < own)
+    }
+    type Function = fn(i64, &[i64]) -> i64;
+    let functions: [(&str, i64, Function); 3] = [
+        ("rank() OVER (PARTITION BY depot ORDER BY step)", 9, |own, seen| lower(own, seen).count() as i64 + 1),
+        ("dense_rank() OVER (PARTITION BY depot ORDER BY step)", 3, |own, seen| {
+            BTreeSet::from_iter(lower(own, seen)).len() as i64 + 1
+        }),
+        ("sum(step) OVER (PARTITION BY depot)", i64::MAX, |_, seen| seen.iter().sum()),
+    ];
+    for_seeds(8, |rng| {
+        let (folder, mut scans) = (tempfile::tempdir().unwrap(), random_scans(rng));
+        scans.iter_mut().for_each(|scan| scan.step %= 40);
+        let (ttl, (call, limit, function)) = (*[1, 3, 8, 12, 16].choose(rng).unwrap(), functions.choose(rng).unwrap());
+        // the greatest steps of each id are rows that change
+        let ranks = *[2, 100_000].choose(rng).unwrap();
+        let seen_by = |own: &Scan, rows: &[&Scan], key: fn(&Scan) -> i64| -> Vec<i64> {
+            let of_key = || rows.iter().filter(|scan| key(scan) == key(own));
+            let pane = Vec::from_iter(of_key().filter(|scan| scan.second * 8 / ttl == own.second * 8 / ttl));
+            let seen = of_key().filter(|scan| pane.iter().any(|near| (near.second - scan.second).abs() < ttl));
+            seen.map(|scan| scan.step).collect()
+        };
+        let all = Vec::from_iter(&scans);
+        let is_kept =
+            |own: &&Scan| seen_by(own, &all, |scan| scan.id).iter().filter(|step| **step > own.step).count() < ranks;
+        let (kept, mut sums) = (Vec::from_iter(scans.iter().filter(is_kept)), BTreeMap::new());
+        for own in &kept {
+            let value = function(own.step, &seen_by(own, &kept, |scan| scan.depot));
+            if value <= *limit {
+                *sums.entry(own.second / 10 * 10).or_default() += value;
+            }
+        }
+        let text = format!(
+            "SET 'state_ttl' = '{ttl} s'; {} {}
+             CREATE VIEW kept AS SELECT depot, step, ts FROM scans QUALIFY rank() OVER (PARTITION BY id ORDER BY step DESC) <= {ranks};
+             CREATE VIEW ranked AS SELECT ts, {call} AS n FROM kept QUALIFY n <= {limit};
+             INSERT INTO out SELECT second(window_start), sum(CAST(n AS BIGINT)) FROM tumble(ranked, ts, INTERVAL '10' SECOND)
+             GROUP BY window_start, window_end ALLOWED LATENESS INTERVAL '{}' SECOND;",
+            ["", "SET 'state_memory' = '0';"].choose(rng).unwrap(),
+            declare(rng, folder.path(), &scans),
+            3 * ttl,
+        );
+        assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), sums, "{text}");
+    });
+}

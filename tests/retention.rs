@@ -507,26 +507,31 @@ fn first_rows_that_may_lose_their_place_with_an_update_are_warned_of() {
 }
 
 #[test]
-fn windows_over_expiring_rankings_of_changes_are_warned_of_or_refused() {
-    let planned = |table: &str, ttl: &str, other_reader: &str| {
-        plan(&format!(
-            "SET 'state_ttl' = '{ttl}'; {} CREATE VIEW best AS SELECT v, ts FROM {table} ORDER BY v LIMIT 3; {other_reader}
+fn windows_over_rankings_that_cannot_keep_their_results_are_refused() {
+    for (rows, reason) in [
+        ("SELECT random() AS v, ts FROM a", "random or external values"),
+        ("SELECT /*+ STATE_TTL('a' = '2 h') */ v, ts FROM a UNION ALL SELECT v, ts FROM b", "the same 'state_ttl'"),
+    ] {
+        let planned = plan(&format!(
+            "SET 'state_ttl' = '1 h'; {} CREATE VIEW best AS SELECT v, ts FROM ({rows}) ORDER BY v LIMIT 3; SELECT v FROM best;
              SELECT sum(v) FROM tumble(best, ts, INTERVAL '10' MINUTE) GROUP BY window_start, window_end;",
             tables("")
-        ))
-    };
-    assert_eq!(planned("a", "1 min", "").unwrap().warnings.concat(), "");
-    assert!(planned("c", "1 min", "").unwrap().warnings.concat().contains("longer than a window"));
-    assert!(planned("c", "1 h", "").unwrap().warnings.concat().contains("in a backlog"));
-    assert!(planned("c", "1 h", "SELECT v FROM best;").is_err_and(|error| error.to_string().contains("shared view")));
+        ));
+        assert!(planned.is_err_and(|error| error.to_string().contains(reason)), "{rows}");
+    }
 }
 
 #[test]
 fn a_ranking_before_windows_frees_its_rows() {
-    let query = "CREATE VIEW newest AS SELECT * FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
-                 SELECT sum(v) FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;";
-    let plan = plan(&format!("SET 'state_ttl' = '8 s'; {} {query}", tables(""))).unwrap();
-    check_freed(&plan, plan.steps.iter().position(|step| step.row_ttl().is_some()).unwrap(), false);
+    for function in ["row_number", "rank"] {
+        let text = format!(
+            "SET 'state_ttl' = '6 s'; {} CREATE VIEW newest AS SELECT * FROM a QUALIFY {function}() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
+             SELECT sum(v) FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;",
+            tables("")
+        );
+        let plan = plan(&text).unwrap();
+        check_freed(&plan, plan.steps.iter().position(|step| step.row_ttl().is_some()).unwrap(), false);
+    }
 }
 
 #[test]

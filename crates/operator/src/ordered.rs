@@ -8,6 +8,7 @@ mod key_expiry;
 pub mod keyed_function;
 pub mod match_recognize;
 pub mod over_time;
+pub mod over_within_ttl;
 pub mod rank;
 mod ranking_state;
 pub mod sort;

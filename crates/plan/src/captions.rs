@@ -72,6 +72,7 @@ impl Plan {
                 Reduction::First { order, limit, .. } => first_clause(&reduce.keys, order, *limit, input(0)),
                 Reduction::Over { order, .. } => format!("OVER ({})", window(&reduce.keys, order, input(0))),
             },
+            Action::OverWithinTtl(spec) => format!("OVER ({})", window(&spec.reduce.keys, spec.reduce.order(), schema)),
             Action::Top(top) | Action::TopWithinTtl(top, _) => {
                 first_clause(&top.keys, &top.order, Some(top.limit), schema)
             }

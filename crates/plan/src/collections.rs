@@ -18,8 +18,6 @@ pub struct CollectionInputStep {
     pub presence: PresentEpochs,
     /// Sources whose watermarks count in addition to the input's, because matching rows come from them.
     pub extra_sources: Vec<StepId>,
-    /// True if a row is retracted one epoch after it has expired, so that the windows which close in that epoch still have it.
-    pub feeds_windows: bool,
 }
 
 /// The epochs in which a row is present, relative to the one whose watermark ends its retention.
@@ -43,8 +41,8 @@ pub struct Ttl {
     pub time: usize,
     /// Time to live in microseconds; above 0.
     pub keep: Micros,
-    /// Lateness limit in microseconds: a row that is this far behind the watermark at its arrival is late, and dropped. Above 0 and at
-    /// most `keep`.
+    /// Lateness limit in microseconds: a row that is this far behind the watermark at its arrival is late, and dropped. Above 0, and in a
+    /// collection at most `keep`.
     pub admit: Micros,
 }
 

@@ -184,6 +184,7 @@ impl Plan {
                 vec!["each row once, round by round until there are no new ones".into()]
             }
             Action::Recurse { .. } => vec!["round by round until there are no new rows".into()],
+            Action::OverWithinTtl(spec) => reduce_text(&spec.reduce, &step.schema),
             Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
             Action::Upsert { key, every, .. } => {
                 let rows = if *every { "every new row" } else { "newest row" };
@@ -311,6 +312,7 @@ impl Plan {
                 (false, 1) => "by keys, 1 row of each".into(),
                 (false, kept) => format!("by keys, {kept} rows of each"),
             },
+            Action::OverWithinTtl(_) => "all rows that the results of a new one may depend on".into(),
             Action::TopWithinTtl(..) => "all rows that may compete with a new one".into(),
             Action::Earliest(earliest) if earliest.time.is_some() => format!("by keys, and {}", self.window_bound(id)),
             Action::Earliest(earliest) if earliest.keys.is_empty() => "a count of rows".into(),
@@ -593,7 +595,7 @@ fn kind(action: &Action) -> &'static str {
         Action::Rank(_) => "rank",
         Action::Top(_) | Action::TopWithinTtl(..) => "top",
         Action::Earliest(_) => "earliest",
-        Action::OverTime(_) => "over",
+        Action::OverTime(_) | Action::OverWithinTtl(_) => "over",
         Action::Sort(_) => "sort",
         Action::CurrentWatermark => "current watermark",
         Action::ProcessingTime => "processing time",

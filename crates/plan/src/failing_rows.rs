@@ -115,7 +115,7 @@ impl Plan {
             // a row for which such a call fails has that as its result, and the next step fails for it
             action if action.calls_external() && self.settings.expression_errors != ExpressionErrors::Fail => false,
             Action::Transform(_) | Action::PreAggregate(_) => has(Expr::computes) && !has(Expr::is_uniqueness_check),
-            Action::Reduce(_) | Action::OverTime(_) => {
+            Action::Reduce(_) | Action::OverTime(_) | Action::OverWithinTtl(_) => {
                 has(Expr::computes) || step.action.window_functions().iter().any(OverCall::computes_arguments)
             }
             _ => false,
@@ -150,6 +150,7 @@ impl Action {
         match self {
             Action::OverTime(spec) => &spec.calls,
             Action::Reduce(spec) if let Reduction::Over { calls, .. } = &spec.reduction => calls,
+            Action::OverWithinTtl(spec) if let Reduction::Over { calls, .. } = &spec.reduce.reduction => calls,
             _ => &[],
         }
     }

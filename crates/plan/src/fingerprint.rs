@@ -5,7 +5,7 @@
 
 use crate::{
     Action, Aggregation, CollectionInputStep, EarliestStep, ExpressionErrors, KeyedStep, NetChangesStep, OverTimeStep,
-    Past, Plan, Reduction, Settings, Stage, Step, TopStep, Transform, Ttl,
+    Past, Plan, ReduceStep, Reduction, Settings, Stage, Step, TopStep, Transform, Ttl,
 };
 use highwater_connector::Gives;
 use std::fmt::{self, Write};
@@ -100,10 +100,7 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Transform(stages) => stages.iter().try_for_each(|part| stage(part, out)),
         Action::PreAggregate(spec) => aggregation("partial results", spec, out),
         Action::Aggregate(spec) => aggregation("results", spec, out),
-        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources, feeds_windows }) => {
-            if *feeds_windows {
-                writeln!(out, "  before windows")?;
-            }
+        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources }) => {
             writeln!(out, "  Keeping {{ ttl: {ttl:?}, there: {presence:?}, beside: {extra_sources:?} }}")
         }
         Action::EmitAtEnd => writeln!(out, "  standing"),
@@ -113,18 +110,10 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::MatchRetractions(_) => writeln!(out, "  match retractions"),
         Action::Round => writeln!(out, "  round"),
         Action::Recurse { round, distinct } => writeln!(out, "  recurse {round} distinct {distinct}"),
-        Action::Reduce(reduce_spec) => {
-            writeln!(out, "  reduce by {:?}", reduce_spec.keys)?;
-            match &reduce_spec.reduction {
-                Reduction::Aggregate(spec) => aggregation("results", spec, out),
-                Reduction::First { order, skip, limit, numbered } => {
-                    writeln!(out, "  first {order:?} {skip} {limit:?} {numbered}")
-                }
-                Reduction::Over { order, calls } => {
-                    writeln!(out, "  over {order:?}")?;
-                    calls.iter().try_for_each(|call| writeln!(out, "  call {call}"))
-                }
-            }
+        Action::Reduce(spec) => reduction(spec, out),
+        Action::OverWithinTtl(spec) => {
+            writeln!(out, "  within {} of {}", spec.ttl.keep, spec.ttl.time)?;
+            reduction(&spec.reduce, out)
         }
         Action::Custom(operator) => operator_named(operator.name(), out),
         Action::KeptResults(spec) => writeln!(out, "  kept results of {:#}", spec.call),
@@ -200,6 +189,20 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
                 sink.sink.changes(),
                 sink.sink.single()
             )
+        }
+    }
+}
+
+fn reduction(spec: &ReduceStep, out: &mut impl Write) -> fmt::Result {
+    writeln!(out, "  reduce by {:?}", spec.keys)?;
+    match &spec.reduction {
+        Reduction::Aggregate(spec) => aggregation("results", spec, out),
+        Reduction::First { order, skip, limit, numbered } => {
+            writeln!(out, "  first {order:?} {skip} {limit:?} {numbered}")
+        }
+        Reduction::Over { order, calls } => {
+            writeln!(out, "  over {order:?}")?;
+            calls.iter().try_for_each(|call| writeln!(out, "  call {call}"))
         }
     }
 }

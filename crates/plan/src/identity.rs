@@ -240,6 +240,7 @@ pub(crate) fn has_state(action: &Action) -> bool {
         | Action::Match(_)
         | Action::Top(_)
         | Action::TopWithinTtl(..)
+        | Action::OverWithinTtl(_)
         | Action::Earliest(_)
         | Action::OverTime(_)
         | Action::CurrentWatermark

@@ -32,6 +32,7 @@ mod target;
 mod timed_deletions;
 mod upstream;
 pub mod views;
+mod within_ttl;
 mod zone;
 
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
@@ -63,6 +64,7 @@ pub use revision::Revision;
 pub use stable_positions::{Determinants, StablePosition, determinants_of_key};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
+pub use within_ttl::OverWithinTtlStep;
 pub use zone::Zone;
 
 use crate::expr::{AggregateCall, Expr};
@@ -323,6 +325,8 @@ pub enum Action {
     Top(Arc<TopStep>),
     /// As [`Action::Top`], but only rows that are less than the time to live apart compete. Expiry retracts nothing.
     TopWithinTtl(Arc<TopStep>, Ttl),
+    /// Likewise for all other rankings and window functions, also over changes.
+    OverWithinTtl(Arc<OverWithinTtlStep>),
     /// Passes on the rows of each key that arrive first. The input is partitioned by key and never retracts.
     Earliest(Arc<EarliestStep>),
     /// Window functions in the order of event time. The input is partitioned by key and never retracts.

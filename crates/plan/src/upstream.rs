@@ -46,7 +46,7 @@ pub fn sources_of(steps: &[Step], id: StepId) -> Vec<StepId> {
 pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
     let mut growing = upstream(steps, id, |step| match &step.action {
         Action::Aggregate(spec) if spec.grouping == Grouping::Updating => &[],
-        Action::Upsert { .. } | Action::Top(_) | Action::TopWithinTtl(..) => &[],
+        Action::Upsert { .. } | Action::Top(_) | Action::TopWithinTtl(..) | Action::OverWithinTtl(_) => &[],
         Action::Earliest(spec) if spec.ttl.is_some() => &[],
         Action::Reduce(spec)
             if matches!(spec.reduction, Reduction::Aggregate(_) | Reduction::First { limit: Some(_), .. }) =>

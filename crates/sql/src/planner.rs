@@ -237,6 +237,8 @@ struct Reader {
     stream: Stream,
     /// For each column of the table: its index in the stream's rows, if some query needs it.
     columns: Vec<Option<usize>>,
+    /// The plan of a view, which gives the needed columns.
+    plan: Option<LogicalPlan>,
 }
 
 impl<'a> Planner<'a> {
@@ -312,7 +314,7 @@ impl<'a> Planner<'a> {
             carry,
             append_only,
             keeps_first_rows_of,
-            feeds_windows: false,
+            feeds_windows: None,
         };
         let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
         self.window_options = WindowOptions::default();
@@ -445,7 +447,7 @@ impl<'a> Planner<'a> {
                 }
                 Ok(stream)
             }
-            LogicalPlan::Join(join) => self.feeding_windows(false, |planner| planner.join(join, emit_final)),
+            LogicalPlan::Join(join) => self.feeding_windows(None, |planner| planner.join(join, emit_final)),
             LogicalPlan::Window(window) => self.rank(window, None, emit_final),
             LogicalPlan::Filter(filter) => {
                 if let Some(stream) = self.first_rows(filter, emit_final)? {

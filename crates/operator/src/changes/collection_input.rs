@@ -27,7 +27,7 @@ pub struct CollectionInput {
     /// True if input rows have weights.
     updating: bool,
     expiring: Option<ExpiringRows>,
-    /// True if rows are retracted one epoch after the one in which they expire, so that the joins and windows of that epoch have them.
+    /// True if rows are retracted one epoch after the one in which they expire, so that the joins of that epoch have them.
     delays_retraction: bool,
 }
 
@@ -48,7 +48,7 @@ impl CollectionInput {
             changelog: ChangelogState::new(with_weight(schema), keys),
             updating,
             expiring: input_spec.ttl.map(ExpiringRows::new),
-            delays_retraction: input_spec.presence == PresentEpochs::Through || input_spec.feeds_windows,
+            delays_retraction: input_spec.presence == PresentEpochs::Through,
         }
     }
 

@@ -25,8 +25,8 @@ const LARGE_GROUP_ROWS: i64 = 8;
 /// The ranks that are emitted.
 #[derive(Clone, Copy)]
 pub struct Ranks {
-    is_dense: bool,
-    max: u64,
+    pub(super) is_dense: bool,
+    pub(super) max: u64,
     /// The number of columns in which peers are equal.
     peers: usize,
 }

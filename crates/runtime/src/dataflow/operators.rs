@@ -41,6 +41,7 @@ use highwater_operator::ordered::earliest_by_time::{self, EarliestByTime};
 use highwater_operator::ordered::keyed_function::KeyedCalls;
 use highwater_operator::ordered::match_recognize::MatchRecognize;
 use highwater_operator::ordered::over_time::OverTime;
+use highwater_operator::ordered::over_within_ttl::OverWithinTtl;
 use highwater_operator::ordered::rank::Rank;
 use highwater_operator::ordered::sort::Sort;
 use highwater_operator::ordered::top::Top;
@@ -235,6 +236,10 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::Top(spec) => {
             let schema = input(0);
             one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
+        }
+        Action::OverWithinTtl(spec) => {
+            let ranks = bound_on_last_column(&plan.steps, id).and_then(|max| Ranks::of(&spec.reduce, &rows(0), max));
+            one(Box::new(OverWithinTtl::new(Arc::clone(spec), ranks, rows(0), &step.schema)?), input(0))
         }
         Action::TopWithinTtl(spec, ttl) => {
             one(Box::new(TopWithinTtl::new(Arc::clone(spec), *ttl, input(0), &step.schema)?), input(0))

@@ -79,6 +79,7 @@ fn deadlines(plan: &Plan, source: StepId) -> Vec<(StepId, Deadline)> {
             Action::Rank(_) | Action::EmitOnClose(_) => assigned,
             action if action.sorts_by_event_time() => Some(Deadline::After(1)),
             Action::Match(_) | Action::Keyed(_) | Action::Custom(_) => Some(Deadline::After(1)),
+            Action::OverWithinTtl(spec) => Some(Deadline::After(spec.ttl.admit)),
             Action::TopWithinTtl(_, ttl) => Some(Deadline::After(ttl.admit)),
             Action::Earliest(spec) => spec.ttl.map(|ttl| Deadline::After(ttl.admit)),
             Action::CollectionInput(retention) => retention.ttl.map(|ttl| Deadline::After(ttl.admit)),

@@ -45,8 +45,8 @@ pub enum Access {
 pub enum Timer {
     /// The times in this table and column.
     Column(&'static str, usize),
-    /// A cleanup timer for each row, at its event time plus [`Ttl::cleanup_delay`].
-    Cleanup(Ttl),
+    /// A cleanup timer for each row, `delay` after its event time in column `time`.
+    Cleanup { time: usize, delay: Micros },
     /// The time of each row, in column `time`, until the watermark has passed it. From then on the time at which the row leaves all frames,
     /// if they reach back by `span`.
     Frames { time: usize, span: Option<Micros> },
@@ -169,7 +169,7 @@ impl Scheme {
         let timers = |column: usize, delay: Micros| self.timers(table, column, delay);
         match self.access {
             Access::Keyed { timer: Some(Timer::Column(name, column)) } if name == table.name => timers(column, 0),
-            Access::Keyed { timer: Some(Timer::Cleanup(ttl)) } => timers(ttl.time, ttl.cleanup_delay()),
+            Access::Keyed { timer: Some(Timer::Cleanup { time, delay }) } => timers(time, delay),
             Access::Keyed { timer: Some(Timer::Interval(bounds, kind)) } => {
                 let side = usize::from(table.name == window_join::TABLES[1]);
                 let (open, kept) = (bounds.end(side, kind).keep, bounds.retention(side, kind).keep);
@@ -228,6 +228,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
     // partial results begin with the start and the end of their window
     const END_OF_PARTIALS: usize = 1;
     let windows = |end: usize| Access::Windows { ends: Some([end; 2]) };
+    let cleanup = |time: usize, delay: Micros| Access::Keyed { timer: Some(Timer::Cleanup { time, delay }) };
     Some(match &step.action {
         Action::Aggregate(spec) => match spec.grouping {
             Grouping::Updating => Access::Keyed { timer: step.row_ttl().map(Timer::Panes) },
@@ -248,7 +249,8 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
             Access::Keyed { timer: None }
         }
-        Action::TopWithinTtl(_, ttl) => Access::Keyed { timer: Some(Timer::Cleanup(*ttl)) },
+        Action::TopWithinTtl(_, ttl) => cleanup(ttl.time, ttl.cleanup_delay()),
+        Action::OverWithinTtl(spec) => cleanup(spec.ttl.time, spec.cleanup_delay()),
         Action::Earliest(spec) if spec.ttl.is_some() => {
             Access::Keyed { timer: Some(Timer::Column(earliest::TABLE, spec.keys.len() + 1)) }
         }

@@ -156,11 +156,7 @@ impl Planner<'_> {
         let (input_spec, behind) = match input_spec {
             Some(input_spec) => input_spec,
             None => (
-                CollectionInputStep {
-                    ttl: self.required_ttl(stream, what)?,
-                    feeds_windows: self.window_options.feeds_windows,
-                    ..CollectionInputStep::default()
-                },
+                CollectionInputStep { ttl: self.required_ttl(stream, what)?, ..CollectionInputStep::default() },
                 self.watermark_lag(stream.base),
             ),
         };
@@ -229,9 +225,6 @@ impl Planner<'_> {
         what: &str,
         schema: &Arc<Schema>,
     ) -> Result<Stream> {
-        if let Some((top, ttl)) = reduce_spec.as_top().zip(self.ttl_before_windows(stream)) {
-            return Ok(self.top_within_ttl(stream, top, ttl, name, schema));
-        }
         let (input, action) = match self.top_step(stream, &reduce_spec)? {
             Some(top) => {
                 let route = Route::by_key(top.keys.clone());

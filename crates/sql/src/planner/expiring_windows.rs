@@ -1,85 +1,113 @@
 //! Windows over rows that `state_ttl` retracts. In a backlog one epoch may both close a window and expire its rows, which must not empty it.
 //!
-//! So their input is lowered again: steps that are ordered by event time become append-only, a Top-N of append-only rows retracts
-//! nothing when they expire, and other steps expire rows one epoch later.
+//! So their input is lowered again, to steps whose results do not change when rows expire.
 
 use super::Planner;
 use super::positions::Demand;
 use super::stream::{Role, Stream};
-use crate::names::windows::{WindowAssign, WindowKind};
+use crate::names::windows::WindowAssign;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, CollectionInputStep, Emit, Expiry, Input, Revision, Route, Step, TopStep, Ttl, upstream};
+use highwater_core::time::Micros;
+use highwater_plan::{
+    Action, Emit, Expiry, Input, OverWithinTtlStep, ReduceStep, Revision, Route, Step, StepId, Ttl, upstream,
+};
 use std::sync::Arc;
+
+/// The form in which such an input is lowered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum WindowInput {
+    /// Steps that are ordered by event time wait for the watermark, and are append-only.
+    Waiting,
+    /// They do not wait, since a later step changes its results: their rows would cause such changes only after the windows have closed.
+    Eager,
+}
 
 impl Planner<'_> {
     pub(super) fn lower_input_of_windows(&mut self, assign: &WindowAssign, emit_final: bool) -> Result<Stream> {
-        let demand = Demand::Windowed(assign.input.as_ref().clone());
-        let stream =
-            self.feeding_windows(self.demands.is_met(&demand), |planner| planner.lower(&assign.input, emit_final))?;
+        let demand = |form: WindowInput| Demand::Windowed(assign.input.as_ref().clone(), form);
+        let form =
+            [WindowInput::Eager, WindowInput::Waiting].into_iter().find(|form| self.demands.is_met(&demand(*form)));
+        let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?;
         let has_time = (0..stream.roles.len()).any(|column| stream.is_event_time(column));
         if !has_time || self.settings.revision() < Revision::Third {
             return Ok(stream);
         }
-        let updating =
-            upstream(&self.steps, stream.base, |step| if step.emit == Emit::Updating { &step.inputs } else { &[] });
-        let expiring: Vec<&Step> =
-            updating.map(|id| &self.steps[id]).filter(|step| step.retracts_expired_rows()).collect();
-        if self.demands.is_met(&demand) {
-            for step in expiring {
-                self.warnings.push(warning_for(step, &assign.windows)?);
+        let changes_after_waiting =
+            |step: &Step| reach(step).is_some() && self.is_behind(step.inputs[0].from, Action::sorts_by_event_time);
+        match (form, self.retracts_expired_rows(stream.base)) {
+            (None, true) => self.demand(demand(WindowInput::Waiting)),
+            (Some(_), true) => {
+                return Err(Error::invalid("these windows read a view whose rows expire by 'state_ttl', and whose random or external values other queries share, which is not supported")
+                    .help("copy its CREATE VIEW under a new name, and let only these windows read the copy"));
             }
-        } else if !expiring.is_empty() {
-            self.demand(demand);
+            (Some(_), false) if self.updating_steps(stream.base).any(changes_after_waiting) => {
+                self.demand(demand(WindowInput::Eager));
+            }
+            (_, false) => {}
         }
         Ok(stream)
     }
 
+    /// The steps whose changes reach the output of step `id`.
+    fn updating_steps(&self, id: StepId) -> impl Iterator<Item = &Step> {
+        let before = upstream(&self.steps, id, |step| if step.emit == Emit::Updating { &step.inputs } else { &[] });
+        before.map(|id| &self.steps[id])
+    }
+
+    /// True if expiry changes the output of step `id`.
+    pub(super) fn retracts_expired_rows(&self, id: StepId) -> bool {
+        self.updating_steps(id).any(Step::retracts_expired_rows)
+    }
+
     /// Runs `lower` with this value of [`feeds_windows`](super::late::WindowOptions::feeds_windows).
-    pub(super) fn feeding_windows<T>(&mut self, feeds_windows: bool, lower: impl FnOnce(&mut Self) -> T) -> T {
-        let outer = std::mem::replace(&mut self.window_options.feeds_windows, feeds_windows);
+    pub(super) fn feeding_windows<T>(&mut self, form: Option<WindowInput>, lower: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = std::mem::replace(&mut self.window_options.feeds_windows, form);
         let lowered = lower(self);
         self.window_options.feeds_windows = outer;
         lowered
     }
 
-    /// The time to live of `stream`, if it is append-only, feeds windows, and expires by its event time.
-    pub(super) fn ttl_before_windows(&self, stream: &Stream) -> Option<Ttl> {
-        let applies = self.window_options.feeds_windows && stream.emit == Emit::Append;
-        Planner::ttl(stream).filter(|ttl| applies && stream.roles[ttl.time] == Role::Time)
-    }
-
-    /// Adds an [`Action::TopWithinTtl`]. Its results keep the retention of `stream`, as it does not retract them.
-    pub(super) fn top_within_ttl(
+    /// As [`Planner::reduce`], for a ranking or window functions. Before windows they see only the rows within their time to live, and
+    /// their results keep the retention of `stream`.
+    pub(super) fn reduce_in_order(
         &mut self,
         stream: &Stream,
-        top: TopStep,
-        ttl: Ttl,
+        reduce: ReduceStep,
         name: String,
+        what: &str,
         rows: &SchemaRef,
-    ) -> Stream {
-        let route = Route::by_key(top.keys.clone());
-        let (action, input) = (Action::TopWithinTtl(Arc::new(top), ttl), Input { from: stream.base, route });
+    ) -> Result<Stream> {
+        let feeds_windows = self.window_options.feeds_windows.is_some() && stream.roles.contains(&Role::Time);
+        let Some(ttl) = Planner::ttl(stream).filter(|_| feeds_windows) else {
+            return self.reduce(stream, reduce, name, what, rows);
+        };
+        if stream.roles[ttl.time] != Role::Time {
+            return Err(Error::invalid(format!(
+                "step \"{name}\" is followed by windows, so all its rows need the same 'state_ttl'"
+            ))
+            .help("give all parts of the UNION the same one"));
+        }
+        let input = Input { from: stream.base, route: Route::by_key(reduce.keys.clone()) };
+        let action = match reduce.as_top() {
+            Some(top) if stream.emit == Emit::Append => Action::TopWithinTtl(Arc::new(top), ttl),
+            _ => {
+                // a row that is on time may change results of the steps before that are so much older
+                let admit = self.updating_steps(stream.base).filter_map(reach).fold(ttl.admit, Micros::saturating_add);
+                Action::OverWithinTtl(Arc::new(OverWithinTtlStep { reduce, ttl: Ttl { admit, ..ttl } }))
+            }
+        };
         let base = self.step(name, action, vec![input], Arc::clone(rows), Emit::Updating);
         self.steps[base].expiry = Some(Expiry::Rows(ttl.keep));
-        Stream { retention: stream.retention, ..Stream::of_step(base, Arc::clone(rows), Emit::Updating) }
+        Ok(Stream { retention: stream.retention, ..Stream::of_step(base, Arc::clone(rows), Emit::Updating) })
     }
 }
 
-/// The remaining risk of `windows` over the rows that `step` expires. An error if it is shared with readers that need them to expire on time.
-fn warning_for(step: &Step, windows: &WindowKind) -> Result<String> {
-    let Action::CollectionInput(CollectionInputStep { ttl: Some(ttl), feeds_windows: true, .. }) = step.action else {
-        return Err(Error::invalid("this window reads a shared view (one that is read more than once) whose rows expire by 'state_ttl', which is not supported")
-            .help("copy its CREATE VIEW under a new name, and let only this window read the copy"));
-    };
-    let risk = match windows {
-        WindowKind::Fixed(windows) if windows.size >= ttl.keep => {
-            "they lose the rows that expire before they close. Choose a time to live that is longer than a window"
-        }
-        _ => {
-            "each has the rows that remain at the end of the epoch that closes it, and in a backlog that epoch has much later rows, too. \
-              For results that do not depend on this, rank within the windows: PARTITION BY window_start, window_end, …"
-        }
-    };
-    Ok(format!("windows read rows that expire in step \"{}\": {risk}", step.name))
+/// The distance in event time within which one row affects the result of another, if `step` is limited to one.
+fn reach(step: &Step) -> Option<Micros> {
+    match &step.action {
+        Action::TopWithinTtl(_, ttl) => Some(ttl.keep),
+        Action::OverWithinTtl(spec) => Some(spec.reach()),
+        _ => None,
+    }
 }

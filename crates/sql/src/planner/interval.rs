@@ -70,12 +70,7 @@ impl Planner<'_> {
         let behind = self.watermark_lag(streams[0].base).max(self.watermark_lag(streams[1].base));
         let keys = |side: usize| join_spec.sides[side].keys.as_slice();
         let mut enter = |side: usize, ttl: Ttl, presence: PresentEpochs| {
-            let input_spec = CollectionInputStep {
-                ttl: Some(ttl),
-                presence,
-                extra_sources: extra_sources.clone(),
-                feeds_windows: false,
-            };
+            let input_spec = CollectionInputStep { ttl: Some(ttl), presence, extra_sources: extra_sources.clone() };
             // both sides follow the same watermark
             self.collection_edge_with(&streams[side], keys(side), "a join in intervals", Some((input_spec, behind)))
         };

@@ -4,6 +4,7 @@
 //! drops and counts. A stream carries the branches of its windows until such a step reads it.
 
 use super::Planner;
+use super::expiring_windows::WindowInput;
 use super::positions::Carry;
 use super::stream::{Branch, Pending, PendingWindows, Place, Stream};
 use crate::names::compile::compile;
@@ -38,8 +39,8 @@ pub(super) struct WindowOptions {
     /// Set for `ON CONFLICT DO NOTHING` over changes, to an index into `Planner::tables_of_first_rows`. A group then has the position of
     /// its first row, and an updated row keeps its own.
     pub keeps_first_rows_of: Option<usize>,
-    /// True in the input of windows, if `state_ttl` retracts rows there.
-    pub feeds_windows: bool,
+    /// Set in the input of windows, if `state_ttl` retracts rows there.
+    pub feeds_windows: Option<WindowInput>,
 }
 
 impl Planner<'_> {

@@ -105,7 +105,7 @@ impl Planner<'_> {
         };
         let rows = Arc::new(Schema::new(fields));
         let width = stream.rows.fields().len();
-        let mut made = self.reduce(
+        let mut made = self.reduce_in_order(
             &stream,
             ReduceStep { keys, reduction: what },
             name,
@@ -164,7 +164,7 @@ impl Planner<'_> {
         let what = Reduction::First { order, skip, limit, numbered: false };
         let rows = Arc::clone(&stream.rows);
         let reduce_spec = ReduceStep { keys: Vec::new(), reduction: what };
-        let mut made = self.reduce(&stream, reduce_spec, name, "ORDER BY … LIMIT", &rows)?;
+        let mut made = self.reduce_in_order(&stream, reduce_spec, name, "ORDER BY … LIMIT", &rows)?;
         made.keep_time(&stream);
         made.columns = stream.columns;
         Ok(made)

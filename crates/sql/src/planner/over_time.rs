@@ -2,6 +2,7 @@
 //! when the watermark has passed the row, and are final.
 
 use super::Planner;
+use super::expiring_windows::WindowInput;
 use super::stream::{Bound, Place, PositionOf, Role, Stream};
 use crate::names::hints::Retention;
 use crate::text::settings::Dialect;
@@ -109,7 +110,8 @@ impl Planner<'_> {
 
     /// True if results over `stream` should be append-only: their table needs that, or expiry would change them under open windows.
     pub(super) fn needs_final_results(&self, stream: &Stream) -> bool {
-        self.window_options.append_only || (self.window_options.feeds_windows && Planner::ttl(stream).is_some())
+        self.window_options.append_only
+            || (self.window_options.feeds_windows == Some(WindowInput::Waiting) && Planner::ttl(stream).is_some())
     }
 
     /// True if a step that keeps all rows of `stream` would be refused: they do not end, and no setting bounds them or allows that.

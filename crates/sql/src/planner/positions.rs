@@ -5,6 +5,7 @@
 //! all demands are met.
 
 use super::Planner;
+use super::expiring_windows::WindowInput;
 use super::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
 use crate::names::compile::{compile, null_of};
 use crate::names::hints::StateTtl;
@@ -42,7 +43,7 @@ pub(super) enum Demand {
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
     /// The input of windows, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
-    Windowed(LogicalPlan),
+    Windowed(LogicalPlan, WindowInput),
 }
 
 /// The demands for positions in a pipeline.

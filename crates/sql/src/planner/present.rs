@@ -59,7 +59,7 @@ impl Planner<'_> {
             return Err(Error::invalid(error).help("leave it out: a JOIN of results that change is kept up to date"));
         }
         let table = |planner: &mut Self| planner.carrying(Carry::Nothing, |planner| planner.lower(plans[1], false));
-        let mut streams = [left, self.feeding_windows(false, table)?];
+        let mut streams = [left, self.feeding_windows(None, table)?];
         let mut keys = [Vec::new(), Vec::new()];
         for (side, stream) in streams.iter_mut().enumerate() {
             assign_windows(self, stream)?;

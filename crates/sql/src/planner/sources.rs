@@ -145,7 +145,7 @@ impl Planner<'_> {
             self.set_forgetting(stream.base, &stream);
         }
         stream.exclusive = false;
-        let reader = Reader { stream, columns: places };
+        let reader = Reader { stream, columns: places, plan: None };
         for emit_final in [false, true] {
             self.readers.insert((name.clone(), emit_final), reader.clone());
         }
@@ -216,22 +216,12 @@ impl Planner<'_> {
     ) -> Result<()> {
         self.error_location = None;
         self.window_options.append_only = self.append_only.contains(name);
-        let first = self.steps.len();
         for emit_final in final_modes {
             self.emits_at_end = *emit_final;
             let carry = self.demands.of_readers(name);
-            let stream = self.carrying(carry, |planner| planner.lower(plan, *emit_final));
-            let mut stream = stream.map_err(|error| locate(error, self.error_location))?;
-            assign_windows(self, &mut stream).map_err(|error| locate(error, self.error_location))?;
-            self.materialize(&mut stream)?;
-            self.assign_to_view(first, name);
-            let mut columns = vec![None; width];
-            for (column, row) in needed.iter().zip(stream.row_places()) {
-                columns[*column] = Some(row);
-            }
-            let append_only = stream.emit == Emit::Append;
-            stream.exclusive = false;
-            let reader = Reader { stream, columns };
+            let reader = self.carrying(carry, |planner| planner.lower_view(name, plan, needed, width, *emit_final));
+            let reader = reader.map_err(|error| locate(error, self.error_location))?;
+            let append_only = reader.stream.emit == Emit::Append;
             self.readers.insert((name.to_owned(), *emit_final), reader.clone());
             if append_only {
                 // The view is append-only, so both modes are the same.
@@ -242,6 +232,42 @@ impl Planner<'_> {
         Ok(())
     }
 
+    fn lower_view(
+        &mut self,
+        name: &str,
+        plan: &LogicalPlan,
+        needed: &BTreeSet<usize>,
+        width: usize,
+        emit_final: bool,
+    ) -> Result<Reader> {
+        let first = self.steps.len();
+        let mut stream = self.lower(plan, emit_final)?;
+        assign_windows(self, &mut stream)?;
+        self.materialize(&mut stream)?;
+        self.assign_to_view(first, name);
+        let mut columns = vec![None; width];
+        for (column, row) in needed.iter().zip(stream.row_places()) {
+            columns[*column] = Some(row);
+        }
+        stream.exclusive = false;
+        Ok(Reader { stream, columns, plan: Some(plan.clone()) })
+    }
+
+    /// The reader of `scan`. [Windows](super::expiring_windows) get their own copy of a view that retracts expired rows.
+    fn reader_of(&mut self, scan: &TableScan, emit_final: bool) -> Result<Reader> {
+        let (name, view) = (scan.table_name.table(), scan.source.downcast_ref::<ViewRead>());
+        let known = scan.source.is::<TableRead>() || view.is_some();
+        let shared = self.readers.get(&(name.to_owned(), emit_final)).filter(|_| known).cloned();
+        let shared = shared.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
+        let needs_copy = self.window_options.feeds_windows.is_some()
+            && view.is_some_and(|view| !view.0.keeps_values)
+            && self.retracts_expired_rows(shared.stream.base);
+        let Some(plan) = shared.plan.as_ref().filter(|_| needs_copy) else { return Ok(shared) };
+        let width = shared.columns.len();
+        let needed = (0..width).filter(|column| shared.columns[*column].is_some()).collect();
+        self.lower_view(name, plan, &needed, width, emit_final)
+    }
+
     pub(super) fn scan(&mut self, scan: &TableScan, emit_final: bool) -> Result<Stream> {
         let name = scan.table_name.table().to_owned();
         if scan.source.is::<WorkTable>() {
@@ -249,10 +275,8 @@ impl Planner<'_> {
         }
         self.refuse_scan(&name)?;
         self.demand_from_scan(&name);
-        let known = scan.source.is::<TableRead>() || scan.source.is::<ViewRead>();
-        let reader = self.readers.get(&(name.clone(), emit_final)).filter(|_| known);
-        let reader = reader.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
-        let mut stream = reader.stream.clone();
+        let reader = self.reader_of(scan, emit_final)?;
+        let mut stream = reader.stream;
         stream.place = stream.place.filter(|_| self.window_options.places);
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {

@@ -81,7 +81,7 @@ impl Planner<'_> {
         let by_arrival = Demand::Node(right.clone());
         let carry = self.carry_for(&by_arrival, Carry::Rows);
         let versions = |planner: &mut Self| planner.carrying(carry, |planner| planner.versions(&right, emit_final));
-        let mut streams = [left, self.feeding_windows(false, versions)?];
+        let mut streams = [left, self.feeding_windows(None, versions)?];
         if self.dialect == Dialect::Flink && streams[1].emit != Emit::Updating {
             self.demand(by_arrival);
         }

@@ -1,0 +1,35 @@
+//! Rankings and window functions before windows under `state_ttl` (ADR 22).
+
+use crate::{ReduceStep, Ttl};
+use highwater_core::time::Micros;
+
+/// A ranking or window functions that see only the rows near their own in event time, so that expiry changes no result.
+///
+/// The rows of a key in one pane are evaluated together, over the rows that are less than the time to live away from any of them.
+#[derive(Debug, Clone)]
+pub struct OverWithinTtlStep {
+    /// The ranking or the functions; never an aggregate.
+    pub reduce: ReduceStep,
+    /// The event-time column, the time to live, and the lateness limit.
+    pub ttl: Ttl,
+}
+
+impl OverWithinTtlStep {
+    /// The number of panes in a time to live. A change evaluates up to so many on either side of its own.
+    pub const PANES: i64 = 8;
+
+    /// The length of a pane.
+    pub fn pane(&self) -> Micros {
+        (self.ttl.keep - 1) / Self::PANES + 1
+    }
+
+    /// The distance in event time within which one row can affect the result of another.
+    pub fn reach(&self) -> Micros {
+        self.ttl.keep.saturating_add(self.pane())
+    }
+
+    /// The time after the start of a pane until which it is kept: a change that is not late may reach rows that see it.
+    pub fn cleanup_delay(&self) -> Micros {
+        self.ttl.admit.saturating_add(self.reach().saturating_mul(2))
+    }
+}
