@@ -463,6 +463,10 @@ fn the_first_row_of_a_key_stays_through_its_updates() {
             ("'table.exec.state.ttl' = '1 h'", "v"),
             ("'dialect' = 'highwater'", "v JOIN (VALUES (0), (1)) AS d (odd) ON id % 2 = odd"),
             ("'dialect' = 'highwater'", "v LEFT JOIN (VALUES (0), (1)) AS d (odd) ON n % 2 = odd AND n > 50"),
+            (
+                "'dialect' = 'highwater'",
+                "(SELECT d.k, n FROM v JOIN (VALUES (0), (1), (2), (3)) AS d (k) ON v.k = d.k)",
+            ),
             ("'dialect' = 'highwater'", "v WHERE n + id BETWEEN 1 AND 1000"),
         ] {
             let text = format!(

@@ -484,11 +484,13 @@ fn a_clock_that_would_be_stale_is_warned_of() {
 }
 
 #[test]
-fn first_rows_that_may_lose_their_place_with_an_update_are_warned_of() {
-    let warnings = |rows: &str| {
+fn first_rows_that_may_lose_their_place_with_an_update_are_refused() {
+    let error = |rows: &str| {
         let out = "CREATE TABLE o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'print');";
         let insert = format!("INSERT INTO o SELECT k, v FROM {rows} ON CONFLICT DO NOTHING");
-        plan(&format!("SET 'unbounded_state' = 'true'; {} {out} {insert};", tables(""))).unwrap().warnings.concat()
+        plan(&format!("SET 'unbounded_state' = 'true'; {} {out} {insert};", tables("")))
+            .err()
+            .map(|error| error.to_string())
     };
     for rows in [
         "a QUALIFY row_number() OVER (PARTITION BY v ORDER BY ts DESC) = 1",
@@ -499,10 +501,10 @@ fn first_rows_that_may_lose_their_place_with_an_update_are_warned_of() {
         "(SELECT unnest([k, v]) AS k, v FROM c)",
         "c WHERE v < (SELECT max(v) FROM b)",
     ] {
-        assert!(warnings(rows).contains("cannot follow an updated row"), "{rows}");
+        assert!(error(rows).is_some_and(|error| error.contains("DO NOTHING is not supported")), "{rows}");
     }
     for rows in ["a", "c WHERE k + v BETWEEN 1 AND 9", "c WHERE v IN (SELECT v FROM b)"] {
-        assert_eq!(warnings(rows), "", "{rows}");
+        assert_eq!(error(rows), None, "{rows}");
     }
 }
 

@@ -4,10 +4,10 @@
 //! decide this are traced back to the step that keeps the newest rows.
 
 use crate::expr::Expr;
-use crate::{Action, JoinCondition, Plan, Position, Stage, Step, StepId, Transform, upstream};
+use crate::{Action, Emit, JoinStep, Plan, Position, Stage, Step, StepId, Transform, upstream};
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A column that an [`Action::Upsert`] fills with the position at which a row was inserted, or at which one of its `determinants` last changed.
 #[derive(Debug, Clone)]
@@ -20,11 +20,11 @@ pub struct StablePosition {
 
 /// The [determinants](StablePosition::determinants) of a sink, rewritten over the output of an upstream step.
 #[derive(Clone)]
-pub struct Determinants {
-    /// None if they cannot be pushed down to this step: then every update resets the position.
-    pub values: Option<Vec<Expr>>,
-    /// A later step through which they are not traced exactly, so that an update may move a key to another row.
-    pub inexact_at: Option<StepId>,
+pub enum Determinants {
+    /// Expressions over that output.
+    Traced(Vec<Expr>),
+    /// They cannot be pushed down through this later step, so an update could give a key to another row.
+    LostAt(StepId),
 }
 
 /// Limit for the column references in a determinant: nested projections could make it exponentially large.
@@ -32,19 +32,21 @@ const REFERENCES_MAX: usize = 256;
 
 /// The determinants of the `key` of step `id` in each step from which its positions can come.
 pub fn determinants_of_key(steps: &[Step], id: StepId, key: &[usize]) -> Result<BTreeMap<StepId, Determinants>> {
-    let of_key = Determinants { values: Some(columns(&steps[id].schema, key)), inexact_at: None };
-    let mut found = BTreeMap::from([(id, of_key)]);
+    let mut found = BTreeMap::from([(id, Determinants::Traced(columns(&steps[id].schema, key)))]);
     for (id, step) in steps[..=id].iter().enumerate().rev() {
         let Some(own) = found.get(&id).cloned() else { continue };
         for (port, input) in step.inputs.iter().enumerate().filter(|(_, input)| may_have_positions(&steps[input.from]))
         {
-            let mut tracer = Tracer { values: own.values.clone().unwrap_or_default(), is_exact: true };
-            let is_traced = own.values.is_some() && tracer.through_step(step, port, &steps[input.from].schema)?;
-            let inexact_at = own.inexact_at.or((!is_traced || !tracer.is_exact).then_some(id));
-            let traced = Determinants { values: is_traced.then_some(tracer.values), inexact_at };
+            let traced = match own.clone() {
+                Determinants::Traced(values) => {
+                    let mut tracer = Tracer { values, is_lost: false };
+                    tracer.through_step(steps, step, port)?;
+                    if tracer.is_lost { Determinants::LostAt(id) } else { Determinants::Traced(tracer.values) }
+                }
+                lost @ Determinants::LostAt(_) => lost,
+            };
             // a row has one position for all paths
-            let on_two_paths = Determinants { values: None, inexact_at: Some(input.from) };
-            found.entry(input.from).and_modify(|known| *known = on_two_paths).or_insert(traced);
+            found.entry(input.from).and_modify(|known| *known = Determinants::LostAt(input.from)).or_insert(traced);
         }
     }
     Ok(found)
@@ -76,34 +78,24 @@ impl Plan {
 /// Rewrites determinants from the output of a step to its input.
 struct Tracer {
     values: Vec<Expr>,
-    /// False once a value has been replaced by the columns that it reads.
-    is_exact: bool,
+    /// True once a value is no function of the input row.
+    is_lost: bool,
 }
 
 impl Tracer {
-    /// Traces the values to input `port` of `step`. False if its results depend on other rows of that input.
-    fn through_step(&mut self, step: &Step, port: usize, input: &Schema) -> Result<bool> {
+    /// Traces the values to input `port` of `step`.
+    fn through_step(&mut self, steps: &[Step], step: &Step, port: usize) -> Result<()> {
+        let input = &steps[step.inputs[port].from].schema;
         let copy = |column: usize| Some(Expr::column(input.fields().get(column)?.name(), column));
         match &step.action {
             Action::Transform(stages) => stages.iter().rev().try_for_each(|stage| self.through_stage(stage))?,
             Action::Join(join) => {
-                let (side, before) = (&join.sides[port], port * join.sides[0].output.len());
-                self.substitute(|column| copy(*side.output.get(column.checked_sub(before)?)?))?;
-                // the preserved side of an outer join is emitted with or without a match
-                if !(self.is_exact && join.kind.gives_pairs() && join.kind.gives_unmatched(port)) {
-                    self.add_join(&side.keys, join.condition.as_ref(), port, input)?;
-                }
-            }
-            Action::Lookup(lookup) => {
-                self.substitute(|column| copy(*lookup.output[0].get(column)?))?;
-                self.add_join(&lookup.keys, lookup.condition.as_ref(), port, input)?;
+                let other_changes = steps[step.inputs[1 - port].from].emit == Emit::Updating;
+                self.through_join(join, port, input, other_changes)?;
             }
             Action::KeptResults(kept) => self.substitute(|column| copy(column).or_else(|| Some(kept.call.clone())))?,
             // a newer time may bring an expired row back
-            Action::CollectionInput(spec) if let Some(ttl) = spec.ttl => {
-                self.values.extend(copy(ttl.time));
-                self.is_exact = false;
-            }
+            Action::CollectionInput(spec) if spec.ttl.is_some() => self.is_lost = true,
             Action::CollectionInput(_)
             | Action::Union
             | Action::Consolidate
@@ -111,36 +103,48 @@ impl Tracer {
             | Action::ProcessingTime => {
                 self.substitute(copy)?;
             }
-            _ => return Ok(false),
+            _ => self.is_lost = true,
         }
-        Ok(true)
-    }
-
-    fn through_stage(&mut self, stage: &Stage) -> Result<()> {
-        let width = stage.schema.fields().len();
-        let copy = |column: usize| Some(Expr::column(stage.schema.field(column).name(), column));
-        // the other stages compute the columns from `first` on, and perhaps `origin` itself, from the column `origin`
-        let (origin, first) = match &stage.transform {
-            Transform::Filter(keep) => return self.add(keep, copy),
-            Transform::Project(columns) => return self.substitute(|column| columns.get(column).cloned()),
-            Transform::Unnest { column, numbered } => (*column, width - usize::from(*numbered)),
-            Transform::AssignWindows { time, .. } => (*time, width - 3),
-        };
-        self.substitute(|column| copy(column).filter(|_| column < first && column != origin))?;
-        self.values.extend(copy(origin));
-        self.is_exact = false;
         Ok(())
     }
 
-    fn add_join(
-        &mut self,
-        keys: &[usize],
-        condition: Option<&JoinCondition>,
-        port: usize,
-        input: &Schema,
-    ) -> Result<()> {
-        self.values.extend(columns(input, keys));
-        let Some(condition) = condition else { return Ok(()) };
+    fn through_stage(&mut self, stage: &Stage) -> Result<()> {
+        match &stage.transform {
+            Transform::Filter(keep) => {
+                self.add(keep, |column| Some(Expr::column(stage.schema.field(column).name(), column)))?
+            }
+            Transform::Project(columns) => self.substitute(|column| columns.get(column).cloned())?,
+            Transform::Unnest { .. } | Transform::AssignWindows { .. } => self.is_lost = true,
+        }
+        Ok(())
+    }
+
+    /// Traces the values to side `port` of `join`, which has the columns of `input`.
+    fn through_join(&mut self, join: &JoinStep, port: usize, input: &Schema, other_changes: bool) -> Result<()> {
+        let of_side = |side: usize, column: usize| {
+            join.sides[side].output.get(column.checked_sub(side * join.sides[0].output.len())?).copied()
+        };
+        // these values of a pair stay as long as the pair does
+        let is_fixed = |column: usize| {
+            of_side(1 - port, column)
+                .is_some_and(|column| !other_changes || join.sides[1 - port].keys.contains(&column))
+        };
+        let of_partner = self.values.extract_if(.., |value| {
+            let read = columns_read_by(value);
+            !read.is_empty() && read.into_iter().all(is_fixed)
+        });
+        let depends_on_partner = of_partner.count() > 0;
+        self.substitute(|column| of_side(port, column).map(|column| Expr::column(input.field(column).name(), column)))?;
+        // the preserved side of an outer join is emitted with or without a match
+        if depends_on_partner || !(join.kind.gives_pairs() && join.kind.gives_unmatched(port)) {
+            self.add_join(join, port, input)?;
+        }
+        Ok(())
+    }
+
+    fn add_join(&mut self, join: &JoinStep, port: usize, input: &Schema) -> Result<()> {
+        self.values.extend(columns(input, &join.sides[port].keys));
+        let Some(condition) = &join.condition else { return Ok(()) };
         self.add(&condition.expr, |read| {
             let (side, column) = condition.reads[read];
             (side == port).then(|| Expr::column(input.field(column).name(), column))
@@ -153,8 +157,7 @@ impl Tracer {
 
     /// Adds `value`. `origin` has the expression over the input for each of its columns that comes from there.
     fn add(&mut self, value: &Expr, origin: impl Fn(usize) -> Option<Expr>) -> Result<()> {
-        let mut read = Vec::new();
-        value.collect_columns(&mut read);
+        let read = columns_read_by(value);
         let origins: BTreeMap<usize, Expr> =
             read.iter().filter_map(|column| Some((*column, origin(*column)?))).collect();
         let mut inputs = Vec::new();
@@ -163,8 +166,7 @@ impl Tracer {
         if is_repeatable && inputs.len() <= REFERENCES_MAX && read.iter().all(|column| origins.contains_key(column)) {
             self.values.push(value.replace_columns(|column, _| origins[&column].clone())?);
         } else {
-            self.values.extend(BTreeSet::from_iter(inputs).into_iter().map(|column| Expr::column("input", column)));
-            self.is_exact = false;
+            self.is_lost = true;
         }
         Ok(())
     }
@@ -172,4 +174,10 @@ impl Tracer {
 
 fn columns(schema: &Schema, columns: &[usize]) -> Vec<Expr> {
     columns.iter().map(|column| Expr::column(schema.field(*column).name(), *column)).collect()
+}
+
+fn columns_read_by(value: &Expr) -> Vec<usize> {
+    let mut read = Vec::new();
+    value.collect_columns(&mut read);
+    read
 }

@@ -10,7 +10,7 @@ use crate::names::compile::compile;
 use datafusion_common::DFSchema;
 use datafusion_expr::{ident, when};
 use highwater_connector as connector;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
     Action, Determinants, Position, RetractionMatching, StablePosition, determinants_of_key, retraction_origin,
@@ -39,36 +39,33 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Lets the steps before `stream`, which is written to `table`, compute their stable positions. Warns if an update may lose one.
+    /// Lets the steps before `stream`, which is written to `table`, compute their stable positions. Fails if an update may lose one.
     pub(super) fn fill_stable_positions(&mut self, stream: &Stream, table: &connector::Table) -> Result<()> {
         let mut lost_at = stream.positions().is_empty().then(|| retraction_origin(&self.steps, stream.base));
-        for (id, Determinants { values, inexact_at }) in
-            determinants_of_key(&self.steps, stream.base, &table.primary_key)?
-        {
+        for (id, determinants) in determinants_of_key(&self.steps, stream.base, &table.primary_key)? {
             let step = &mut self.steps[id];
-            let Ok(last_update) = step.schema.index_of(Position::field().name()) else { continue };
-            match &mut step.action {
-                Action::Upsert { stable_positions, .. } => {
-                    lost_at = lost_at.or(inexact_at);
+            if step.schema.column_with_name(Position::field().name()).is_none() {
+                continue;
+            }
+            match (&mut step.action, determinants) {
+                (Action::Upsert { .. }, Determinants::LostAt(later)) => lost_at = lost_at.or(Some(later)),
+                (Action::Upsert { stable_positions, .. }, Determinants::Traced(values)) => {
                     let Ok(column) = step.schema.index_of(Position::stable_field(&table.name).name()) else { continue };
-                    let values = values.unwrap_or_else(|| vec![Expr::column(Position::field().name(), last_update)]);
                     // determinants are evaluated upstream of the filters that guard them
                     let determinants = values.iter().map(Expr::with_null_for_failures).collect::<Result<_>>()?;
                     stable_positions.push(StablePosition { column, determinants });
                 }
-                Action::MatchRetractions(RetractionMatching::Positions) | Action::Top(_) => lost_at = Some(id),
-                Action::Reduce(spec) if spec.needs().is_some() => lost_at = Some(id),
+                (Action::MatchRetractions(RetractionMatching::Positions) | Action::Top(_), _) => lost_at = Some(id),
+                (Action::Reduce(spec), _) if spec.needs().is_some() => lost_at = Some(id),
                 _ => {}
             }
         }
-        if let Some(id) = lost_at {
-            self.warnings.push(format!(
-                "ON CONFLICT DO NOTHING cannot follow an updated row through step \"{}\", so an update may give a key of table '{}' to \
-                 another of its rows. To keep the oldest, choose it by a column that does not change: row_number() OVER (PARTITION BY key \
-                 ORDER BY created) = 1",
-                self.steps[id].name, table.name
-            ));
-        }
-        Ok(())
+        let Some(id) = lost_at else { return Ok(()) };
+        Err(Error::invalid(format!(
+            "ON CONFLICT DO NOTHING is not supported behind step \"{}\": an update of the written row could give its key to another row",
+            self.steps[id].name
+        ))
+        .help("choose the row by a column that does not change: QUALIFY row_number() OVER (PARTITION BY key ORDER BY created) = 1. \
+               If no key has two rows, write DO DEDUPLICATE or DO ERROR"))
     }
 }
