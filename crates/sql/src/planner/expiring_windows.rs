@@ -3,10 +3,11 @@
 //! So their input is lowered again, to steps whose results do not change when rows expire.
 
 use super::Planner;
-use super::positions::Demand;
+use super::positions::{Demand, WindowInput};
 use super::stream::{Role, Stream};
 use crate::names::windows::WindowAssign;
 use arrow::datatypes::SchemaRef;
+use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::{
@@ -14,38 +15,20 @@ use highwater_plan::{
 };
 use std::sync::Arc;
 
-/// The form in which such an input is lowered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum WindowInput {
-    /// Steps that are ordered by event time wait for the watermark, and are append-only.
-    Waiting,
-    /// They do not wait, since a later step changes its results: their rows would cause such changes only after the windows have closed.
-    Eager,
-}
-
 impl Planner<'_> {
     pub(super) fn lower_input_of_windows(&mut self, assign: &WindowAssign, emit_final: bool) -> Result<Stream> {
-        let demand = |form: WindowInput| Demand::Windowed(assign.input.as_ref().clone(), form);
-        let form =
-            [WindowInput::Eager, WindowInput::Waiting].into_iter().find(|form| self.demands.is_met(&demand(*form)));
+        let demand = Demand::Windowed(assign.input.as_ref().clone(), WindowInput::Waiting);
+        let form = self.demands.is_met(&demand).then_some(WindowInput::Waiting);
         let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?;
         let has_time = (0..stream.roles.len()).any(|column| stream.is_event_time(column));
-        if !has_time || self.settings.revision() < Revision::Third {
+        if !has_time || self.settings.revision() < Revision::Third || !self.retracts_expired_rows(stream.base) {
             return Ok(stream);
         }
-        let changes_after_waiting =
-            |step: &Step| reach(step).is_some() && self.is_behind(step.inputs[0].from, Action::sorts_by_event_time);
-        match (form, self.retracts_expired_rows(stream.base)) {
-            (None, true) => self.demand(demand(WindowInput::Waiting)),
-            (Some(_), true) => {
-                return Err(Error::invalid("these windows read a view whose rows expire by 'state_ttl', and whose random or external values other queries share, which is not supported")
-                    .help("copy its CREATE VIEW under a new name, and let only these windows read the copy"));
-            }
-            (Some(_), false) if self.updating_steps(stream.base).any(changes_after_waiting) => {
-                self.demand(demand(WindowInput::Eager));
-            }
-            (_, false) => {}
+        if form.is_some() {
+            return Err(Error::invalid("these windows read a view whose rows expire by 'state_ttl', and whose random or external values other queries share, which is not supported")
+                .help("copy its CREATE VIEW under a new name, and let only these windows read the copy"));
         }
+        self.demand(demand);
         Ok(stream)
     }
 
@@ -68,10 +51,11 @@ impl Planner<'_> {
         lowered
     }
 
-    /// As [`Planner::reduce`], for a ranking or window functions. Before windows they see only the rows within their time to live, and
+    /// As [`Planner::reduce`], for the ranking or window functions of `node`. Before windows they see only the rows within their time to live, and
     /// their results keep the retention of `stream`.
     pub(super) fn reduce_in_order(
         &mut self,
+        node: &LogicalPlan,
         stream: &Stream,
         reduce: ReduceStep,
         name: String,
@@ -87,6 +71,9 @@ impl Planner<'_> {
                 "step \"{name}\" is followed by windows, so all its rows need the same 'state_ttl'"
             ))
             .help("give all parts of the UNION the same one"));
+        }
+        if self.is_behind(stream.base, Action::sorts_by_event_time) {
+            self.demand(Demand::Windowed(node.clone(), WindowInput::Eager));
         }
         let input = Input { from: stream.base, route: Route::by_key(reduce.keys.clone()) };
         let action = match reduce.as_top() {

@@ -4,8 +4,7 @@
 //! drops and counts. A stream carries the branches of its windows until such a step reads it.
 
 use super::Planner;
-use super::expiring_windows::WindowInput;
-use super::positions::Carry;
+use super::positions::{Carry, WindowInput};
 use super::stream::{Branch, Pending, PendingWindows, Place, Stream};
 use crate::names::compile::compile;
 use crate::names::windows::{LateColumn, LateInto, WindowAssign};

@@ -49,7 +49,8 @@ impl Planner<'_> {
             Some(1) if numbered => Some(Ties::Deduplication),
             _ => calls.iter().any(depends_on_ties).then_some(Ties::FirstArrival),
         };
-        let order = self.with_ties_broken(&LogicalPlan::Window(window.clone()), &stream, &written_order, ties);
+        let node = LogicalPlan::Window(window.clone());
+        let order = self.with_ties_broken(&node, &stream, &written_order, ties);
         let by_clock = self.clock_in(&stream, &written_order).is_some();
         let compile_call = |call: &WindowFunction| {
             // rows with the same event time are peers; by processing time each row comes after another
@@ -106,6 +107,7 @@ impl Planner<'_> {
         let rows = Arc::new(Schema::new(fields));
         let width = stream.rows.fields().len();
         let mut made = self.reduce_in_order(
+            &node,
             &stream,
             ReduceStep { keys, reduction: what },
             name,
@@ -164,7 +166,7 @@ impl Planner<'_> {
         let what = Reduction::First { order, skip, limit, numbered: false };
         let rows = Arc::clone(&stream.rows);
         let reduce_spec = ReduceStep { keys: Vec::new(), reduction: what };
-        let mut made = self.reduce_in_order(&stream, reduce_spec, name, "ORDER BY … LIMIT", &rows)?;
+        let mut made = self.reduce_in_order(plan, &stream, reduce_spec, name, "ORDER BY … LIMIT", &rows)?;
         made.keep_time(&stream);
         made.columns = stream.columns;
         Ok(made)

@@ -2,7 +2,7 @@
 //! when the watermark has passed the row, and are final.
 
 use super::Planner;
-use super::expiring_windows::WindowInput;
+use super::positions::WindowInput;
 use super::stream::{Bound, Place, PositionOf, Role, Stream};
 use crate::names::hints::Retention;
 use crate::text::settings::Dialect;

@@ -5,7 +5,6 @@
 //! all demands are met.
 
 use super::Planner;
-use super::expiring_windows::WindowInput;
 use super::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
 use crate::names::compile::{compile, null_of};
 use crate::names::hints::StateTtl;
@@ -42,8 +41,17 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
-    /// The input of windows, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
+    /// The input of windows, or a ranking in it, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
     Windowed(LogicalPlan, WindowInput),
+}
+
+/// The form in which the input of [windows over expiring rows](super::expiring_windows) is lowered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum WindowInput {
+    /// Steps that are ordered by event time wait for the watermark, and are append-only.
+    Waiting,
+    /// They do not wait, since a later step changes its results: their rows would cause such changes only after the windows have closed.
+    Eager,
 }
 
 /// The demands for positions in a pipeline.
@@ -174,7 +182,9 @@ impl Planner<'_> {
     /// Lowers the `input` of `node`, with positions if `node` or its reader needs them.
     pub(super) fn lower_input(&mut self, node: &LogicalPlan, input: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         let carry = self.carry_for(&Demand::Node(node.clone()), Carry::Rows).max(self.window_options.carry);
-        self.carrying(carry, |planner| planner.lower(input, emit_final))
+        let is_eager = || self.demands.is_met(&Demand::Windowed(node.clone(), WindowInput::Eager));
+        let form = self.window_options.feeds_windows.map(|form| if is_eager() { WindowInput::Eager } else { form });
+        self.feeding_windows(form, |planner| planner.carrying(carry, |planner| planner.lower(input, emit_final)))
     }
 
     /// `carry` if an earlier round has noted `demand`.
