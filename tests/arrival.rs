@@ -524,11 +524,12 @@ fn window_functions_before_windows_see_the_rows_within_their_time_to_live() {
         seen.iter().filter(move |step| **step < own)
     }
     type Function = fn(i64, &[i64]) -> i64;
-    let functions: [(&str, i64, Function); 3] = [
+    let functions: [(&str, i64, Function); 4] = [
         ("rank() OVER (PARTITION BY depot ORDER BY step)", 9, |own, seen| lower(own, seen).count() as i64 + 1),
         ("dense_rank() OVER (PARTITION BY depot ORDER BY step)", 3, |own, seen| {
             BTreeSet::from_iter(lower(own, seen)).len() as i64 + 1
         }),
+        ("sum(step) OVER (PARTITION BY depot ORDER BY step)", i64::MAX, |own, seen| lower(own + 1, seen).sum()),
         ("sum(step) OVER (PARTITION BY depot)", i64::MAX, |_, seen| seen.iter().sum()),
     ];
     for_seeds(8, |rng| {

@@ -10,6 +10,8 @@ CREATE VIEW by_minute AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL 
 CREATE VIEW by_hour AS SELECT sum(id) AS ids FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;
 CREATE VIEW counted AS SELECT ts, count(*) OVER (ORDER BY ts) AS n FROM t;
 CREATE VIEW of_counts AS SELECT max(n) AS n FROM tumble(counted, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
+CREATE VIEW ahead AS SELECT ts, lead(id, 2) OVER (PARTITION BY k ORDER BY ts) AS id FROM t;
+CREATE VIEW of_ahead AS SELECT sum(id) AS ids FROM tumble(ahead, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;
 
 TEST 'in one epoch';
 INSERT INTO t VALUES
@@ -53,3 +55,12 @@ INSERT INTO t VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:10'), (2, 2, TIMESTAMP '
 INSERT INTO t VALUES (4, 1, TIMESTAMP '2026-01-01 10:00:11'); TICK;
 END;
 ASSERT VIEW by_hour IS VALUES (6);
+
+TEST 'lead finds later rows within the time to live';
+INSERT INTO t VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'); TICK;
+INSERT INTO t VALUES (2, 1, TIMESTAMP '2026-01-01 10:00:20'); TICK;
+INSERT INTO t VALUES (4, 1, TIMESTAMP '2026-01-01 10:00:40'); TICK;
+INSERT INTO t VALUES (8, 1, TIMESTAMP '2026-01-01 10:01:00'); TICK;
+INSERT INTO t VALUES (16, 1, TIMESTAMP '2026-01-01 10:02:50'); TICK;
+END;
+ASSERT VIEW of_ahead IS VALUES (12);

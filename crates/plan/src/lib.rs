@@ -64,7 +64,7 @@ pub use revision::Revision;
 pub use stable_positions::{Determinants, StablePosition, determinants_of_key};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
-pub use within_ttl::OverWithinTtlStep;
+pub use within_ttl::{Lookahead, OverWithinTtlStep};
 pub use zone::Zone;
 
 use crate::expr::{AggregateCall, Expr};

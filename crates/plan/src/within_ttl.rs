@@ -1,6 +1,7 @@
 //! Rankings and window functions before windows under `state_ttl` (ADR 22).
 
-use crate::{ReduceStep, Ttl};
+use crate::expr::{Frame, FrameFunction, OverCall};
+use crate::{ReduceStep, Reduction, Ttl};
 use highwater_core::time::Micros;
 
 /// A ranking or window functions that see only the rows near their own in event time, so that expiry changes no result.
@@ -12,6 +13,15 @@ pub struct OverWithinTtlStep {
     pub reduce: ReduceStep,
     /// The event-time column, the time to live, and the lateness limit.
     pub ttl: Ttl,
+}
+
+/// The rows after the current one on which a result can depend: its peers, and some more.
+#[derive(Debug, Clone, Copy)]
+pub struct Lookahead {
+    /// The number of leading sort columns in which peers are equal. With none, all rows of a partition are peers.
+    pub peer_columns: usize,
+    /// The number of rows after the last peer.
+    pub rows: usize,
 }
 
 impl OverWithinTtlStep {
@@ -26,6 +36,26 @@ impl OverWithinTtlStep {
     /// The distance in event time within which one row can affect the result of another.
     pub fn reach(&self) -> Micros {
         self.ttl.keep.saturating_add(self.pane())
+    }
+
+    /// The lookahead that covers all its functions.
+    pub fn lookahead(&self) -> Lookahead {
+        let least = Lookahead { peer_columns: self.reduce.order().len(), rows: 0 };
+        let Reduction::Over { calls, .. } = &self.reduce.reduction else { return least };
+        let after = |frame: &Frame, rows: usize| Lookahead {
+            peer_columns: frame.peers.as_ref().map_or(least.peer_columns, Vec::len),
+            rows,
+        };
+        let of_call = |call: &OverCall| match (call.incremental(), call.bounded_frame()) {
+            (Some(call), _) if let FrameFunction::Lead(rows) = call.function => after(&call.frame, rows),
+            (Some(call), _) => after(&call.frame, 0),
+            (None, Some(bounded)) => after(&bounded.frame, bounded.rows_after),
+            (None, None) => Lookahead { peer_columns: 0, rows: 0 },
+        };
+        calls.iter().map(of_call).fold(least, |a, b| Lookahead {
+            peer_columns: a.peer_columns.min(b.peer_columns),
+            rows: a.rows.max(b.rows),
+        })
     }
 
     /// The time after the start of a pane until which it is kept: a change that is not late may reach rows that see it.

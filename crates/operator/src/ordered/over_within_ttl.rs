@@ -2,6 +2,7 @@
 //!
 //! State: the input rows, by key and pane. A delta has the changes since the last one.
 
+use super::frames::{Frames, Run};
 use super::group::GroupFunction;
 use super::updating_rank::Ranks;
 use crate::aggregate::panes::event_times;
@@ -10,7 +11,8 @@ use crate::changes::changelog::{ChangelogState, TABLE};
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::waiting::without_expired_rows;
 use crate::rows::{Bytes, FastMap};
-use arrow::compute::{SortOptions, concat_batches};
+use arrow::array::UInt32Array;
+use arrow::compute::{SortOptions, concat_batches, take_arrays};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::{added, consolidated, negated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
@@ -18,8 +20,9 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows, 
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::expr::FrameCall;
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{OverWithinTtlStep, compared};
+use highwater_plan::{Lookahead, OverWithinTtlStep, Reduction, SortColumn, compared};
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -31,6 +34,12 @@ struct Row {
     peers: usize,
     time: Micros,
     weight: i64,
+}
+
+impl Row {
+    fn peers(&self) -> &[u8] {
+        &self.bytes[..self.peers]
+    }
 }
 
 /// The rows of one key in one pane.
@@ -59,12 +68,33 @@ impl Pane {
         self.visible = span.map_or(0..0, |(first, last)| first.saturating_sub(ttl - 1)..last.saturating_add(ttl));
     }
 
+    /// Those of the `panes` of its key that it can see, itself included.
+    fn neighbours<'a>(&self, panes: &'a [Pane]) -> &'a [Pane] {
+        let (first, last) = around(self.number).into_inner();
+        &panes[panes.partition_point(|pane| pane.number < first)..panes.partition_point(|pane| pane.number <= last)]
+    }
+
+    /// Those of `rows` that it sees, repeated by their weights.
+    fn seen<'a>(&self, rows: &'a [Row]) -> impl Iterator<Item = &'a Row> {
+        rows.iter().filter(|row| self.visible.contains(&row.time)).flat_map(|row| (0..row.weight).map(move |_| row))
+    }
+
+    /// False if `change` sorts after its rows, their peers and `lookahead` more rows of `panes`.
+    fn depends_on(&self, change: &Row, panes: &[Pane], lookahead: usize) -> bool {
+        let Some(last) = self.rows.last() else { return false };
+        let between = self.neighbours(panes).iter().flat_map(|Pane { rows, .. }| {
+            let later = &rows[rows.partition_point(|row| row.peers() <= last.peers())..];
+            self.seen(later).take_while(|row| row.bytes < change.bytes)
+        });
+        change.peers() <= last.peers() || between.take(lookahead).count() < lookahead
+    }
+
     fn bytes(&self) -> usize {
         self.rows.iter().map(|row| size_of::<Row>() + row.bytes.len()).sum()
     }
 }
 
-/// Changes by key and number of pane.
+/// Sorted changes, by key and number of pane.
 type Changes = FastMap<Bytes, BTreeMap<i64, Vec<Row>>>;
 
 /// The numbers of the panes within the time to live of pane `number`.
@@ -88,8 +118,7 @@ impl Limit {
             match self {
                 Limit::Rows(limit) => number <= limit as u64,
                 Limit::Ranks(Ranks { is_dense, max, .. }) => {
-                    let own = &row.bytes[..row.peers];
-                    if peers.replace(own) != Some(own) {
+                    if peers.replace(row.peers()) != Some(row.peers()) {
                         rank = if is_dense { rank + 1 } else { number };
                     }
                     rank <= max
@@ -97,29 +126,23 @@ impl Limit {
             }
         })
     }
-
-    /// The rows within the limit that `pane` sees among the `panes` of its key, in order and repeated by their weights.
-    fn partition<'a>(self, pane: &Pane, panes: &'a [Pane]) -> impl Iterator<Item = &'a Row> {
-        let (near, mut rows) = (around(pane.number), Vec::new());
-        let first = panes.partition_point(|other| other.number < *near.start());
-        for other in panes[first..].iter().take_while(|other| near.contains(&other.number)) {
-            let visible = other.rows.iter().filter(|row| pane.visible.contains(&row.time));
-            rows.extend(self.of(visible.flat_map(|row| (0..row.weight).map(move |_| row))));
-        }
-        rows.sort_by_key(|row| &row.bytes);
-        self.of(rows.into_iter())
-    }
 }
 
 /// Computes the results of panes.
 struct Evaluator {
     spec: Arc<OverWithinTtlStep>,
     input: SchemaRef,
-    /// The columns of results, with the weight.
+    /// The columns of results.
+    schema: SchemaRef,
+    /// These and the weight.
     output: SchemaRef,
     coder: Coder,
     function: GroupFunction,
+    /// The faster form of the functions, if all have one.
+    incremental: Option<Vec<FrameCall>>,
     limit: Limit,
+    /// See [`Lookahead::rows`].
+    lookahead: usize,
 }
 
 impl Evaluator {
@@ -129,20 +152,50 @@ impl Evaluator {
         while panes.peek().is_some() {
             let (mut rows, mut ends, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
             while let Some((pane, of_key)) = panes.next_if(|_| rows.len() < BATCH_ROWS) {
-                rows.extend(self.limit.partition(pane, of_key));
+                rows.extend(self.partition(pane, of_key));
                 ends.push(rows.len());
                 numbers.push(pane.number);
             }
-            let (all, ends) = self.function.evaluate(&self.decode(&rows)?, &ends)?;
-            let (times, length) = (event_times(all.column(self.spec.ttl.time))?, self.spec.pane());
-            let (mut own, mut start) = (Vec::new(), 0);
-            for (end, number) in ends.into_iter().zip(numbers) {
-                own.extend((start..end).filter(|row| times[*row].div_euclid(length) == number).map(|row| row as u32));
-                start = end;
-            }
-            results.push(added(&take_rows(&all, own)?, &self.output)?);
+            results.push(added(&self.evaluate(&self.decode(&rows)?, &ends, &numbers)?, &self.output)?);
         }
         Ok(results)
+    }
+
+    /// The results of the panes with these `numbers`, whose partitions in `rows` have these `ends`.
+    fn evaluate(&mut self, rows: &Batch, ends: &[usize], numbers: &[i64]) -> Result<Batch> {
+        let Some(calls) = self.incremental.as_ref().filter(|_| rows.num_rows() > 0) else {
+            let (all, ends) = self.function.evaluate(rows, ends)?;
+            return take_rows(&all, self.own_rows(&all, &ends, numbers)?);
+        };
+        let mut runs = Vec::from_iter((0..).zip(ends).filter(|(_, end)| **end > 0).map(|(key, &end)| Run { key, end }));
+        runs.dedup_by_key(|run| run.end);
+        let totals = Frames::new(calls.iter().cloned(), &self.input, None)?.advance(rows, &runs)?;
+        let own = UInt32Array::from(self.own_rows(rows, ends, numbers)?);
+        let mut columns = take_arrays(rows.columns(), &own, None).map_err(from_arrow)?;
+        for (call, totals) in calls.iter().zip(totals) {
+            columns.push(call.results(&totals.take(&own)?)?);
+        }
+        batch_of(Arc::clone(&self.schema), with_types(&columns, &self.schema)?, own.len())
+    }
+
+    /// The indexes of those `rows` of each partition that lie in its own pane.
+    fn own_rows(&self, rows: &Batch, ends: &[usize], numbers: &[i64]) -> Result<Vec<u32>> {
+        let (times, length) = (event_times(rows.column(self.spec.ttl.time))?, self.spec.pane());
+        let (mut own, mut start) = (Vec::new(), 0);
+        for (&end, &number) in ends.iter().zip(numbers) {
+            own.extend((start..end).filter(|row| times[*row].div_euclid(length) == number).map(|row| row as u32));
+            start = end;
+        }
+        Ok(own)
+    }
+
+    /// The rows of `panes` on which the results of `pane` depend, in order.
+    fn partition<'a>(&self, pane: &Pane, panes: &'a [Pane]) -> impl Iterator<Item = &'a Row> {
+        let mut rows =
+            Vec::from_iter(pane.neighbours(panes).iter().flat_map(|other| self.limit.of(pane.seen(&other.rows))));
+        rows.sort_by_key(|row| &row.bytes);
+        let end = rows.partition_point(|row| pane.rows.last().is_some_and(|last| row.peers() <= last.peers()));
+        self.limit.of(rows.into_iter().take(end.saturating_add(self.lookahead)))
     }
 
     fn decode(&self, rows: &[&Row]) -> Result<Batch> {
@@ -157,7 +210,7 @@ pub struct OverWithinTtl {
     spec: Arc<OverWithinTtlStep>,
     evaluator: Evaluator,
     key_coder: Coder,
-    /// Encodes the columns of the key and of ORDER BY.
+    /// Encodes the columns in which peers are equal.
     peer_coder: Coder,
     changelog: ChangelogState,
     /// Changes of the open epoch.
@@ -181,21 +234,28 @@ impl OverWithinTtl {
         schema: &SchemaRef,
     ) -> Result<Self> {
         let reduce = &spec.reduce;
-        let coder = |width: usize| {
+        let Lookahead { peer_columns, rows: lookahead } = spec.lookahead();
+        let coder = |order: &[SortColumn], width: usize| {
             let keys = reduce.keys.iter().map(|key| (*key, SortOptions::default()));
-            Coder::ordered(&input, keys.chain(compared(reduce.order(), width, &reduce.keys)).collect())
+            Coder::ordered(&input, keys.chain(compared(order, width, &reduce.keys)).collect())
         };
         Ok(OverWithinTtl {
             key_coder: Coder::new(&input, reduce.keys.clone())?,
-            peer_coder: coder(0)?,
+            peer_coder: coder(&reduce.order()[..peer_columns], 0)?,
             changelog: ChangelogState::new(with_weight(&input), reduce.keys.clone()),
             evaluator: Evaluator {
                 spec: Arc::clone(&spec),
-                coder: coder(input.fields().len())?,
+                coder: coder(reduce.order(), input.fields().len())?,
                 input,
+                schema: Arc::clone(schema),
                 output: with_weight(schema),
+                incremental: match &reduce.reduction {
+                    Reduction::Over { calls, .. } => calls.iter().map(|call| call.incremental().cloned()).collect(),
+                    _ => None,
+                },
                 function: GroupFunction::new(reduce, Arc::clone(schema))?,
                 limit: ranks.map_or(Limit::Rows(reduce.needs().unwrap_or(usize::MAX)), Limit::Ranks),
+                lookahead,
             },
             spec,
             arrived: Vec::new(),
@@ -216,32 +276,46 @@ impl OverWithinTtl {
             let of_key = encoded.entry(Bytes::from_slice(keys.row(n))).or_default();
             of_key.entry(row.time.div_euclid(self.spec.pane())).or_default().push(row);
         }
+        encoded.values_mut().flatten().for_each(|(_, rows)| rows.sort_by(|a, b| a.bytes.cmp(&b.bytes)));
         Ok(encoded)
     }
 
-    /// Moves the rows of `changes` into the state, and leaves their keys and numbers of panes.
-    fn apply(&mut self, changes: &mut Changes) {
+    fn apply(&mut self, changes: Changes) {
         for (key, changed) in changes {
             let panes = self.keys.entry(key.clone()).or_insert_with(|| Vec::with_capacity(changed.len()));
-            for (&number, rows) in changed {
+            for (number, rows) in changed {
                 let index = panes.binary_search_by_key(&number, |pane| pane.number).unwrap_or_else(|index| {
                     panes.insert(index, Pane { number, ..Pane::default() });
                     self.keys_by_pane.entry(number).or_default().push(key.clone());
                     index
                 });
                 self.row_bytes -= panes[index].bytes();
-                panes[index].apply(std::mem::take(rows), self.spec.ttl.keep);
+                panes[index].apply(rows, self.spec.ttl.keep);
                 self.row_bytes += panes[index].bytes();
             }
         }
     }
 
-    /// The present results of the panes that `changes` can affect.
-    fn results_around(&mut self, changes: &Changes) -> Result<Vec<Batch>> {
-        self.evaluator.results(changes.iter().flat_map(|(key, changed)| {
+    /// The keys and numbers of the panes whose results `changes` can affect.
+    fn affected_by(&self, changes: &Changes) -> Vec<(Bytes, i64)> {
+        let mut affected = Vec::new();
+        for (key, changed) in changes {
             let panes = self.keys.get(key).map_or(&[][..], Vec::as_slice);
-            let affected = panes.iter().filter(|pane| changed.range(around(pane.number)).next().is_some());
-            affected.map(move |pane| (pane, panes))
+            let others = panes.iter().filter(|pane| !changed.contains_key(&pane.number)).filter(|pane| {
+                changed
+                    .range(around(pane.number))
+                    .any(|(_, rows)| pane.depends_on(&rows[0], panes, self.evaluator.lookahead))
+            });
+            affected.extend(changed.keys().chain(others.map(|pane| &pane.number)).map(|number| (key.clone(), *number)));
+        }
+        affected
+    }
+
+    /// The present results of the panes with these keys and numbers.
+    fn results_of(&mut self, panes: &[(Bytes, i64)]) -> Result<Vec<Batch>> {
+        self.evaluator.results(panes.iter().filter_map(|(key, number)| {
+            let of_key = self.keys.get(key)?.as_slice();
+            Some((&of_key[of_key.binary_search_by_key(number, |pane| pane.number).ok()?], of_key))
         }))
     }
 
@@ -276,10 +350,11 @@ impl Operator for OverWithinTtl {
             let arrived =
                 concat_batches(self.changelog.schema(), &std::mem::take(&mut self.arrived)).map_err(from_arrow)?;
             self.changelog.note(&arrived);
-            let mut changes = self.encode(&arrived)?;
-            let mut results = self.results_around(&changes)?.iter().map(negated).collect::<Result<Vec<_>>>()?;
-            self.apply(&mut changes);
-            results.extend(self.results_around(&changes)?);
+            let changes = self.encode(&arrived)?;
+            let affected = self.affected_by(&changes);
+            let mut results = self.results_of(&affected)?.iter().map(negated).collect::<Result<Vec<_>>>()?;
+            self.apply(changes);
+            results.extend(self.results_of(&affected)?);
             push_sliced(with_unit_weights(consolidated(&results, &self.evaluator.output)?)?, out);
         }
         self.advance(mark);
@@ -300,7 +375,7 @@ impl Operator for OverWithinTtl {
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for changes in self.changelog.changes_of(saved)? {
-            self.apply(&mut self.encode(&changes)?);
+            self.apply(self.encode(&changes)?);
         }
         Ok(())
     }
