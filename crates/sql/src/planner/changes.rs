@@ -2,13 +2,12 @@
 
 use super::Planner;
 use super::positions::{Carry, Demand};
-use super::stream::{Bound, ProjectBuilder, Role, Stream};
+use super::stream::{Role, Stream};
 use super::windows::assign_windows;
 use crate::names::tables::{ColumnDef, TableDef, table_of_source};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
-use highwater_plan::expr::Expr;
 use highwater_plan::{
     Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, RetractionMatching, Revision, Route, Step,
     StepId, WindowBounds, net_changes_for,
@@ -159,11 +158,8 @@ impl Planner<'_> {
         let retention = self.inherited_retention(stream);
         *stream = Stream { roles, columns, retention, ..Stream::of_step(base, rows, Emit::Append) };
         // a time to live cannot count from the end of a window in local time
-        let time = stream.roles.iter().position(|role| *role == Role::Window(self.windows, Bound::Time));
-        if let Some(time) = time.filter(|_| retention.is_some() && self.window_traits[&self.windows].local) {
-            let (mut builder, field) = (ProjectBuilder::of_all(stream), Arc::clone(&stream.rows.fields()[time]));
-            builder.add(Expr::column(field.name(), time), field, Role::Expiry);
-            builder.apply(stream);
+        if retention.is_some() && self.window_traits[&self.windows].local {
+            stream.expire_with_window(self.windows);
         }
         Ok(())
     }

@@ -201,7 +201,7 @@ pub(super) fn named_by(mut name: String, keys: &[usize], stream: &Stream) -> Str
     name
 }
 
-fn call_of(expr: &Logical) -> Result<WindowFunction> {
+pub(super) fn call_of(expr: &Logical) -> Result<WindowFunction> {
     match expr.clone().unalias() {
         Logical::WindowFunction(call) => Ok(*call),
         other => Err(Error::internal(format!("{other} is no window function"))),

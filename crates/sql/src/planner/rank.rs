@@ -1,7 +1,7 @@
 //! Lowers `ROW_NUMBER() OVER (…)` to a ranking, limited by a filter on the row number above it. DataFusion may leave projections that
 //! choose columns between the two.
 
-use super::over::{each_once, sort_columns};
+use super::over::{call_of, each_once, sort_columns};
 use super::positions::{Carry, Ties};
 use super::stream::{Place, PositionOf, Role, Stream};
 use super::{Planner, bare, windows};
@@ -13,7 +13,7 @@ use datafusion_expr::logical_plan::{Filter, LogicalPlan, Window};
 use datafusion_expr::utils::{conjunction, split_conjunction};
 use datafusion_expr::{BinaryExpr, Expr as Logical, Operator};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Ranking, Route};
+use highwater_plan::{Action, Emit, Input, Ranking, Revision, Route};
 use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
@@ -48,7 +48,16 @@ impl Planner<'_> {
         let node = LogicalPlan::Window(window.clone());
         let mut stream = self.lower_input(&node, &window.input, emit_final)?;
         windows::assign_windows(self, &mut stream)?;
-        let (Some(call), Some(id)) = (numbering(window), self.windows_of_partition(&stream, window)) else {
+        let Some(id) = self.windows_of_partition(&stream, window) else { return self.over(stream, window, limit) };
+        let Some(call) = numbering(window) else {
+            // rows that expire one by one would leave the results of part of a window
+            let expires_by_row = stream.expiry_column().is_some_and(|time| stream.roles[time] == Role::Time);
+            if expires_by_row
+                && self.window_options.feeds_windows.is_none()
+                && self.settings.revision() >= Revision::Third
+            {
+                stream.expire_with_window(id);
+            }
             return self.over(stream, window, limit);
         };
         if stream.emit == Emit::Updating {
@@ -122,7 +131,7 @@ impl Planner<'_> {
     /// The number of the windows that PARTITION BY tells apart.
     fn windows_of_partition(&self, stream: &Stream, window: &Window) -> Option<usize> {
         let schema = window.input.schema();
-        let keys = numbering(window)?.params.partition_by;
+        let keys = call_of(window.window_expr.first()?).ok()?.params.partition_by;
         let id = keys.iter().find_map(|expr| match stream.column_place(expr, schema)? {
             Place::Row(row) => stream.window_of(row),
             Place::Window(_) => None,

@@ -387,6 +387,16 @@ impl Planner<'_> {
     }
 }
 
+impl Stream {
+    /// Lets the time to live count from the `window_time` of the windows `id`, if the rows have it.
+    pub(super) fn expire_with_window(&mut self, id: usize) {
+        let Some(time) = self.roles.iter().position(|role| *role == Role::Window(id, Bound::Time)) else { return };
+        let (mut builder, field) = (ProjectBuilder::of_all(self), Arc::clone(&self.rows.fields()[time]));
+        builder.add(Expr::column(field.name(), time), field, Role::Expiry);
+        builder.apply(self);
+    }
+}
+
 /// True unless a filter above `plan` may be lowered together with a ranking or a temporal join in it.
 fn is_plain(plan: &LogicalPlan) -> bool {
     match plan {
