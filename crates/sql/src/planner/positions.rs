@@ -214,6 +214,8 @@ impl Planner<'_> {
                 let is_newest_first = |sort: &SortColumn| sort.descending && stream.is_event_time(sort.column);
                 ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
             }
+            // Flink deduplicates only append-only rows
+            (None, Some(_)) if self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third => false,
             (None, _) => return order.to_vec(),
         };
         self.demand(Demand::Node(node.clone()));
