@@ -468,6 +468,8 @@ fn the_first_row_of_a_key_stays_through_its_updates() {
                 "'dialect' = 'highwater'",
                 "(SELECT d.k, n FROM v JOIN (VALUES (0), (1), (2), (3)) AS d (k) ON v.k = d.k)",
             ),
+            ("'dialect' = 'highwater'", "v EMIT FINAL"),
+            ("'dialect' = 'highwater'", "(SELECT k, CASE WHEN n IN (SELECT -1) THEN 0 ELSE n END AS n FROM v)"),
             ("'dialect' = 'highwater'", "v WHERE n + id BETWEEN 1 AND 1000"),
         ] {
             let text = format!(
@@ -567,4 +569,21 @@ fn window_functions_before_windows_see_the_rows_within_their_time_to_live() {
         );
         assert_eq!(final_rows(&text, *SHAPES.choose(rng).unwrap()).unwrap(), sums, "{text}");
     });
+}
+
+#[test]
+fn values_do_not_decide_between_the_first_rows_of_two_tables() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = format!(
+        "CREATE TABLE t (id BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+           WITH ('connector' = 'file', 'path' = '{}/t.jsonl', 'format' = 'debezium-json');
+         CREATE TABLE out (id BIGINT, step BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
+         SET 'tick' = '5 rows';
+         INSERT INTO out SELECT id, n FROM t UNION ALL SELECT 1, 5 ON CONFLICT DO NOTHING;",
+        folder.path().display()
+    );
+    for n in [0, 9] {
+        fs::write(folder.path().join("t.jsonl"), json!({"op": "c", "after": {"id": 1, "n": n}}).to_string()).unwrap();
+        assert_eq!(final_rows(&text, Shape::Threads(2)).unwrap(), [(1, 5)].into());
+    }
 }

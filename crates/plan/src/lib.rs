@@ -61,7 +61,9 @@ pub use panes::Span;
 pub use position::Position;
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 pub use revision::Revision;
-pub use stable_positions::{Determinants, StablePosition, determinants_of_key};
+pub use stable_positions::{
+    Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
+};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
 pub use within_ttl::{Lookahead, OverWithinTtlStep};

@@ -3,8 +3,12 @@
 //! A row is new to the table that it is written to only if it gets another key there, or has not reached it before. So the values that
 //! decide this are traced back to the step that keeps the newest rows.
 
+mod ties;
+
+pub use ties::origin_of_ties;
+
 use crate::expr::Expr;
-use crate::{Action, Emit, JoinStep, Plan, Position, Stage, Step, StepId, Transform, upstream};
+use crate::{Action, Emit, JoinKind, JoinStep, Plan, Position, Stage, Step, StepId, Transform, upstream};
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
 use std::collections::BTreeMap;
@@ -54,9 +58,23 @@ pub fn determinants_of_key(steps: &[Step], id: StepId, key: &[usize]) -> Result<
 
 /// False if `step` has no column with the type of positions, or is a sum of changes. Aggregates rename such a column.
 fn may_have_positions(step: &Step) -> bool {
+    !matches!(step.action, Action::Aggregate(_)) && has_position_type(step)
+}
+
+fn has_position_type(step: &Step) -> bool {
     let position = Position::field();
-    !matches!(step.action, Action::Aggregate(_))
-        && step.schema.fields().iter().any(|field| field.data_type() == position.data_type())
+    step.schema.fields().iter().any(|field| field.data_type() == position.data_type())
+}
+
+/// The steps through which the positions of step `id` may have come.
+fn with_positions(steps: &[Step], id: StepId) -> impl Iterator<Item = &Step> {
+    let before = upstream(steps, id, |step| if may_have_positions(step) { &step.inputs } else { &[] });
+    before.map(|id| &steps[id]).filter(|step| may_have_positions(step))
+}
+
+/// True if the append-only rows of step `id` have the positions of rows that could change until they were emitted.
+pub fn has_positions_of_changes(steps: &[Step], id: StepId) -> bool {
+    with_positions(steps, id).any(|step| matches!(step.action, Action::EmitAtEnd | Action::EmitOnClose(_)))
 }
 
 impl Plan {
@@ -97,6 +115,7 @@ impl Tracer {
             // a newer time may bring an expired row back
             Action::CollectionInput(spec) if spec.ttl.is_some() => self.is_lost = true,
             Action::CollectionInput(_)
+            | Action::EmitAtEnd
             | Action::Union
             | Action::Consolidate
             | Action::MatchRetractions(_)
@@ -135,8 +154,8 @@ impl Tracer {
         });
         let depends_on_partner = of_partner.count() > 0;
         self.substitute(|column| of_side(port, column).map(|column| Expr::column(input.field(column).name(), column)))?;
-        // the preserved side of an outer join is emitted with or without a match
-        if depends_on_partner || !(join.kind.gives_pairs() && join.kind.gives_unmatched(port)) {
+        // the preserved side of an outer or mark join is emitted with or without a match
+        if depends_on_partner || !(join.kind.pads(port) || (join.kind == JoinKind::Mark && port == 0)) {
             self.add_join(join, port, input)?;
         }
         Ok(())

@@ -21,7 +21,8 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
     Action, CollectionInputStep, EarliestStep, Emit, Input, KeyFit, ReduceStep, Reduction, Revision, Route, SortColumn,
-    Stage, StepId, Transform, is_fully_recomputed, keeps_order, key_fit, stateless_inputs, upstream,
+    Stage, StepId, Transform, has_positions_of_changes, is_fully_recomputed, keeps_order, key_fit, stateless_inputs,
+    upstream,
 };
 use std::sync::Arc;
 
@@ -83,6 +84,16 @@ impl Planner<'_> {
             Some(OnConflict::Deduplicate) | None => return Ok(self.sort_by_arrival(stream, table)),
         };
         self.demand(Demand::Written(table.name.clone(), Carry::RowsAndWindows));
+        if on_conflict == Some(OnConflict::Nothing) && key_fit(&self.steps, stream.base, key) != KeyFit::Unique {
+            // final rows count from their first version, too
+            let were_changing = has_positions_of_changes(&self.steps, stream.base);
+            if were_changing || stream.emit == Emit::Final {
+                self.demand(Demand::Written(table.name.clone(), Carry::All));
+            }
+            if were_changing {
+                self.fill_stable_positions(stream, table)?;
+            }
+        }
         let name = format!("first row of each key of {}", table.name);
         let order = stream.by_position(false);
         *stream = self.deduplicate(stream.clone(), name, EarliestStep::new(key.clone(), order, limit))?;

@@ -5,15 +5,16 @@
 use super::Planner;
 use super::late::WindowOptions;
 use super::positions::{Carry, Demand};
-use super::stream::{ProjectBuilder, Stream};
+use super::stream::{PositionOf, ProjectBuilder, Role, Stream};
 use crate::names::compile::compile;
 use datafusion_common::DFSchema;
-use datafusion_expr::{ident, when};
+use datafusion_expr::{cast, ident, lit, when};
 use highwater_connector as connector;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, Determinants, Position, RetractionMatching, StablePosition, determinants_of_key, retraction_origin,
+    Action, Determinants, Position, RetractionMatching, StablePosition, determinants_of_key, origin_of_ties,
+    retraction_origin,
 };
 use std::sync::Arc;
 
@@ -35,6 +36,11 @@ impl Planner<'_> {
         let schema = DFSchema::try_from(Arc::clone(&stream.rows)).map_err(from_datafusion)?;
         let mut builder = ProjectBuilder::of_all(stream);
         builder.exprs[last_update] = compile(&value.map_err(from_datafusion)?, &schema, &stream.rows)?;
+        // rows of two tables can have equal positions
+        let digest = blake3::hash(name.as_bytes());
+        let tag = digest.as_bytes()[..8].iter().fold(0_u64, |tag, byte| tag << 8 | u64::from(*byte));
+        let tag = compile(&cast(lit(tag), Position::field().data_type().clone()), &schema, &stream.rows)?;
+        builder.add(tag, Position::field(), Role::Position(PositionOf::Row));
         builder.apply(stream);
         Ok(())
     }
@@ -60,9 +66,10 @@ impl Planner<'_> {
                 _ => {}
             }
         }
-        let Some(id) = lost_at else { return Ok(()) };
+        let Some(id) = lost_at.or_else(|| origin_of_ties(&self.steps, stream.base)) else { return Ok(()) };
         Err(Error::invalid(format!(
-            "ON CONFLICT DO NOTHING is not supported behind step \"{}\": an update of the written row could give its key to another row",
+            "ON CONFLICT DO NOTHING is not supported here: after step \"{}\" an update could give the key of a row to another. Of rows that \
+             change it takes those of keyed change streams, each read once, behind filters, UNION ALL and equi-joins; and groups of append-only rows",
             self.steps[id].name
         ))
         .help("choose the row by a column that does not change: QUALIFY row_number() OVER (PARTITION BY key ORDER BY created) = 1. \
