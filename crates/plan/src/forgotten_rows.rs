@@ -14,7 +14,9 @@ pub enum ForgottenRows {
     Ignored,
     /// Its results are retracted.
     Retracted,
-    /// Its results are retracted unless the same epoch adds the row again. Before a sink the two would cancel out, though it may lack the row.
+    /// Also its pairs with preserved rows that have no match. In a keyed table that would delete their null-padded results.
+    RetractedWithAllPairs,
+    /// Its results are retracted unless the same epoch adds the row again. Before a keyed sink the two would cancel out, though it may lack the row.
     RetractedUnlessRestored,
 }
 
@@ -23,8 +25,10 @@ impl Plan {
     pub fn forgotten_rows(&self, id: StepId) -> ForgottenRows {
         if !forgets_changing_rows(&self.steps, id) || self.consumers(id).any(|step| !tolerates_unknown_rows(step)) {
             ForgottenRows::Ignored
-        } else if self.consumers(id).any(|step| matches!(step.action, Action::Sink(_))) {
+        } else if self.consumers(id).any(|step| matches!(&step.action, Action::Sink(sink) if !sink.key.is_empty())) {
             ForgottenRows::RetractedUnlessRestored
+        } else if self.consumers(id).all(|step| matches!(step.action, Action::Sink(_))) {
+            ForgottenRows::RetractedWithAllPairs
         } else {
             ForgottenRows::Retracted
         }

@@ -295,7 +295,9 @@ impl ForgettingJoin {
     fn match_pairs(&mut self, side: usize, rows: &[Row], applied: &[i64], mut pairs: Vec<Pair>) -> Result<Vec<Pair>> {
         let (kind, other) = (self.spec.kind, 1 - side);
         let counts_partners = kind.gives_unmatched(other) || gives_matched(kind, other);
-        if counts_partners && self.forgotten_rows != ForgottenRows::Ignored {
+        if counts_partners
+            && matches!(self.forgotten_rows, ForgottenRows::Retracted | ForgottenRows::RetractedUnlessRestored)
+        {
             // a row without partners came after the retracted one was forgotten
             let is_forgotten = |change: usize| applied[change] < 0 && self.sides[side].get(&rows[change]).copies == 0;
             pairs.retain(|pair| !is_forgotten(pair.change) || self.sides[other].get(&pair.partner).partners > 0);
