@@ -3,14 +3,18 @@
 use crate::text::calls::{HIDDEN, hidden};
 use crate::text::dialect::normal;
 use arrow::datatypes::Field;
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, DataFusionError, Diagnostic, Result, plan_datafusion_err};
 use datafusion_expr::Expr;
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, BinaryOperator, Ident, Value};
 use std::sync::Arc;
 
 /// The key of the number in a field's metadata.
 const NUMBER: &str = "highwater.probe";
+/// The first word of the hidden operator of [`marked`], and the key of its number in a field's metadata.
+const MARK: &str = "highwater.mark";
 /// The hidden operator of [`required`].
 const REQUIRED: &str = "required";
 /// The first word of the hidden operator of [`limited`].
@@ -26,6 +30,26 @@ pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
 /// The number of the outer reference to `field`.
 pub(crate) fn number_of(field: &Field) -> Option<usize> {
     field.metadata().get(NUMBER)?.parse().ok()
+}
+
+/// As [`numbered`], with a tag of its own that all outer references get by which later passes replace `name`.
+pub(crate) fn marked(name: &Ident, number: usize) -> ast::Expr {
+    with_operator(name, &format!("{MARK} {number}"))
+}
+
+/// The number with which the outer reference to `field` is [`marked`].
+pub(crate) fn mark_of(field: &Field) -> Option<usize> {
+    field.metadata().get(MARK)?.parse().ok()
+}
+
+/// `expr` with `key` in the metadata of its outer references.
+fn with_tag(expr: Expr, key: &str, value: &str) -> Result<Expr> {
+    let tagged = expr.transform_up(|mut part| {
+        let Expr::OuterReferenceColumn(field, _) = &mut part else { return Ok(Transformed::no(part)) };
+        Arc::make_mut(field).metadata_mut().insert(key.to_owned(), value.to_owned());
+        Ok(Transformed::yes(part))
+    });
+    Ok(tagged?.data)
 }
 
 /// Wraps `name` so that failing to resolve it gives an error with its span. DataFusion's own error has none in WHERE.
@@ -79,10 +103,8 @@ impl ExprPlanner for WrappedNames {
             Expr::Column(ref column) | Expr::OuterReferenceColumn(_, ref column) if operator == LEFTMOST => {
                 schema.columns_with_unqualified_name(&column.name).into_iter().next().map_or(expr.left, Expr::Column)
             }
-            Expr::OuterReferenceColumn(field, column) => {
-                let metadata = [(NUMBER.to_owned(), operator.to_owned())].into();
-                Expr::OuterReferenceColumn(Arc::new(Field::clone(&field).with_metadata(metadata)), column)
-            }
+            value if let Some((MARK, number)) = operator.split_once(' ') => with_tag(value, MARK, number)?,
+            outer @ Expr::OuterReferenceColumn(..) => with_tag(outer, NUMBER, operator)?,
             own => own,
         }))
     }

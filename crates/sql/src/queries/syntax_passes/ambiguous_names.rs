@@ -10,6 +10,7 @@ use crate::names::{error_texts, rephrase};
 use crate::queries::plan_passes::sees_left_side;
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
+use arrow::datatypes::Field;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Column, DataFusionError, Diagnostic, Result, SchemaError};
 use datafusion_expr::Expr;
@@ -96,40 +97,66 @@ struct Shadowed {
 fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
     let mut found = Vec::new();
     if has_expression(plan, Expr::contains_outer) {
-        find_shadowed(plan, &[], &mut found)?;
+        visit_outer_references(plan, &[], &mut |OuterReference {
+                                                    field,
+                                                    column: Column { name, .. },
+                                                    node,
+                                                    scope,
+                                                }| {
+            let columns @ [first, _, ..] = &scope.schema().columns_with_unqualified_name(name)[..] else {
+                return Ok(());
+            };
+            let merged = scope.using_columns()?;
+            let are_merged = columns.iter().all(|column| merged.iter().any(|set| set.contains(column)));
+            let meant = match &node.schema().columns_with_unqualified_name(name)[..] {
+                // in ORDER BY a selected column comes first
+                [selected] if matches!(node, LogicalPlan::Sort(_)) => selected.relation.clone(),
+                _ => first.relation.clone().filter(|_| are_merged),
+            };
+            let table = meant.map(|table| table.table().to_owned());
+            found.push(Shadowed { name: name.clone(), number: number_of(field), table });
+            Ok(())
+        })?;
     }
     Ok(found)
 }
 
+/// An outer reference in an expression of `node`.
+pub(super) struct OuterReference<'a> {
+    pub field: &'a Field,
+    pub column: &'a Column,
+    node: &'a LogicalPlan,
+    /// The nearest scope that has a column of its name.
+    pub scope: &'a LogicalPlan,
+}
+
 /// Searches `node` and all below it. `outer` has the scopes around it, the nearest first.
-fn find_shadowed(node: &LogicalPlan, outer: &[&LogicalPlan], found: &mut Vec<Shadowed>) -> Result<()> {
+pub(super) fn visit_outer_references(
+    node: &LogicalPlan,
+    outer: &[&LogicalPlan],
+    on_reference: &mut dyn FnMut(OuterReference) -> Result<()>,
+) -> Result<()> {
     let scopes = [&[scope_of(node)], outer].concat();
     for expr in node.expressions() {
         expr.apply(|part| {
-            if let Expr::OuterReferenceColumn(field, Column { name, .. }) = part
-                && let Some(scope) = scopes.iter().find(|scope| scope.schema().has_column_with_unqualified_name(name))
-                && let columns @ [first, _, ..] = &scope.schema().columns_with_unqualified_name(name)[..]
+            if let Expr::OuterReferenceColumn(field, column) = part
+                && let Some(scope) =
+                    scopes.iter().find(|scope| scope.schema().has_column_with_unqualified_name(&column.name))
             {
-                let merged = scope.using_columns()?;
-                let are_merged = columns.iter().all(|column| merged.iter().any(|set| set.contains(column)));
-                let meant = match &node.schema().columns_with_unqualified_name(name)[..] {
-                    // in ORDER BY a selected column comes first
-                    [selected] if matches!(node, LogicalPlan::Sort(_)) => selected.relation.clone(),
-                    _ => first.relation.clone().filter(|_| are_merged),
-                };
-                let table = meant.map(|table| table.table().to_owned());
-                found.push(Shadowed { name: name.clone(), number: number_of(field), table });
+                on_reference(OuterReference { field, column, node, scope })?;
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    node.apply_subqueries(|query| find_shadowed(query, &scopes, found).map(|()| TreeNodeRecursion::Continue))?;
+    node.apply_subqueries(|query| {
+        visit_outer_references(query, &scopes, on_reference).map(|()| TreeNodeRecursion::Continue)
+    })?;
     match node {
         LogicalPlan::Join(join) if sees_left_side(join) => {
-            find_shadowed(&join.left, outer, found)?;
-            find_shadowed(&join.right, &[&[join.left.as_ref()], outer].concat(), found)
+            visit_outer_references(&join.left, outer, on_reference)?;
+            visit_outer_references(&join.right, &[&[join.left.as_ref()], outer].concat(), on_reference)
         }
-        _ => node.inputs().into_iter().try_for_each(|input| find_shadowed(input, outer, found)),
+        _ => node.inputs().into_iter().try_for_each(|input| visit_outer_references(input, outer, on_reference)),
     }
 }
 

@@ -2,11 +2,11 @@
 //!
 //! The passes that qualify such a name see no schemas. So a copy of the query is planned, with probes that count the columns of that name.
 
-use super::ambiguous_names::ambiguous;
+use super::ambiguous_names::{OuterReference, ambiguous, visit_outer_references};
 use super::column_names::may_select;
 use super::outer_names::add_aliases;
 use super::using_joins::replace_columns;
-use crate::names::probes::{exceeded_limit, limited};
+use crate::names::probes::{exceeded_limit, limited, mark_of, marked};
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
 use datafusion_common::Result;
@@ -23,11 +23,57 @@ pub(crate) fn check_merged_names(query: &Query, plan: &dyn Fn(&Query) -> Result<
     let (mut probed, mut probes) = (query.clone(), Probes(Vec::new()));
     // a probe would hide the name of a selected column
     add_aliases(&mut probed, &|_| true);
+    check_outer_names(probed.clone(), plan)?;
     let _ = walk_mut(&mut probed, &mut probes);
     if probes.0.is_empty() {
         return Ok(());
     }
     plan(&probed).err().as_ref().and_then(exceeded_limit).map_or(Ok(()), |number| Err(ambiguous(&probes.0[number])))
+}
+
+/// Checks the merged names that a subquery takes from a query around it. Also fails if one has passed over a nearer column.
+fn check_outer_names(mut probed: Query, plan: &dyn Fn(&Query) -> Result<LogicalPlan>) -> Result<()> {
+    let mut marks = Marks(Vec::new());
+    let _ = walk_mut(&mut probed, &mut marks);
+    let Some(Ok(planned)) = (!marks.0.is_empty()).then(|| plan(&probed)) else { return Ok(()) };
+    visit_outer_references(&planned, &[], &mut |OuterReference { field, column, scope, .. }| {
+        let Some((name, limit)) = mark_of(field).map(|number| &marks.0[number]) else { return Ok(()) };
+        let nearest = scope.schema().columns_with_unqualified_name(&column.name);
+        if nearest.contains(column) && nearest.len() <= *limit { Ok(()) } else { Err(ambiguous(name)) }
+    })
+}
+
+/// Marks the merged names in subqueries. Keeps each with the number of columns that the nearest join around it merges into it.
+struct Marks(Vec<(Ident, usize)>);
+
+impl Marks {
+    fn add_to(&mut self, tree: &mut impl VisitMut, merges: &Merges) {
+        if merges.by_name.is_empty() {
+            return;
+        }
+        replace_columns(tree, &mut |name, is_nested| {
+            let is_new = |_: &usize| is_nested && self.0.iter().all(|(known, _)| known.span != name.span);
+            let limit = merges.columns(name).filter(is_new)?;
+            self.0.push((name.clone(), limit));
+            Some(marked(name, self.0.len() - 1))
+        });
+    }
+}
+
+impl VisitorMut for Marks {
+    type Break = ();
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let SetExpr::Select(select) = query.body.as_ref() {
+            self.add_to(&mut query.order_by, &Merges::of(&select.from));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        self.add_to(select, &Merges::of(&select.from));
+        ControlFlow::Continue(())
+    }
 }
 
 /// Counts the relations of a scope, and the joins that merge columns.
@@ -77,9 +123,14 @@ impl Merges {
         }
     }
 
-    /// The most columns that may be called `name`. None if it is not merged, or if all relations take part in that.
+    /// The most columns that may be called `name`. None if it is not merged.
+    fn columns(&self, name: &Ident) -> Option<usize> {
+        Some(1 + self.by_name.get(&normal(name))? + self.natural)
+    }
+
+    /// As [`Merges::columns`], but None if all relations take part.
     fn limit(&self, name: &Ident) -> Option<usize> {
-        Some(1 + self.by_name.get(&normal(name))? + self.natural).filter(|limit| *limit < self.relations)
+        self.columns(name).filter(|limit| *limit < self.relations)
     }
 }
 
