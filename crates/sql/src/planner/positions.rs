@@ -215,11 +215,25 @@ impl Planner<'_> {
                 ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
             }
             // Flink deduplicates only append-only rows
-            (None, Some(_)) if self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third => false,
+            (None, Some(_))
+                if self.dialect == Dialect::Flink
+                    && self.settings.revision() >= Revision::Third
+                    && !self.reads_keyless_changes(stream) =>
+            {
+                false
+            }
             (None, _) => return order.to_vec(),
         };
         self.demand(Demand::Node(node.clone()));
         order.iter().copied().chain(stream.by_position(descending)).collect()
+    }
+
+    /// True if positions in `stream` would take a copy of all present rows of a table, which no time to live bounds.
+    fn reads_keyless_changes(&self, stream: &Stream) -> bool {
+        let mut sources = self.sources_of(stream.base).into_iter().map(|id| &self.steps[id]);
+        sources.any(|step| {
+            step.emit == Emit::Updating && matches!(&step.action, Action::Source(source) if source.key.is_empty())
+        })
     }
 
     /// The column of `order` that is processing time.
