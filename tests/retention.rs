@@ -506,7 +506,12 @@ fn first_rows_that_may_lose_their_place_with_an_update_are_refused() {
     ] {
         assert!(error(rows).is_some_and(|error| error.contains("DO NOTHING is not supported")), "{rows}");
     }
-    for rows in ["a", "c WHERE k + v BETWEEN 1 AND 9", "c WHERE v IN (SELECT v FROM b)"] {
+    for rows in [
+        "a",
+        "(SELECT k, count(DISTINCT ts) AS v FROM a GROUP BY k, a.v)",
+        "c WHERE k + v BETWEEN 1 AND 9",
+        "c WHERE v IN (SELECT v FROM b)",
+    ] {
         assert_eq!(error(rows), None, "{rows}");
     }
 }

@@ -37,7 +37,9 @@ impl Planner<'_> {
         let is_sum = |call: &Call<'_>| call.splits() || call.is_linear(aggregate);
         let needs_rows = !self.settings.revision().is_first() && !calls.iter().all(is_sum);
         let leave = Planner::ttl(stream).is_some() && (stream.emit == Emit::Updating || needs_rows);
-        if !splits || leave || is_in_recursion(&self.steps, stream.base) {
+        // behind the union of both kinds of rows, the positions of groups cannot be proven distinct
+        let keeps_first_rows = self.window_options.keeps_first_rows_of.is_some();
+        if !splits || leave || keeps_first_rows || is_in_recursion(&self.steps, stream.base) {
             return Ok(None);
         }
         let schema = aggregate.input.schema();
