@@ -227,6 +227,8 @@ pub(crate) struct Planner<'a> {
     emits_at_end: bool,
     /// True while a side of a join is lowered, unless that is a join with a table that ends.
     feeds_join: bool,
+    /// True while the input of functions is lowered that are partitioned by a column of windows.
+    feeds_window_partitions: bool,
     /// Flink's time to live from a hint, while the steps that replace one aggregate are lowered.
     hinted_ttl: Option<Micros>,
 }
@@ -268,6 +270,7 @@ impl<'a> Planner<'a> {
             warnings: Vec::new(),
             emits_at_end: false,
             feeds_join: false,
+            feeds_window_partitions: false,
             hinted_ttl: None,
         }
     }

@@ -66,7 +66,7 @@ impl Planner<'_> {
         let Some(ttl) = Planner::ttl(stream).filter(|_| feeds_windows) else {
             return self.reduce(stream, reduce, name, what, rows);
         };
-        if stream.roles[ttl.time] != Role::Time {
+        if stream.roles[ttl.time] != Role::Time && self.has_mixed_ttls(stream.base) {
             return Err(Error::invalid(format!(
                 "step \"{name}\" is followed by windows, so all its rows need the same 'state_ttl'"
             ))

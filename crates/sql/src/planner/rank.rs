@@ -6,6 +6,7 @@ use super::positions::{Carry, Ties};
 use super::stream::{Place, PositionOf, Role, Stream};
 use super::{Planner, bare, windows};
 use crate::names::fallible::nullable_operation;
+use crate::names::windows::WINDOW_COLUMNS;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::WindowFunction;
@@ -13,7 +14,7 @@ use datafusion_expr::logical_plan::{Filter, LogicalPlan, Window};
 use datafusion_expr::utils::{conjunction, split_conjunction};
 use datafusion_expr::{BinaryExpr, Expr as Logical, Operator};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Ranking, Revision, Route};
+use highwater_plan::{Action, Emit, Input, Ranking, Route};
 use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
@@ -46,18 +47,15 @@ impl Planner<'_> {
     /// Numbers the rows of each key in each window, up to `limit`.
     pub(super) fn rank(&mut self, window: &Window, limit: Option<usize>, emit_final: bool) -> Result<Stream> {
         let node = LogicalPlan::Window(window.clone());
-        let mut stream = self.lower_input(&node, &window.input, emit_final)?;
-        windows::assign_windows(self, &mut stream)?;
+        let outer = self.feeds_window_partitions;
+        self.feeds_window_partitions |= names_windows(window);
+        let stream = self.lower_input(&node, &window.input, emit_final);
+        let stream = stream.and_then(|mut stream| windows::assign_windows(self, &mut stream).map(|()| stream));
+        self.feeds_window_partitions = outer;
+        let mut stream = stream?;
         let Some(id) = self.windows_of_partition(&stream, window) else { return self.over(stream, window, limit) };
         let Some(call) = numbering(window) else {
-            // rows that expire one by one would leave the results of part of a window
-            let expires_by_row = stream.expiry_column().is_some_and(|time| stream.roles[time] == Role::Time);
-            if expires_by_row
-                && self.window_options.feeds_windows.is_none()
-                && self.settings.revision() >= Revision::Third
-            {
-                stream.expire_with_window(id);
-            }
+            self.expire_windows_together(&mut stream, id);
             return self.over(stream, window, limit);
         };
         if stream.emit == Emit::Updating {
@@ -138,6 +136,12 @@ impl Planner<'_> {
         })?;
         self.are_keys_of_windows(stream, id, &keys, schema).then_some(id)
     }
+}
+
+/// True if the PARTITION BY of `window` has a column with the name of one of windows. After a join only that name is left of them.
+fn names_windows(window: &Window) -> bool {
+    let mut keys = window.window_expr.iter().flat_map(call_of).flat_map(|call| call.params.partition_by);
+    keys.any(|key| bare(&key).is_some_and(|column| WINDOW_COLUMNS.contains(&column.name())))
 }
 
 /// The call of row_number, if it is the only function of `window`.

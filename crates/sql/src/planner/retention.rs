@@ -230,6 +230,19 @@ impl Planner<'_> {
         before.filter_map(|id| self.parts_without_ttl.get(&id)).flatten().copied().collect()
     }
 
+    /// Lets the rows of each of the windows `id` expire together. One by one they would leave the results of part of a window.
+    pub(super) fn expire_windows_together(&self, stream: &mut Stream, id: usize) {
+        let expires_by_row = stream.expiry_column().is_some_and(|time| stream.roles[time] == Role::Time);
+        if expires_by_row && self.settings.revision() >= Revision::Third {
+            stream.expire_with_window(id);
+        }
+    }
+
+    /// True if step `id` is behind a union that has shifted the times from which its parts expire.
+    pub(super) fn has_mixed_ttls(&self, id: StepId) -> bool {
+        upstream(&self.steps, id, |step| &step.inputs).any(|id| self.parts_without_ttl.contains_key(&id))
+    }
+
     /// Lets the rows of `stream` expire now, if the column from which their time to live counts is not one of the query's.
     pub(super) fn expire_before_projection(&mut self, stream: &mut Stream) -> Result<()> {
         let time = stream.expiry_column().filter(|_| self.inherited_retention(stream).is_some());

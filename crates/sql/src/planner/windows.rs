@@ -207,5 +207,8 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
         planner.materialize(stream)?;
         planner.steps[stream.base].lateness += 1;
     }
+    if planner.feeds_window_partitions {
+        planner.expire_windows_together(stream, id);
+    }
     Ok(())
 }
