@@ -2,8 +2,9 @@
 //!
 //! State: the input rows, by key and pane. A delta has the changes since the last one.
 
-use super::frames::{Frames, Run};
-use super::group::GroupFunction;
+mod evaluator;
+mod pane;
+
 use super::updating_rank::Ranks;
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
@@ -11,199 +12,23 @@ use crate::changes::changelog::{ChangelogState, TABLE};
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::waiting::without_expired_rows;
 use crate::rows::{Bytes, FastMap};
-use arrow::array::UInt32Array;
-use arrow::compute::{SortOptions, concat_batches, take_arrays};
+use arrow::compute::{SortOptions, concat_batches};
 use arrow::datatypes::SchemaRef;
+use evaluator::Evaluator;
 use highwater_core::batch::changes::{added, consolidated, negated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows, with_types, with_weight};
+use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_plan::expr::FrameCall;
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{Lookahead, OverWithinTtlStep, Reduction, SortColumn, compared};
+use highwater_plan::{OverWithinTtlStep, SortColumn, compared};
+use pane::{Pane, Row, around};
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-
-struct Row {
-    /// All columns, encoded so that byte order is the order of the functions.
-    bytes: Box<[u8]>,
-    /// The length of the prefix that it shares with its peers.
-    peers: usize,
-    time: Micros,
-    weight: i64,
-}
-
-impl Row {
-    fn peers(&self) -> &[u8] {
-        &self.bytes[..self.peers]
-    }
-}
-
-/// The rows of one key in one pane.
-#[derive(Default)]
-struct Pane {
-    number: i64,
-    /// Sorted and consolidated.
-    rows: Vec<Row>,
-    /// The times of the rows that they see.
-    visible: Range<Micros>,
-}
-
-impl Pane {
-    fn apply(&mut self, changes: Vec<Row>, ttl: Micros) {
-        self.rows.reserve_exact(changes.len());
-        self.rows.extend(changes);
-        self.rows.sort_by(|a, b| a.bytes.cmp(&b.bytes));
-        self.rows.dedup_by(|next, kept| {
-            let is_equal = next.bytes == kept.bytes;
-            kept.weight += if is_equal { next.weight } else { 0 };
-            is_equal
-        });
-        self.rows.retain(|row| row.weight != 0);
-        let times = || self.rows.iter().filter(|row| row.weight > 0).map(|row| row.time);
-        let span = times().min().zip(times().max());
-        self.visible = span.map_or(0..0, |(first, last)| first.saturating_sub(ttl - 1)..last.saturating_add(ttl));
-    }
-
-    /// Those of the `panes` of its key that it can see, itself included.
-    fn neighbours<'a>(&self, panes: &'a [Pane]) -> &'a [Pane] {
-        let (first, last) = around(self.number).into_inner();
-        &panes[panes.partition_point(|pane| pane.number < first)..panes.partition_point(|pane| pane.number <= last)]
-    }
-
-    /// Those of `rows` that it sees, repeated by their weights.
-    fn seen<'a>(&self, rows: &'a [Row]) -> impl Iterator<Item = &'a Row> {
-        rows.iter().filter(|row| self.visible.contains(&row.time)).flat_map(|row| (0..row.weight).map(move |_| row))
-    }
-
-    /// False if `change` sorts after its rows, their peers and `lookahead` more rows of `panes`.
-    fn depends_on(&self, change: &Row, panes: &[Pane], lookahead: usize) -> bool {
-        let Some(last) = self.rows.last() else { return false };
-        let between = self.neighbours(panes).iter().flat_map(|Pane { rows, .. }| {
-            let later = &rows[rows.partition_point(|row| row.peers() <= last.peers())..];
-            self.seen(later).take_while(|row| row.bytes < change.bytes)
-        });
-        change.peers() <= last.peers() || between.take(lookahead).count() < lookahead
-    }
-
-    fn bytes(&self) -> usize {
-        self.rows.iter().map(|row| size_of::<Row>() + row.bytes.len()).sum()
-    }
-}
 
 /// Sorted changes, by key and number of pane.
 type Changes = FastMap<Bytes, BTreeMap<i64, Vec<Row>>>;
-
-/// The numbers of the panes within the time to live of pane `number`.
-fn around(number: i64) -> RangeInclusive<i64> {
-    number.saturating_sub(OverWithinTtlStep::PANES)..=number.saturating_add(OverWithinTtlStep::PANES)
-}
-
-/// The rows of a partition that can have a result which is read.
-#[derive(Clone, Copy)]
-enum Limit {
-    Rows(usize),
-    Ranks(Ranks),
-}
-
-impl Limit {
-    /// The prefix of the sorted `rows` that is within the limit.
-    fn of<'a>(self, rows: impl Iterator<Item = &'a Row>) -> impl Iterator<Item = &'a Row> {
-        let (mut number, mut rank, mut peers) = (0, 0, None);
-        rows.take_while(move |row| {
-            number += 1;
-            match self {
-                Limit::Rows(limit) => number <= limit as u64,
-                Limit::Ranks(Ranks { is_dense, max, .. }) => {
-                    if peers.replace(row.peers()) != Some(row.peers()) {
-                        rank = if is_dense { rank + 1 } else { number };
-                    }
-                    rank <= max
-                }
-            }
-        })
-    }
-}
-
-/// Computes the results of panes.
-struct Evaluator {
-    spec: Arc<OverWithinTtlStep>,
-    input: SchemaRef,
-    /// The columns of results.
-    schema: SchemaRef,
-    /// These and the weight.
-    output: SchemaRef,
-    coder: Coder,
-    function: GroupFunction,
-    /// The faster form of the functions, if all have one.
-    incremental: Option<Vec<FrameCall>>,
-    limit: Limit,
-    /// See [`Lookahead::rows`].
-    lookahead: usize,
-}
-
-impl Evaluator {
-    /// The results of `panes`, as insertions. Each comes with all panes of its key.
-    fn results<'a>(&mut self, panes: impl Iterator<Item = (&'a Pane, &'a [Pane])>) -> Result<Vec<Batch>> {
-        let (mut panes, mut results) = (panes.peekable(), Vec::new());
-        while panes.peek().is_some() {
-            let (mut rows, mut ends, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
-            while let Some((pane, of_key)) = panes.next_if(|_| rows.len() < BATCH_ROWS) {
-                rows.extend(self.partition(pane, of_key));
-                ends.push(rows.len());
-                numbers.push(pane.number);
-            }
-            results.push(added(&self.evaluate(&self.decode(&rows)?, &ends, &numbers)?, &self.output)?);
-        }
-        Ok(results)
-    }
-
-    /// The results of the panes with these `numbers`, whose partitions in `rows` have these `ends`.
-    fn evaluate(&mut self, rows: &Batch, ends: &[usize], numbers: &[i64]) -> Result<Batch> {
-        let Some(calls) = self.incremental.as_ref().filter(|_| rows.num_rows() > 0) else {
-            let (all, ends) = self.function.evaluate(rows, ends)?;
-            return take_rows(&all, self.own_rows(&all, &ends, numbers)?);
-        };
-        let mut runs = Vec::from_iter((0..).zip(ends).filter(|(_, end)| **end > 0).map(|(key, &end)| Run { key, end }));
-        runs.dedup_by_key(|run| run.end);
-        let totals = Frames::new(calls.iter().cloned(), &self.input, None)?.advance(rows, &runs)?;
-        let own = UInt32Array::from(self.own_rows(rows, ends, numbers)?);
-        let mut columns = take_arrays(rows.columns(), &own, None).map_err(from_arrow)?;
-        for (call, totals) in calls.iter().zip(totals) {
-            columns.push(call.results(&totals.take(&own)?)?);
-        }
-        batch_of(Arc::clone(&self.schema), with_types(&columns, &self.schema)?, own.len())
-    }
-
-    /// The indexes of those `rows` of each partition that lie in its own pane.
-    fn own_rows(&self, rows: &Batch, ends: &[usize], numbers: &[i64]) -> Result<Vec<u32>> {
-        let (times, length) = (event_times(rows.column(self.spec.ttl.time))?, self.spec.pane());
-        let (mut own, mut start) = (Vec::new(), 0);
-        for (&end, &number) in ends.iter().zip(numbers) {
-            own.extend((start..end).filter(|row| times[*row].div_euclid(length) == number).map(|row| row as u32));
-            start = end;
-        }
-        Ok(own)
-    }
-
-    /// The rows of `panes` on which the results of `pane` depend, in order.
-    fn partition<'a>(&self, pane: &Pane, panes: &'a [Pane]) -> impl Iterator<Item = &'a Row> {
-        let mut rows =
-            Vec::from_iter(pane.neighbours(panes).iter().flat_map(|other| self.limit.of(pane.seen(&other.rows))));
-        rows.sort_by_key(|row| &row.bytes);
-        let end = rows.partition_point(|row| pane.rows.last().is_some_and(|last| row.peers() <= last.peers()));
-        self.limit.of(rows.into_iter().take(end.saturating_add(self.lookahead)))
-    }
-
-    fn decode(&self, rows: &[&Row]) -> Result<Batch> {
-        let decoded = self.coder.decode(rows.iter().map(|row| row.bytes.as_ref()))?;
-        let columns = Vec::from_iter(self.coder.places().into_iter().map(|place| Arc::clone(&decoded[place])));
-        batch_of(Arc::clone(&self.input), with_types(&columns, &self.input)?, rows.len())
-    }
-}
 
 /// The operator. Its output has the columns of its input, the results and the weight.
 pub struct OverWithinTtl {
@@ -234,29 +59,15 @@ impl OverWithinTtl {
         schema: &SchemaRef,
     ) -> Result<Self> {
         let reduce = &spec.reduce;
-        let Lookahead { peer_columns, rows: lookahead } = spec.lookahead();
         let coder = |order: &[SortColumn], width: usize| {
             let keys = reduce.keys.iter().map(|key| (*key, SortOptions::default()));
             Coder::ordered(&input, keys.chain(compared(order, width, &reduce.keys)).collect())
         };
         Ok(OverWithinTtl {
             key_coder: Coder::new(&input, reduce.keys.clone())?,
-            peer_coder: coder(&reduce.order()[..peer_columns], 0)?,
+            peer_coder: coder(&reduce.order()[..spec.lookahead().peer_columns], 0)?,
             changelog: ChangelogState::new(with_weight(&input), reduce.keys.clone()),
-            evaluator: Evaluator {
-                spec: Arc::clone(&spec),
-                coder: coder(reduce.order(), input.fields().len())?,
-                input,
-                schema: Arc::clone(schema),
-                output: with_weight(schema),
-                incremental: match &reduce.reduction {
-                    Reduction::Over { calls, .. } => calls.iter().map(|call| call.incremental().cloned()).collect(),
-                    _ => None,
-                },
-                function: GroupFunction::new(reduce, Arc::clone(schema))?,
-                limit: ranks.map_or(Limit::Rows(reduce.needs().unwrap_or(usize::MAX)), Limit::Ranks),
-                lookahead,
-            },
+            evaluator: Evaluator::new(&spec, ranks, coder(reduce.order(), input.fields().len())?, input, schema)?,
             spec,
             arrived: Vec::new(),
             keys: FastMap::default(),
@@ -285,7 +96,7 @@ impl OverWithinTtl {
             let panes = self.keys.entry(key.clone()).or_insert_with(|| Vec::with_capacity(changed.len()));
             for (number, rows) in changed {
                 let index = panes.binary_search_by_key(&number, |pane| pane.number).unwrap_or_else(|index| {
-                    panes.insert(index, Pane { number, ..Pane::default() });
+                    panes.insert(index, Pane::new(number));
                     self.keys_by_pane.entry(number).or_default().push(key.clone());
                     index
                 });

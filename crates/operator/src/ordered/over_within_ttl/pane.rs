@@ -1,0 +1,80 @@
+//! The rows of one key in one pane, and the rows of other panes that they see.
+
+use highwater_core::time::Micros;
+use highwater_plan::OverWithinTtlStep;
+use std::ops::{Range, RangeInclusive};
+
+pub(super) struct Row {
+    /// All columns, encoded so that byte order is the order of the functions.
+    pub bytes: Box<[u8]>,
+    /// The length of the prefix that it shares with its peers.
+    pub peers: usize,
+    pub time: Micros,
+    pub weight: i64,
+}
+
+impl Row {
+    pub fn peers(&self) -> &[u8] {
+        &self.bytes[..self.peers]
+    }
+}
+
+/// The rows of one key in one pane.
+pub(super) struct Pane {
+    pub number: i64,
+    /// Sorted and consolidated.
+    pub rows: Vec<Row>,
+    /// The times of the rows that they see.
+    visible: Range<Micros>,
+}
+
+impl Pane {
+    pub fn new(number: i64) -> Self {
+        Pane { number, rows: Vec::new(), visible: 0..0 }
+    }
+
+    pub fn apply(&mut self, changes: Vec<Row>, ttl: Micros) {
+        self.rows.reserve_exact(changes.len());
+        self.rows.extend(changes);
+        self.rows.sort_by(|a, b| a.bytes.cmp(&b.bytes));
+        self.rows.dedup_by(|next, kept| {
+            let is_equal = next.bytes == kept.bytes;
+            kept.weight += if is_equal { next.weight } else { 0 };
+            is_equal
+        });
+        self.rows.retain(|row| row.weight != 0);
+        let times = || self.rows.iter().filter(|row| row.weight > 0).map(|row| row.time);
+        let span = times().min().zip(times().max());
+        self.visible = span.map_or(0..0, |(first, last)| first.saturating_sub(ttl - 1)..last.saturating_add(ttl));
+    }
+
+    /// Those of the `panes` of its key that it can see, itself included.
+    pub fn neighbours<'a>(&self, panes: &'a [Pane]) -> &'a [Pane] {
+        let (first, last) = around(self.number).into_inner();
+        &panes[panes.partition_point(|pane| pane.number < first)..panes.partition_point(|pane| pane.number <= last)]
+    }
+
+    /// Those of `rows` that it sees, repeated by their weights.
+    pub fn seen<'a>(&self, rows: &'a [Row]) -> impl Iterator<Item = &'a Row> {
+        rows.iter().filter(|row| self.visible.contains(&row.time)).flat_map(|row| (0..row.weight).map(move |_| row))
+    }
+
+    /// False if `change` sorts after its rows, their peers and `lookahead` more rows of `panes`.
+    pub fn depends_on(&self, change: &Row, panes: &[Pane], lookahead: usize) -> bool {
+        let Some(last) = self.rows.last() else { return false };
+        let between = self.neighbours(panes).iter().flat_map(|Pane { rows, .. }| {
+            let later = &rows[rows.partition_point(|row| row.peers() <= last.peers())..];
+            self.seen(later).take_while(|row| row.bytes < change.bytes)
+        });
+        change.peers() <= last.peers() || between.take(lookahead).count() < lookahead
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.rows.iter().map(|row| size_of::<Row>() + row.bytes.len()).sum()
+    }
+}
+
+/// The numbers of the panes within the time to live of pane `number`.
+pub(super) fn around(number: i64) -> RangeInclusive<i64> {
+    number.saturating_sub(OverWithinTtlStep::PANES)..=number.saturating_add(OverWithinTtlStep::PANES)
+}
