@@ -1,6 +1,6 @@
 //! Rankings and window functions before windows under `state_ttl` (ADR 22).
 
-use crate::expr::{Frame, FrameFunction, OverCall};
+use crate::expr::OverCall;
 use crate::{ReduceStep, Reduction, Ttl};
 use highwater_core::time::Micros;
 
@@ -42,15 +42,11 @@ impl OverWithinTtlStep {
     pub fn lookahead(&self) -> Lookahead {
         let least = Lookahead { peer_columns: self.reduce.order().len(), rows: 0 };
         let Reduction::Over { calls, .. } = &self.reduce.reduction else { return least };
-        let after = |frame: &Frame, rows: usize| Lookahead {
-            peer_columns: frame.peers.as_ref().map_or(least.peer_columns, Vec::len),
-            rows,
-        };
-        let of_call = |call: &OverCall| match (call.incremental(), call.bounded_frame()) {
-            (Some(call), _) if let FrameFunction::Lead(rows) = call.function => after(&call.frame, rows),
-            (Some(call), _) => after(&call.frame, 0),
-            (None, Some(bounded)) => after(&bounded.frame, bounded.rows_after),
-            (None, None) => Lookahead { peer_columns: 0, rows: 0 },
+        let of_call = |call: &OverCall| match call.extent() {
+            Some((frame, rows)) => {
+                Lookahead { peer_columns: frame.peers.as_ref().map_or(least.peer_columns, Vec::len), rows }
+            }
+            None => Lookahead { peer_columns: 0, rows: 0 },
         };
         calls.iter().map(of_call).fold(least, |a, b| Lookahead {
             peer_columns: a.peer_columns.min(b.peer_columns),

@@ -88,6 +88,12 @@ impl Coder {
         self.converter.convert_rows(rows.into_iter().map(|row| self.parser.parse(row))).map_err(from_arrow)
     }
 
+    /// As [`Coder::decode`] for a coder of all columns, but in the order of the schema.
+    pub fn decode_in_schema_order<'a>(&self, rows: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
+        let decoded = self.decode(rows)?;
+        Ok(self.places().into_iter().map(|place| Arc::clone(&decoded[place])).collect())
+    }
+
     /// An encoded row of NULLs. `schema` has the columns of batches.
     pub fn nulls(&self, schema: &Schema) -> Result<Box<[u8]>> {
         let nulls = self.columns.iter().map(|column| new_null_array(schema.field(*column).data_type(), 1));

@@ -109,9 +109,7 @@ impl Side {
 
     /// The columns of `rows`, in the order of the input.
     fn decode<'a>(&self, rows: impl Iterator<Item = &'a Row>) -> Result<Vec<ArrayRef>> {
-        let decoded = self.coder.decode(rows.map(|row| &**row))?;
-        let place = |column| self.coder.columns().iter().position(|own| *own == column).expect("all are encoded");
-        Ok((0..self.width()).map(|column| Arc::clone(&decoded[place(column)])).collect())
+        self.coder.decode_in_schema_order(rows.map(|row| &**row))
     }
 
     fn get(&self, row: &[u8]) -> Entry {

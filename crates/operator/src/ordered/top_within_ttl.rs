@@ -11,7 +11,7 @@ use crate::aggregate::windowed::push_sliced;
 use crate::rows::FastMap;
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::waiting::without_expired_rows;
-use arrow::array::{ArrayRef, AsArray, UInt64Array};
+use arrow::array::{AsArray, UInt64Array};
 use arrow::compute::{SortOptions, concat_batches};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use highwater_core::batch::coder::Coder;
@@ -229,9 +229,7 @@ impl TopWithinTtl {
 
     fn state_of<'a>(&self, rows: impl Iterator<Item = (&'a Row, &'a Rank)>) -> Result<Batch> {
         let (rows, ranks): (Vec<&[u8]>, Vec<Rank>) = rows.map(|(row, rank)| (row.as_ref(), *rank)).unzip();
-        let decoded = self.row_coder.decode(rows)?;
-        let mut columns: Vec<ArrayRef> =
-            self.row_coder.places().iter().map(|place| Arc::clone(&decoded[*place])).collect();
+        let mut columns = self.row_coder.decode_in_schema_order(rows)?;
         columns.push(Arc::new(UInt64Array::from_iter_values(ranks.iter().map(|rank| rank.preceding))));
         columns.push(Arc::new(UInt64Array::from_iter_values(ranks.iter().map(|rank| rank.copies))));
         batch_of(Arc::clone(&self.saved), with_types(&columns, &self.saved)?, ranks.len())

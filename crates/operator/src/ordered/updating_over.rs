@@ -23,7 +23,7 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, with_weight
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_plan::expr::{Frame, FrameCall, FrameFunction, FrameStart, OverCall, Totals};
+use highwater_plan::expr::{Frame, FrameCall, FrameStart, OverCall, Totals};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ReduceStep, Reduction, compared};
 use sorted_rows::SortedRows;
@@ -55,12 +55,8 @@ impl Call {
     /// Its frame up to the current row, and the number of later rows that it reads.
     fn extent(&self) -> (&Frame, usize) {
         match self {
-            Call::Incremental(FrameCall { frame, function: FrameFunction::Lead(rows), .. }) => (frame, *rows),
-            Call::Incremental(call) => (&call.frame, 0),
-            Call::Bounded(call) => {
-                let bounded = call.bounded_frame().expect("`Call::of` has seen it");
-                (&bounded.frame, bounded.rows_after)
-            }
+            Call::Incremental(call) => call.extent(),
+            Call::Bounded(call) => call.extent().expect("`Call::of` has seen its frame"),
         }
     }
 }
@@ -304,8 +300,7 @@ impl UpdatingOver {
             runs.push(Run { key: range.frames.unwrap_or_else(|| self.frame_numbers.allocate()), end: rows.len() });
         }
         let count = rows.len();
-        let columns = self.coders.rows.decode(rows)?;
-        let columns = self.coders.rows.places().into_iter().map(|place| Arc::clone(&columns[place])).collect();
+        let columns = self.coders.rows.decode_in_schema_order(rows)?;
         let rows = batch_of(Arc::clone(&self.input), columns, count)?;
         self.resume_frames(ranges, &runs)?;
         let totals = self.frames.advance(&rows, &runs)?;

@@ -157,6 +157,11 @@ impl FrameCall {
         }
     }
 
+    /// Its frame up to the current row, and the number of following rows that it reads.
+    pub fn extent(&self) -> (&Frame, usize) {
+        (&self.frame, if let FrameFunction::Lead(rows) = self.function { rows } else { 0 })
+    }
+
     /// The type of [`Totals::values`].
     pub fn totals_type(&self) -> DataType {
         use FrameFunction::{Avg, Count, DenseRank, Rank, Sum};

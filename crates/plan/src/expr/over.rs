@@ -95,6 +95,12 @@ impl OverCall {
         self.bounded_frame.as_ref()
     }
 
+    /// As [`FrameCall::extent`]. None if the function may read its whole partition.
+    pub fn extent(&self) -> Option<(&Frame, usize)> {
+        let bounded = self.bounded_frame().map(|bounded| (&bounded.frame, bounded.rows_after));
+        self.incremental().map(FrameCall::extent).or(bounded)
+    }
+
     /// The column of the result.
     pub fn field(&self) -> Result<FieldRef> {
         self.function.field().map_err(from_datafusion)

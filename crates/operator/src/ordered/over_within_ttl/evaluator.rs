@@ -138,8 +138,7 @@ impl Evaluator {
     }
 
     fn decode(&self, rows: &[&Row]) -> Result<Batch> {
-        let decoded = self.coder.decode(rows.iter().map(|row| row.bytes.as_ref()))?;
-        let columns = Vec::from_iter(self.coder.places().into_iter().map(|place| Arc::clone(&decoded[place])));
+        let columns = self.coder.decode_in_schema_order(rows.iter().map(|row| row.bytes.as_ref()))?;
         batch_of(Arc::clone(&self.input), with_types(&columns, &self.input)?, rows.len())
     }
 }
