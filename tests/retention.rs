@@ -533,9 +533,9 @@ fn windows_over_rankings_that_cannot_keep_their_results_are_refused() {
 
 #[test]
 fn a_ranking_before_windows_frees_its_rows() {
-    for function in ["row_number", "rank"] {
+    for (function, ttl) in [("row_number", 8), ("rank", 6)] {
         let text = format!(
-            "SET 'state_ttl' = '6 s'; {} CREATE VIEW newest AS SELECT * FROM a QUALIFY {function}() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
+            "SET 'state_ttl' = '{ttl} s'; {} CREATE VIEW newest AS SELECT * FROM a QUALIFY {function}() OVER (PARTITION BY k ORDER BY ts DESC) = 1;
              SELECT sum(v) FROM tumble(newest, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;",
             tables("")
         );
