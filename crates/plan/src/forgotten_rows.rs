@@ -14,7 +14,7 @@ pub enum ForgottenRows {
     Ignored,
     /// Its results are retracted.
     Retracted,
-    /// Also its pairs with preserved rows that have no match. In a keyed table that would delete their null-padded results.
+    /// As `Retracted`, even for an outer row that is currently unmatched. Only for keyless sinks: a keyed one would lose the null-padded row.
     RetractedWithAllPairs,
     /// Its results are retracted unless the same epoch adds the row again. Before a keyed sink the two would cancel out, though it may lack the row.
     RetractedUnlessRestored,

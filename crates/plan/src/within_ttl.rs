@@ -29,13 +29,13 @@ impl OverWithinTtlStep {
     pub const PANES: i64 = 8;
 
     /// The length of a pane.
-    pub fn pane(&self) -> Micros {
+    pub fn pane_length(&self) -> Micros {
         (self.ttl.keep - 1) / Self::PANES + 1
     }
 
     /// The distance in event time within which one row can affect the result of another.
     pub fn reach(&self) -> Micros {
-        self.ttl.keep.saturating_add(self.pane())
+        self.ttl.keep.saturating_add(self.pane_length())
     }
 
     /// The lookahead that covers all its functions.

@@ -227,7 +227,7 @@ pub(crate) struct Planner<'a> {
     emits_at_end: bool,
     /// True while a side of a join is lowered, unless that is a join with a table that ends.
     feeds_join: bool,
-    /// True while the input of functions is lowered that are partitioned by a column of windows.
+    /// True while lowering the input of an OVER that is partitioned by `window_start`, `window_end` or `window_time`.
     feeds_window_partitions: bool,
     /// Flink's time to live from a hint, while the steps that replace one aggregate are lowered.
     hinted_ttl: Option<Micros>,

@@ -87,7 +87,7 @@ impl<'a> Queries<'a> {
     /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
         if self.catalog.revision >= Revision::Third {
-            merged_names::check_merged_names(query, &|query| self.bound(&self.with_rewritten_syntax(query)))
+            merged_names::check_merged_names(query, &|query| self.bind(&self.with_rewritten_syntax(query)))
                 .map_err(|error| self.located(error, query, start))?;
         }
         let mut query = query.clone();
@@ -148,11 +148,11 @@ impl<'a> Queries<'a> {
 
     /// The plan of `query`, whose syntax must be rewritten already. It is not optimised.
     pub fn logical(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
-        plan_passes::complete_plan(self.bound(query)?, self.catalog)
+        plan_passes::complete_plan(self.bind(query)?, self.catalog)
     }
 
-    /// DataFusion's plan of `query`, in which names are resolved and subqueries are still correlated.
-    fn bound(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
+    /// Binds `query`: returns DataFusion's logical plan before decorrelation.
+    fn bind(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
         let plan = |query| self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)));
         syntax_passes::plan_with_repairs(query, self.catalog, &plan)
     }

@@ -42,16 +42,16 @@ pub struct OverWithinTtl {
     arrived: Vec<Batch>,
     /// The panes of each key, by ascending number.
     keys: FastMap<Bytes, Vec<Pane>>,
-    /// For each number of a pane, the keys that have it.
+    /// The eviction index: the keys that have rows in each pane.
     keys_by_pane: BTreeMap<i64, Vec<Bytes>>,
     row_bytes: usize,
-    /// The last watermark before the end of the input, after which a pipeline may go on.
+    /// The last finite watermark. The end-of-input watermark evicts nothing, since the pipeline may be resumed.
     mark: Micros,
     late_rows: u64,
 }
 
 impl OverWithinTtl {
-    /// Makes the operator for rows of `input`, which a weight may follow. With `ranks`, no others are read of its output `schema`.
+    /// Makes the operator for append-only rows or changes of `input`. `ranks` is a limit pushed down from a filter on the rank.
     pub fn new(
         spec: Arc<OverWithinTtlStep>,
         ranks: Option<Ranks>,
@@ -85,7 +85,7 @@ impl OverWithinTtl {
         for (n, bytes) in self.evaluator.coder.encode_each(changes)?.into_iter().enumerate() {
             let row = Row { bytes, peers: peers.row(n).len(), time: times[n], weight: weights[n] };
             let of_key = encoded.entry(Bytes::from_slice(keys.row(n))).or_default();
-            of_key.entry(row.time.div_euclid(self.spec.pane())).or_default().push(row);
+            of_key.entry(row.time.div_euclid(self.spec.pane_length())).or_default().push(row);
         }
         encoded.values_mut().flatten().for_each(|(_, rows)| rows.sort_by(|a, b| a.bytes.cmp(&b.bytes)));
         Ok(encoded)
@@ -115,7 +115,7 @@ impl OverWithinTtl {
             let others = panes.iter().filter(|pane| !changed.contains_key(&pane.number)).filter(|pane| {
                 changed
                     .range(around(pane.number))
-                    .any(|(_, rows)| pane.depends_on(&rows[0], panes, self.evaluator.lookahead))
+                    .any(|(_, rows)| pane.is_affected_by(&rows[0], panes, self.evaluator.lookahead))
             });
             affected.extend(changed.keys().chain(others.map(|pane| &pane.number)).map(|number| (key.clone(), *number)));
         }
@@ -135,7 +135,7 @@ impl OverWithinTtl {
         if mark != Watermark::END {
             self.mark = mark.micros();
         }
-        let last = self.mark.saturating_sub(self.spec.cleanup_delay()).div_euclid(self.spec.pane());
+        let last = self.mark.saturating_sub(self.spec.cleanup_delay()).div_euclid(self.spec.pane_length());
         for key in self.keys_by_pane.extract_if(..=last, |_, _| true).flat_map(|(_, keys)| keys) {
             let Some(panes) = self.keys.get_mut(&key) else { continue };
             let due = panes.partition_point(|pane| pane.number <= last);

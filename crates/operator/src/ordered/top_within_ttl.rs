@@ -54,8 +54,8 @@ fn update(row: &Row, rank: &mut Rank, new: Rank, changed: &mut Changed) {
     *rank = new;
 }
 
-/// Counts, in one pass over the sorted `competitors` of one bucket, those that precede each of the sorted rows of another.
-struct Counter<I: Iterator> {
+/// A merge cursor over the sorted rows of one bucket. For each probe row, in ascending order, it counts the competitors that rank higher.
+struct RankCursor<I: Iterator> {
     competitors: Peekable<I>,
     /// The bucket of the rows minus that of the competitors: -1, 0 or 1. Times are multiplied by it, so that the greatest is the nearest.
     direction: i64,
@@ -65,9 +65,9 @@ struct Counter<I: Iterator> {
     nearest: VecDeque<Micros>,
 }
 
-impl<'a, I: Iterator<Item = (&'a Row, &'a Rank)>> Counter<I> {
+impl<'a, I: Iterator<Item = (&'a Row, &'a Rank)>> RankCursor<I> {
     fn new(competitors: I, direction: i64, keep: Micros, limit: usize) -> Self {
-        Counter { competitors: competitors.peekable(), direction, keep, limit, nearest: VecDeque::new() }
+        RankCursor { competitors: competitors.peekable(), direction, keep, limit, nearest: VecDeque::new() }
     }
 
     /// [`Rank::preceding`] of `row`, with these competitors added.
@@ -106,7 +106,7 @@ pub struct TopWithinTtl {
     row_bytes: usize,
     /// State that is in no delta yet; None if the pipeline takes no deltas.
     unsaved: Option<Vec<Batch>>,
-    /// The last watermark before the end of the input, after which a pipeline may go on.
+    /// The last finite watermark. The end-of-input watermark evicts nothing, since the pipeline may be resumed.
     mark: Micros,
     late_rows: u64,
 }
@@ -153,10 +153,10 @@ impl TopWithinTtl {
         let limit = self.spec.kept();
         for (bucket, rows) in self.buckets.range_mut(own - 1..=own + 1) {
             let competitors = new.iter().map(|(row, rank)| (row, rank));
-            let mut counter = Counter::new(competitors, bucket - own, self.ttl.keep, limit);
+            let mut cursor = RankCursor::new(competitors, bucket - own, self.ttl.keep, limit);
             let from_key = rows.range_mut::<[u8], _>((Bound::Included(key), Bound::Unbounded));
             for (row, rank) in from_key.take_while(|(row, _)| row.starts_with(key)).take(limit) {
-                let preceding = counter.preceding(row, rank);
+                let preceding = cursor.preceding(row, rank);
                 if preceding > rank.preceding {
                     update(row, rank, Rank { preceding, ..*rank }, changed);
                 }
@@ -172,8 +172,8 @@ impl TopWithinTtl {
             let Some(rows) = self.buckets.get(&bucket) else { continue };
             let from_key = rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded));
             let competitors = from_key.take_while(|(row, _)| row.starts_with(key));
-            let mut counter = Counter::new(competitors, own - bucket, self.ttl.keep, limit);
-            new.iter_mut().take(limit).for_each(|(row, rank)| rank.preceding = counter.preceding(row, rank));
+            let mut cursor = RankCursor::new(competitors, own - bucket, self.ttl.keep, limit);
+            new.iter_mut().take(limit).for_each(|(row, rank)| rank.preceding = cursor.preceding(row, rank));
         }
         for (row, new) in new {
             let rank = self.rank_of(row, Rank { copies: 0, ..*new });

@@ -13,7 +13,7 @@ enum Compared {
     First,
 }
 
-/// The step from which on rows of step `id` may have equal positions, or none.
+/// The upstream step that drops the positions of the rows of step `id`, or makes them non-unique. None if they are unique.
 pub fn origin_of_ties(steps: &[Step], id: StepId) -> Option<StepId> {
     ties_in(steps, id, Compared::All)
 }

@@ -32,7 +32,7 @@ pub(crate) fn number_of(field: &Field) -> Option<usize> {
     field.metadata().get(NUMBER)?.parse().ok()
 }
 
-/// As [`numbered`], with a tag of its own that all outer references get by which later passes replace `name`.
+/// As [`numbered`], under a separate metadata key. The tag survives a rewrite of `name`, for example to `coalesce(a.id, b.id)`.
 pub(crate) fn marked(name: &Ident, number: usize) -> ast::Expr {
     with_operator(name, &format!("{MARK} {number}"))
 }

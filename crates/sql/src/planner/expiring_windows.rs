@@ -17,16 +17,16 @@ use std::sync::Arc;
 
 impl Planner<'_> {
     pub(super) fn lower_input_of_windows(&mut self, assign: &WindowAssign, emit_final: bool) -> Result<Stream> {
-        let demand = Demand::Windowed(assign.input.as_ref().clone(), WindowInput::Waiting);
-        let form = self.demands.is_met(&demand).then_some(WindowInput::Waiting);
+        let demand = Demand::Windowed(assign.input.as_ref().clone(), WindowInput::OnWatermark);
+        let form = self.demands.is_met(&demand).then_some(WindowInput::OnWatermark);
         let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?;
         let has_time = (0..stream.roles.len()).any(|column| stream.is_event_time(column));
         if !has_time || self.settings.revision() < Revision::Third || !self.retracts_expired_rows(stream.base) {
             return Ok(stream);
         }
         if form.is_some() {
-            return Err(Error::invalid("these windows read a view whose rows expire by 'state_ttl', and whose random or external values other queries share, which is not supported")
-                .help("copy its CREATE VIEW under a new name, and let only these windows read the copy"));
+            return Err(Error::invalid("under 'state_ttl', a window cannot share a ranking view with other queries if the view has random or external values, as from random() or a Python function")
+                .help("copy its CREATE VIEW under a new name, and let only this window read the copy; the copy computes those values separately"));
         }
         self.demand(demand);
         Ok(stream)
@@ -68,9 +68,9 @@ impl Planner<'_> {
         };
         if stream.roles[ttl.time] != Role::Time && self.has_mixed_ttls(stream.base) {
             return Err(Error::invalid(format!(
-                "step \"{name}\" is followed by windows, so all its rows need the same 'state_ttl'"
+                "step \"{name}\" reads a UNION and feeds a window, so all inputs of the UNION need the same 'state_ttl'"
             ))
-            .help("give all parts of the UNION the same one"));
+            .help("SET one 'state_ttl' for the pipeline, and remove the 'state.ttl' options and STATE_TTL hints of these inputs"));
         }
         if self.is_behind(stream.base, Action::sorts_by_event_time) {
             self.demand(Demand::Windowed(node.clone(), WindowInput::Eager));
@@ -79,7 +79,7 @@ impl Planner<'_> {
         let action = match reduce.as_top() {
             Some(top) if stream.emit == Emit::Append => Action::TopWithinTtl(Arc::new(top), ttl),
             _ => {
-                // a row that is on time may change results of the steps before that are so much older
+                // an upstream ranking updates rows up to its reach behind its input, and these updates must not count as late
                 let admit = self.updating_steps(stream.base).filter_map(reach).fold(ttl.admit, Micros::saturating_add);
                 Action::OverWithinTtl(Arc::new(OverWithinTtlStep { reduce, ttl: Ttl { admit, ..ttl } }))
             }

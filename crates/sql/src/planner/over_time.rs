@@ -111,7 +111,7 @@ impl Planner<'_> {
     /// True if results over `stream` should be append-only: their table needs that, or expiry would change them under open windows.
     pub(super) fn needs_final_results(&self, stream: &Stream) -> bool {
         self.window_options.append_only
-            || (self.window_options.feeds_windows == Some(WindowInput::Waiting) && Planner::ttl(stream).is_some())
+            || (self.window_options.feeds_windows == Some(WindowInput::OnWatermark) && Planner::ttl(stream).is_some())
     }
 
     /// True if a step that keeps all rows of `stream` would be refused: they do not end, and no setting bounds them or allows that.

@@ -41,16 +41,16 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
-    /// The input of windows, or a ranking in it, to be lowered as one that [feeds them](super::late::WindowOptions::feeds_windows).
+    /// A subplan below a window that must not retract rows when their `state_ttl` expires.
     Windowed(LogicalPlan, WindowInput),
 }
 
-/// The form in which the input of [windows over expiring rows](super::expiring_windows) is lowered.
+/// When deduplication and OVER by event time emit, upstream of [a window under `state_ttl`](super::expiring_windows).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum WindowInput {
-    /// Steps that are ordered by event time wait for the watermark, and are append-only.
-    Waiting,
-    /// They do not wait, since a later step changes its results: their rows would cause such changes only after the windows have closed.
+    /// When the watermark passes a row; the output is append-only.
+    OnWatermark,
+    /// At once, with retractions. Used below a ranking, whose updates would otherwise be late for the window.
     Eager,
 }
 
@@ -228,7 +228,7 @@ impl Planner<'_> {
         order.iter().copied().chain(stream.by_position(descending)).collect()
     }
 
-    /// True if positions in `stream` would take a copy of all present rows of a table, which no time to live bounds.
+    /// True if `stream` reads a changelog without a key. Its arrival order needs state that no time to live bounds.
     fn reads_keyless_changes(&self, stream: &Stream) -> bool {
         let mut sources = self.sources_of(stream.base).into_iter().map(|id| &self.steps[id]);
         sources.any(|step| {

@@ -48,7 +48,7 @@ impl Planner<'_> {
     pub(super) fn rank(&mut self, window: &Window, limit: Option<usize>, emit_final: bool) -> Result<Stream> {
         let node = LogicalPlan::Window(window.clone());
         let outer = self.feeds_window_partitions;
-        self.feeds_window_partitions |= names_windows(window);
+        self.feeds_window_partitions |= is_partitioned_by_window(window);
         let stream = self.lower_input(&node, &window.input, emit_final);
         let stream = stream.and_then(|mut stream| windows::assign_windows(self, &mut stream).map(|()| stream));
         self.feeds_window_partitions = outer;
@@ -138,8 +138,8 @@ impl Planner<'_> {
     }
 }
 
-/// True if the PARTITION BY of `window` has a column with the name of one of windows. After a join only that name is left of them.
-fn names_windows(window: &Window) -> bool {
+/// True if PARTITION BY has one of the [`WINDOW_COLUMNS`]. They are matched by name, since a join drops their roles.
+fn is_partitioned_by_window(window: &Window) -> bool {
     let mut keys = window.window_expr.iter().flat_map(call_of).flat_map(|call| call.params.partition_by);
     keys.any(|key| bare(&key).is_some_and(|column| WINDOW_COLUMNS.contains(&column.name())))
 }

@@ -68,8 +68,8 @@ impl Planner<'_> {
         }
         let Some(id) = lost_at.or_else(|| origin_of_ties(&self.steps, stream.base)) else { return Ok(()) };
         Err(Error::invalid(format!(
-            "ON CONFLICT DO NOTHING is not supported here: after step \"{}\" an update could give the key of a row to another. Of rows that \
-             change it takes those of keyed change streams, each read once, behind filters and equi-joins; and the groups of one append-only table",
+            "ON CONFLICT DO NOTHING is not supported here: after step \"{}\" an updated row looks like a new one, and could lose its key. \
+             Updating input must be a changelog with a PRIMARY KEY that is read once through filters and equi-joins, or a GROUP BY over one append-only table",
             self.steps[id].name
         ))
         .help("choose the row by a column that does not change: QUALIFY row_number() OVER (PARTITION BY key ORDER BY created) = 1. \

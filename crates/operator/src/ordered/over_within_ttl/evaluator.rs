@@ -16,7 +16,7 @@ use highwater_plan::expr::FrameCall;
 use highwater_plan::{OverWithinTtlStep, Reduction};
 use std::sync::Arc;
 
-/// The rows of a partition that can have a result which is read.
+/// A pushed-down limit on the rows or the ranks of a partition.
 #[derive(Clone, Copy)]
 enum Limit {
     Rows(usize),
@@ -48,11 +48,11 @@ pub(super) struct Evaluator {
     pub input: SchemaRef,
     /// The columns of results.
     schema: SchemaRef,
-    /// These and the weight.
+    /// The columns of results, followed by the weight.
     pub output: SchemaRef,
     pub coder: Coder,
     function: GroupFunction,
-    /// The faster form of the functions, if all have one.
+    /// The incremental form of the functions, if all have one.
     incremental: Option<Vec<FrameCall>>,
     limit: Limit,
     /// See [`Lookahead::rows`](highwater_plan::Lookahead::rows).
@@ -60,7 +60,7 @@ pub(super) struct Evaluator {
 }
 
 impl Evaluator {
-    /// `coder` has encoded the rows of `input`. With `ranks`, no others are computed.
+    /// `coder` decodes the stored rows. `ranks` is a pushed-down limit.
     pub fn new(
         spec: &Arc<OverWithinTtlStep>,
         ranks: Option<Ranks>,
@@ -119,7 +119,7 @@ impl Evaluator {
 
     /// The indexes of those `rows` of each partition that lie in its own pane.
     fn own_rows(&self, rows: &Batch, ends: &[usize], numbers: &[i64]) -> Result<Vec<u32>> {
-        let (times, length) = (event_times(rows.column(self.spec.ttl.time))?, self.spec.pane());
+        let (times, length) = (event_times(rows.column(self.spec.ttl.time))?, self.spec.pane_length());
         let (mut own, mut start) = (Vec::new(), 0);
         for (&end, &number) in ends.iter().zip(numbers) {
             own.extend((start..end).filter(|row| times[*row].div_euclid(length) == number).map(|row| row as u32));
@@ -130,8 +130,9 @@ impl Evaluator {
 
     /// The rows of `panes` on which the results of `pane` depend, in order.
     fn partition<'a>(&self, pane: &Pane, panes: &'a [Pane]) -> impl Iterator<Item = &'a Row> {
-        let mut rows =
-            Vec::from_iter(pane.neighbours(panes).iter().flat_map(|other| self.limit.of(pane.seen(&other.rows))));
+        let mut rows = Vec::from_iter(
+            pane.neighbours(panes).iter().flat_map(|other| self.limit.of(pane.visible_rows(&other.rows))),
+        );
         rows.sort_by_key(|row| &row.bytes);
         let end = rows.partition_point(|row| pane.rows.last().is_some_and(|last| row.peers() <= last.peers()));
         self.limit.of(rows.into_iter().take(end.saturating_add(self.lookahead)))

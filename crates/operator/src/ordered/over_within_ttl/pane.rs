@@ -1,11 +1,11 @@
-//! The rows of one key in one pane, and the rows of other panes that they see.
+//! A pane holds the rows of one partition in one slice of event time. Its results are computed over the rows in its visible time range.
 
 use highwater_core::time::Micros;
 use highwater_plan::OverWithinTtlStep;
 use std::ops::{Range, RangeInclusive};
 
 pub(super) struct Row {
-    /// All columns, encoded so that byte order is the order of the functions.
+    /// The row in Arrow's row format, with the PARTITION BY and ORDER BY columns first.
     pub bytes: Box<[u8]>,
     /// The length of the prefix that it shares with its peers.
     pub peers: usize,
@@ -24,7 +24,7 @@ pub(super) struct Pane {
     pub number: i64,
     /// Sorted and consolidated.
     pub rows: Vec<Row>,
-    /// The times of the rows that they see.
+    /// The event-time range over which its results are computed: the span of its rows, widened by the time to live on both sides.
     visible: Range<Micros>,
 }
 
@@ -48,23 +48,23 @@ impl Pane {
         self.visible = span.map_or(0..0, |(first, last)| first.saturating_sub(ttl - 1)..last.saturating_add(ttl));
     }
 
-    /// Those of the `panes` of its key that it can see, itself included.
+    /// The `panes` of its partition that can overlap its visible range, itself included.
     pub fn neighbours<'a>(&self, panes: &'a [Pane]) -> &'a [Pane] {
         let (first, last) = around(self.number).into_inner();
         &panes[panes.partition_point(|pane| pane.number < first)..panes.partition_point(|pane| pane.number <= last)]
     }
 
-    /// Those of `rows` that it sees, repeated by their weights.
-    pub fn seen<'a>(&self, rows: &'a [Row]) -> impl Iterator<Item = &'a Row> {
+    /// The `rows` in its visible range, repeated by their weights.
+    pub fn visible_rows<'a>(&self, rows: &'a [Row]) -> impl Iterator<Item = &'a Row> {
         rows.iter().filter(|row| self.visible.contains(&row.time)).flat_map(|row| (0..row.weight).map(move |_| row))
     }
 
-    /// False if `change` sorts after its rows, their peers and `lookahead` more rows of `panes`.
-    pub fn depends_on(&self, change: &Row, panes: &[Pane], lookahead: usize) -> bool {
+    /// True if `change` may fall into the frame of one of its rows. Frames end at most `lookahead` rows after the last peer.
+    pub fn is_affected_by(&self, change: &Row, panes: &[Pane], lookahead: usize) -> bool {
         let Some(last) = self.rows.last() else { return false };
         let between = self.neighbours(panes).iter().flat_map(|Pane { rows, .. }| {
             let later = &rows[rows.partition_point(|row| row.peers() <= last.peers())..];
-            self.seen(later).take_while(|row| row.bytes < change.bytes)
+            self.visible_rows(later).take_while(|row| row.bytes < change.bytes)
         });
         change.peers() <= last.peers() || between.take(lookahead).count() < lookahead
     }

@@ -97,12 +97,8 @@ struct Shadowed {
 fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
     let mut found = Vec::new();
     if has_expression(plan, Expr::contains_outer) {
-        visit_outer_references(plan, &[], &mut |OuterReference {
-                                                    field,
-                                                    column: Column { name, .. },
-                                                    node,
-                                                    scope,
-                                                }| {
+        visit_outer_references(plan, &[], &mut |OuterReference { field, column, node, scope }| {
+            let name = &column.name;
             let columns @ [first, _, ..] = &scope.schema().columns_with_unqualified_name(name)[..] else {
                 return Ok(());
             };
@@ -121,7 +117,7 @@ fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
     Ok(found)
 }
 
-/// An outer reference in an expression of `node`.
+/// A correlated column reference, with the plan node that contains it.
 pub(super) struct OuterReference<'a> {
     pub field: &'a Field,
     pub column: &'a Column,
