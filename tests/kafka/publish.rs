@@ -274,8 +274,8 @@ pub fn a_publisher_that_wakes_beside_its_successor_adds_nothing(bootstrap: &str)
     let job = Job::new(bootstrap, seed());
     let mut last = 0;
     for place in PLACES {
-        last += 6;
-        let mut zombie = job.spawn(last + 6, Some(&format!("{place}@2:pause")));
+        last = job.nonempty_after(last, 5);
+        let mut zombie = job.spawn(job.nonempty_after(last, 5), Some(&format!("{place}@2:pause")));
         let stat = format!("/proc/{}/stat", zombie.id());
         eventually("the publisher stands still", || {
             let stat = std::fs::read_to_string(&stat).unwrap();

@@ -231,8 +231,8 @@ fn a_publisher_that_wakes_beside_its_successor_adds_nothing() {
     let job = Job::new(&server.url, seed(), true);
     let mut last = 0;
     for place in PLACES {
-        last += 6;
-        let mut frozen = job.spawn(last + 6, &format!("{place}@2:pause"));
+        last = job.nonempty_after(last, 5);
+        let mut frozen = job.spawn(job.nonempty_after(last, 5), &format!("{place}@2:pause"));
         let stat = format!("/proc/{}/stat", frozen.id());
         eventually("the publisher stands still", || {
             let stat = std::fs::read_to_string(&stat).unwrap();

@@ -25,6 +25,11 @@ pub trait Shard {
     /// What a failure is told with.
     fn seed(&self) -> u64;
 
+    /// The `count`th epoch with records after `epoch`. A seed may leave any number of epochs in a row empty.
+    fn nonempty_after(&self, epoch: Epoch, count: usize) -> Epoch {
+        (epoch + 1..).filter(|epoch| self.rows(*epoch) > 0).nth(count - 1).unwrap()
+    }
+
     /// Publishes what is missing up to epoch `last`.
     fn publish_to(&self, last: Epoch) -> Result<()> {
         let mut publisher = self.publisher()?;
@@ -49,7 +54,7 @@ pub fn what_is_published_is_known_when_it_is_opened_again(shard: &impl Shard) {
     let last = (1..=20).rfind(|epoch| shard.rows(*epoch) > 0);
     assert_eq!(shard.publisher().unwrap().published(), last);
     // the one before is fenced, and does nothing more after that
-    let busy = (21..).find(|epoch| shard.rows(*epoch) > 0).unwrap();
+    let busy = shard.nonempty_after(20, 1);
     let error = shard.publish(publisher.as_mut(), busy).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Fenced, "{error}");
     assert_eq!(shard.publish(publisher.as_mut(), busy).unwrap_err().kind(), ErrorKind::Unavailable);
@@ -74,7 +79,7 @@ pub fn checkpoints_that_are_published_again_change_nothing(shard: &impl Shard) {
 pub fn an_open_transaction_of_another_hides_no_marker(shard: &impl Shard) {
     shard.publisher().unwrap();
     shard.leave_open();
-    let epoch = (1..).find(|epoch| shard.rows(*epoch) > 0).unwrap();
+    let epoch = shard.nonempty_after(0, 1);
     shard.publish_to(epoch).unwrap();
     let found = shard.publisher().unwrap().published();
     assert_eq!(found, Some(epoch), "the marker behind an open transaction is found");
