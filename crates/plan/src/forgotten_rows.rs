@@ -4,7 +4,7 @@
 //! must tolerate the retraction of a row that they never had.
 
 use crate::copies::readers;
-use crate::{Action, Emit, Expiry, Grouping, JoinScope, Plan, Step, StepId, upstream};
+use crate::{Action, Emit, Expiry, Grouping, JoinKind, JoinScope, Plan, Step, StepId, upstream};
 use std::collections::BTreeSet;
 
 /// A join's policy for the retraction of an input row whose state has expired.
@@ -18,6 +18,14 @@ pub enum ForgottenRows {
     RetractedWithAllPairs,
     /// Its results are retracted unless the same epoch adds the row again. Before a keyed sink the two would cancel out, though it may lack the row.
     RetractedUnlessRestored,
+}
+
+impl ForgottenRows {
+    /// True if a row's match count goes below zero, as in Flink, when a partner is retracted that had expired before the row came. An update
+    /// of that partner then retracts no null-padded row, which the sink may never have had.
+    pub fn counts_below_zero(self, kind: JoinKind) -> bool {
+        self == ForgottenRows::RetractedWithAllPairs && !kind.is_multiset()
+    }
 }
 
 impl Plan {

@@ -35,7 +35,7 @@ struct Entry {
     copies: i64,
     /// The copies that count as matched.
     matched: i64,
-    /// The matching rows of the other input that were not retracted, forgotten ones included.
+    /// The matching rows of the other input that were not retracted, forgotten ones included. It [may be negative](ForgottenRows::counts_below_zero).
     partners: i64,
     /// The processing time at which the row is forgotten.
     due: Micros,
@@ -169,17 +169,17 @@ impl Entry {
         let partners = if is_counted_anew { partners } else { self.partners };
         let matched = match partners {
             _ if kind.is_multiset() => partners,
-            0 => self.matched,
+            ..=0 => self.matched,
             _ => self.matched + weight,
         };
         Entry { copies, matched: matched.clamp(0, copies), partners, due }
     }
 
     /// The entry after `weight` more matching rows of the other input.
-    fn with_partners(self, weight: i64, kind: JoinKind) -> Entry {
-        // the retraction of a forgotten row may have been counted in place of this one
-        let partners = (self.partners + weight).max(0);
-        let matched = if kind.is_multiset() || partners == 0 { partners.min(self.copies) } else { self.copies };
+    fn with_partners(self, weight: i64, kind: JoinKind, forgotten_rows: ForgottenRows) -> Entry {
+        let least = if forgotten_rows.counts_below_zero(kind) { i64::MIN } else { 0 };
+        let partners = (self.partners + weight).max(least);
+        let matched = if kind.is_multiset() || partners <= 0 { partners.clamp(0, self.copies) } else { self.copies };
         Entry { matched, partners, ..self }
     }
 }
@@ -283,6 +283,11 @@ impl ForgettingJoin {
                 // the matching rows have expired, so the null-padded row is retracted instead, as in Flink
                 own.alone.push((Arc::clone(&rows[change]), false, entry.matched - before.matched));
             }
+            let has_uncounted_partners = applied[change] < 0 && before.partners <= 0 && partners[change] > 0;
+            if has_uncounted_partners && forgotten_rows.counts_below_zero(kind) {
+                // Flink goes by the partners that are there, so it retracts the row as a matched one
+                own.put(Arc::clone(&rows[change]), Entry { matched: entry.matched - applied[change], ..before });
+            }
             own.update(&rows[change], entry, kind, side);
         }
         Ok(())
@@ -316,7 +321,8 @@ impl ForgettingJoin {
             let due = Expiry::forget_at(self.now, self.sides[other].ttl);
             self.next_due = self.next_due.min(due);
             for pair in &pairs {
-                let entry = self.sides[other].get(&pair.partner).with_partners(applied[pair.change], kind);
+                let entry =
+                    self.sides[other].get(&pair.partner).with_partners(applied[pair.change], kind, self.forgotten_rows);
                 self.sides[other].update(&pair.partner, Entry { due, ..entry }, kind, other);
             }
         }
