@@ -343,6 +343,7 @@ fn changes_without_a_key_retract_the_oldest_equal_row_if_there_is_one() {
             ("'dialect' = 'highwater'", "* FROM t", &last),
             ("'state_memory' = '0'", "* FROM t", &last),
             ("'dialect' = 'flink'", "id, first_value(n) FROM t GROUP BY id", &first),
+            ("'dialect' = 'flink'", "* FROM t QUALIFY row_number() OVER (PARTITION BY id ORDER BY n / 4) = 1", &first),
             ("'table.exec.state.ttl' = '1 h'", "* FROM t", &last),
             ("'dialect' = 'flink'", "id, last_value(n) FROM t GROUP BY id", &last),
         ] {

@@ -218,7 +218,7 @@ impl Planner<'_> {
             (None, Some(_))
                 if self.dialect == Dialect::Flink
                     && self.settings.revision() >= Revision::Third
-                    && !self.reads_keyless_changes(stream) =>
+                    && !(self.reads_keyless_changes(stream) && self.has_any_ttl(stream)) =>
             {
                 false
             }
