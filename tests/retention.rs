@@ -518,17 +518,12 @@ fn first_rows_that_may_lose_their_place_with_an_update_are_refused() {
 
 #[test]
 fn windows_over_rankings_that_cannot_keep_their_results_are_refused() {
-    for (rows, reason) in [
-        ("SELECT random() AS v, ts FROM a", "random or external values"),
-        ("SELECT /*+ STATE_TTL('a' = '2 h') */ v, ts FROM a UNION ALL SELECT v, ts FROM b", "the same 'state_ttl'"),
-    ] {
-        let planned = plan(&format!(
-            "SET 'state_ttl' = '1 h'; {} CREATE VIEW best AS SELECT v, ts FROM ({rows}) ORDER BY v LIMIT 3; SELECT v FROM best;
-             SELECT sum(v) FROM tumble(best, ts, INTERVAL '10' MINUTE) GROUP BY window_start, window_end;",
-            tables("")
-        ));
-        assert!(planned.is_err_and(|error| error.to_string().contains(reason)), "{rows}");
-    }
+    let planned = plan(&format!(
+        "SET 'state_ttl' = '1 h'; {} CREATE VIEW best AS SELECT v, ts FROM (SELECT random() AS v, ts FROM a) ORDER BY v LIMIT 3;
+         SELECT v FROM best; SELECT sum(v) FROM tumble(best, ts, INTERVAL '10' MINUTE) GROUP BY window_start, window_end;",
+        tables("")
+    ));
+    assert!(planned.is_err_and(|error| error.to_string().contains("random or external values")));
 }
 
 #[test]

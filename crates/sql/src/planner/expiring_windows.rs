@@ -19,9 +19,11 @@ impl Planner<'_> {
     pub(super) fn lower_input_of_windows(&mut self, assign: &WindowAssign, emit_final: bool) -> Result<Stream> {
         let demand = Demand::Windowed(assign.input.as_ref().clone(), WindowInput::OnWatermark);
         let form = self.demands.is_met(&demand).then_some(WindowInput::OnWatermark);
-        let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?;
-        let has_time = (0..stream.roles.len()).any(|column| stream.is_event_time(column));
-        if !has_time || self.settings.revision() < Revision::Third || !self.retracts_expired_rows(stream.base) {
+        let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?.with_single_ttl();
+        if !stream.has_event_time()
+            || self.settings.revision() < Revision::Third
+            || !self.retracts_expired_rows(stream.base)
+        {
             return Ok(stream);
         }
         if form.is_some() {
@@ -62,16 +64,11 @@ impl Planner<'_> {
         what: &str,
         rows: &SchemaRef,
     ) -> Result<Stream> {
-        let feeds_windows = self.window_options.feeds_windows.is_some() && stream.roles.contains(&Role::Time);
-        let Some(ttl) = Planner::ttl(stream).filter(|_| feeds_windows) else {
+        if self.window_options.feeds_windows.is_none() || !stream.roles.contains(&Role::Time) {
             return self.reduce(stream, reduce, name, what, rows);
-        };
-        if stream.roles[ttl.time] != Role::Time && self.has_mixed_ttls(stream.base) {
-            return Err(Error::invalid(format!(
-                "step \"{name}\" reads a UNION and feeds a window, so all inputs of the UNION need the same 'state_ttl'"
-            ))
-            .help("SET one 'state_ttl' for the pipeline, and remove the 'state.ttl' options and STATE_TTL hints of these inputs"));
         }
+        let uniform = stream.clone().with_single_ttl();
+        let Some(ttl) = Planner::ttl(&uniform) else { return self.reduce(&uniform, reduce, name, what, rows) };
         if self.is_behind(stream.base, Action::sorts_by_event_time) {
             self.demand(Demand::Windowed(node.clone(), WindowInput::Eager));
         }

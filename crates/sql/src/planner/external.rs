@@ -120,7 +120,7 @@ impl Planner<'_> {
                 "SET 'state_ttl' instead, which goes by the function's event time, or clear the state with a timer",
             ));
         }
-        let (retention, positions) = (self.inherited_retention(&stream), stream.positions().len());
+        let (ttl, positions) = (self.longest_ttl(&stream), stream.positions().len());
         self.project_with_positions(&mut stream, columns, positions)?;
         if !matches!(stream.roles[keys], Role::Time | Role::Window(_, Bound::Time)) {
             return Err(Error::invalid(format!(
@@ -147,10 +147,8 @@ impl Planner<'_> {
         let rows = Arc::new(plan.schema().as_arrow().clone());
         let input = Input { from: stream.base, route };
         let base = self.step(called, Action::Keyed(Arc::new(spec)), vec![input], Arc::clone(&rows), Emit::Append);
-        if let Some(Retention::For(keep)) = retention {
-            self.steps[base].expiry = Some(Expiry::Rows(keep));
-        }
-        let mut results = Stream { retention, ..Stream::of_step(base, rows, Emit::Append) };
+        self.steps[base].expiry = ttl.map(Expiry::Rows);
+        let mut results = Stream { retention: ttl.map(Retention::For), ..Stream::of_step(base, rows, Emit::Append) };
         results.roles.last_mut().into_iter().for_each(|role| *role = Role::Time);
         Ok(results)
     }

@@ -7,6 +7,7 @@
 use super::stream::{Place, ProjectBuilder, Role, Stream};
 use super::{Planner, bare};
 use crate::names::compile::{compile, null_of};
+use crate::names::hints::Retention;
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema, TimeUnit};
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -51,7 +52,7 @@ impl Planner<'_> {
             }
         }
         stream.hide_positions();
-        stream.retention = streams.iter().find_map(|side| self.inherited_retention(side));
+        stream.retention = streams.iter().find_map(|side| self.longest_ttl(side)).map(Retention::For);
         Ok(stream)
     }
 

@@ -24,8 +24,7 @@ impl Planner<'_> {
             ))
             .help("give the GROUP BY before it a window, or end the INSERT with EMIT FINAL if the input ends"));
         }
-        let retention = self.inherited_retention(&stream);
-        let ttl = if let Some(Retention::For(keep)) = retention { Some(keep) } else { None };
+        let ttl = self.longest_ttl(&stream);
         // no match lasts longer than its first row counts
         let spec = &Arc::new(Matching {
             within: node.spec.within.into_iter().chain(ttl).min(),
@@ -68,7 +67,7 @@ impl Planner<'_> {
         let mut matches = Stream::of_step(base, rows, Emit::Append);
         matches.roles[width..].fill(Role::Position(PositionOf::Row));
         matches.hide_positions();
-        matches.retention = retention;
+        matches.retention = ttl.map(Retention::For);
         for (n, value) in spec.measures.values.iter().enumerate() {
             // the readings' columns come after those of the input
             let reading = value.as_column().and_then(|column| column.checked_sub(columns.len()));

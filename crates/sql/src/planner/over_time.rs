@@ -46,7 +46,7 @@ impl Planner<'_> {
         if past != Past::All || unbounded_source(&self.steps, stream.base).is_none() || self.settings.unbounded_state {
             return Some(past);
         }
-        match stream.retention {
+        match stream.longest_retention() {
             Some(Retention::For(keep)) => Some(Past::Ttl(keep)),
             // running totals are state by key, like that of GROUP BY
             _ if !is_first && KeptRows::of_sliding_frames(compiled).is_some() => Some(past),
@@ -145,6 +145,10 @@ impl Stream {
     /// True if a watermark covers `column`.
     pub(super) fn is_event_time(&self, column: usize) -> bool {
         matches!(self.roles[column], Role::Time | Role::Window(_, Bound::Time))
+    }
+
+    pub(super) fn has_event_time(&self) -> bool {
+        (0..self.roles.len()).any(|column| self.is_event_time(column))
     }
 }
 

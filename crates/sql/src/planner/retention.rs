@@ -61,6 +61,14 @@ impl Planner<'_> {
             .filter(|retention| matches!(retention, Retention::For(_)) && !self.settings.revision().is_first())
     }
 
+    /// The time to live by event time for a step that has a single one for all rows of `stream`.
+    pub(super) fn longest_ttl(&self, stream: &Stream) -> Option<Micros> {
+        match self.inherited_retention(stream).and(stream.longest_retention()) {
+            Some(Retention::For(keep)) => Some(keep),
+            _ => None,
+        }
+    }
+
     /// Flink's time to live for state that is made of the rows of `stream`. Like a batch job there, a query that is answered at the end of
     /// its input forgets nothing.
     pub(super) fn forgets_after(&self, stream: &Stream) -> Option<Micros> {
@@ -119,9 +127,9 @@ impl Planner<'_> {
 
     /// As [`Planner::set_forgetting`], for a step that can also let rows expire by event time.
     pub(super) fn set_expiry(&mut self, id: StepId, stream: &Stream) {
-        match self.inherited_retention(stream) {
-            Some(Retention::For(keep)) => self.steps[id].expiry = Some(Expiry::Rows(keep)),
-            _ => self.set_forgetting(id, stream),
+        match self.longest_ttl(stream) {
+            Some(keep) => self.steps[id].expiry = Some(Expiry::Rows(keep)),
+            None => self.set_forgetting(id, stream),
         }
     }
 
@@ -183,7 +191,7 @@ impl Planner<'_> {
                 let streams = streams.collect::<Result<_>>()?;
                 self.union_with_retention(streams, Arc::new(union.schema.as_arrow().clone()))
             }
-            _ => Ok(Stream { retention: Some(retention), ..self.lower(plan, emit_final)? }),
+            _ => Ok(Stream { retention: Some(retention), ..self.lower(plan, emit_final)?.with_single_ttl() }),
         }
     }
 
@@ -212,6 +220,7 @@ impl Planner<'_> {
         if has_lost_time || (has_time && keeps.iter().all(|keep| *keep == Some(least))) {
             return Ok(Stream { retention: Some(Retention::For(least)), ..self.union(streams, schema)? });
         }
+        let longest = streams.iter().try_fold(least, |longest, stream| Some(longest.max(self.longest_ttl(stream)?)));
         let field = Arc::new(Field::new(EXPIRY_COLUMN, event_time_type(), false));
         for stream in &mut streams {
             assign_windows(self, stream)?;
@@ -226,7 +235,10 @@ impl Planner<'_> {
             streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
         let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
         self.parts_without_ttl.insert(union.base, without_ttl);
-        union.roles[width] = Role::Expiry;
+        union.roles[width] = match longest {
+            Some(longest) if longest == least => Role::Expiry,
+            _ => Role::ShiftedExpiry { longest: longest.map_or(Retention::Forever, Retention::For) },
+        };
         union.columns.truncate(width);
         union.retention = Some(Retention::For(least));
         Ok(union)
@@ -244,11 +256,6 @@ impl Planner<'_> {
         if expires_by_row && self.settings.revision() >= Revision::Third {
             stream.expire_with_window(id);
         }
-    }
-
-    /// True if step `id` is behind a union that has shifted the times from which its parts expire.
-    pub(super) fn has_mixed_ttls(&self, id: StepId) -> bool {
-        upstream(&self.steps, id, |step| &step.inputs).any(|id| self.parts_without_ttl.contains_key(&id))
     }
 
     /// Lets the rows of `stream` expire now, if the column from which their time to live counts is not one of the query's.
@@ -409,6 +416,24 @@ impl Planner<'_> {
 }
 
 impl Stream {
+    /// The longest retention that any of its rows has.
+    pub(super) fn longest_retention(&self) -> Option<Retention> {
+        match self.expiry_column().map(|column| self.roles[column]) {
+            Some(Role::ShiftedExpiry { longest }) => Some(longest),
+            _ => self.retention,
+        }
+    }
+
+    /// Gives all rows the longest retention, counted from their event time if they have one.
+    pub(super) fn with_single_ttl(mut self) -> Self {
+        let shifted = self.roles.iter().position(|role| matches!(role, Role::ShiftedExpiry { .. }));
+        if let Some(shifted) = shifted.filter(|_| self.has_event_time()) {
+            self.retention = self.longest_retention();
+            self.roles[shifted] = Role::None;
+        }
+        self
+    }
+
     /// Lets the time to live count from the `window_time` of the windows `id`, if the rows have it.
     pub(super) fn expire_with_window(&mut self, id: usize) {
         let Some(time) = self.roles.iter().position(|role| *role == Role::Window(id, Bound::Time)) else { return };

@@ -150,8 +150,12 @@ pub(super) enum Role {
     None,
     /// Event time, which a watermark covers.
     Time,
-    /// A hidden time from which the row's time to live counts, in a union of rows whose event times or retentions differ.
+    /// A hidden time from which the row's time to live counts, as in a union of rows whose event times differ.
     Expiry,
+    /// As `Expiry`, in a union of different times to live. The stream has the shortest, and the time is shifted for the other parts.
+    ShiftedExpiry {
+        longest: Retention,
+    },
     /// The time at which the row's epoch began, where no watermark covers it.
     Clock,
     /// A bound of windows: their number (see `Planner::windows`), and which bound.
@@ -183,15 +187,19 @@ impl Stream {
     /// The column from which the time to live of a row counts, if it has one: its event time, or the end of its window.
     pub(super) fn expiry_column(&self) -> Option<usize> {
         let Some(Retention::For(_)) = self.retention else { return None };
-        let column = |wanted: Role| self.roles.iter().position(|role| *role == wanted);
+        let of_row = || self.roles.iter().position(|role| *role == Role::Time);
         let of_window = || self.roles.iter().position(|role| matches!(role, Role::Window(_, Bound::End | Bound::Time)));
-        column(Role::Expiry).or_else(|| column(Role::Time)).or_else(of_window)
+        let hidden = self.roles.iter().position(|role| matches!(role, Role::Expiry | Role::ShiftedExpiry { .. }));
+        hidden.or_else(of_row).or_else(of_window)
     }
 
     /// Marks the time columns and positions of `before`, whose columns come first among its own. Each row must be one of those of `before`.
     pub(super) fn keep_time(&mut self, before: &Stream) {
         for (role, of_before) in self.roles.iter_mut().zip(&before.roles) {
-            if matches!(of_before, Role::Time | Role::Expiry | Role::Clock | Role::Position(_)) {
+            if matches!(
+                of_before,
+                Role::Time | Role::Expiry | Role::ShiftedExpiry { .. } | Role::Clock | Role::Position(_)
+            ) {
                 *role = *of_before;
             }
         }
