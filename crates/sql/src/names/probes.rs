@@ -2,11 +2,11 @@
 
 use crate::text::calls::{HIDDEN, hidden};
 use crate::text::dialect::normal;
-use arrow::datatypes::Field;
+use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{DFSchema, DataFusionError, Diagnostic, Result, plan_datafusion_err};
-use datafusion_expr::Expr;
+use datafusion_common::{Column, DFSchema, DataFusionError, Diagnostic, Result, unqualified_field_not_found};
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion_expr::{Expr, out_ref_col};
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, BinaryOperator, Ident, Value};
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 const NUMBER: &str = "highwater.probe";
 /// The first word of the hidden operator of [`marked`], and the key of its number in a field's metadata.
 const MARK: &str = "highwater.mark";
+/// The first word of the hidden operator of [`assumed_outer`].
+const OUTER: &str = "outer";
 /// The hidden operator of [`required`].
 const REQUIRED: &str = "required";
 /// The first word of the hidden operator of [`limited`].
@@ -25,6 +27,11 @@ const LEFTMOST: &str = "leftmost";
 /// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
     with_operator(name, &number.to_string())
+}
+
+/// As [`numbered`], but only for a name that does not resolve: it becomes an outer reference of type NULL.
+pub(crate) fn assumed_outer(name: &Ident, number: usize) -> ast::Expr {
+    with_operator(name, &format!("{OUTER} {number}"))
 }
 
 /// The number of the outer reference to `field`.
@@ -95,16 +102,25 @@ impl ExprPlanner for WrappedNames {
             }
             return Ok(PlannerResult::Planned(expr.left));
         }
+        let is_unknown = |column: &Column| !schema.has_column_with_unqualified_name(&column.name);
         Ok(PlannerResult::Planned(match expr.left {
-            Expr::Column(column) if operator == REQUIRED && !schema.has_column_with_unqualified_name(&column.name) => {
+            Expr::Column(column) if operator == REQUIRED && is_unknown(&column) => {
                 let place = Diagnostic::new_error("unresolved", column.spans().first());
-                return Err(plan_datafusion_err!("unknown column '{column}'").with_diagnostic(place));
+                return Err(unqualified_field_not_found(&column.name, schema).with_diagnostic(place));
+            }
+            Expr::Column(column)
+                if let Some((OUTER, number)) = operator.split_once(' ')
+                    && is_unknown(&column) =>
+            {
+                with_tag(out_ref_col(DataType::Null, column), NUMBER, number)?
             }
             Expr::Column(ref column) | Expr::OuterReferenceColumn(_, ref column) if operator == LEFTMOST => {
                 schema.columns_with_unqualified_name(&column.name).into_iter().next().map_or(expr.left, Expr::Column)
             }
             value if let Some((MARK, number)) = operator.split_once(' ') => with_tag(value, MARK, number)?,
-            outer @ Expr::OuterReferenceColumn(..) => with_tag(outer, NUMBER, operator)?,
+            outer @ Expr::OuterReferenceColumn(..) if operator.parse::<usize>().is_ok() => {
+                with_tag(outer, NUMBER, operator)?
+            }
             own => own,
         }))
     }

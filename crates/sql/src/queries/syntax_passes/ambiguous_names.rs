@@ -5,7 +5,7 @@
 //! numbers the unqualified ones.
 
 use super::using_joins::names_in_path;
-use crate::names::probes::{number_of, numbered, required};
+use crate::names::probes::{assumed_outer, number_of, numbered, required};
 use crate::names::{error_texts, rephrase};
 use crate::queries::plan_passes::sees_left_side;
 use crate::text::dialect::normal;
@@ -19,7 +19,7 @@ use highwater_functions::volatile::has_expression;
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, Distinct, Ident, OrderByExpr, OrderByKind, Query, SetExpr, TableFactor, VisitorMut};
 use sqlparser::tokenizer::{Location, Span};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// Plans `query` by `plan`. Such a name stands for the column that USING or NATURAL has merged; otherwise it is refused.
@@ -27,7 +27,10 @@ pub(super) fn plan_by_nearest_scope(
     mut query: Query,
     plan: &dyn Fn(Query) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
-    let planned = plan(query.clone())?;
+    let planned = match plan(query.clone()) {
+        Err(error) if qualify_unresolved(&mut query, &error, plan)? => plan(query.clone())?,
+        planned => planned?,
+    };
     let names: BTreeSet<String> = shadowed(&planned)?.into_iter().map(|found| found.name).collect();
     if names.is_empty() {
         return Ok(planned);
@@ -47,9 +50,57 @@ pub(super) fn plan_by_nearest_scope(
     replace_names(&mut query, &names, &mut |number, name| {
         let Some(found) = shadowed.iter().find(|found| found.number == Some(number)) else { return Ok(None) };
         let table = found.table.as_ref().ok_or_else(|| ambiguous(name))?;
-        Ok(Some(ast::Expr::CompoundIdentifier(vec![Ident::with_quote_and_span('"', name.span, table), name.clone()])))
+        Ok(Some(qualified(table, name)))
     })?;
     plan(query)
+}
+
+/// Qualifies the outer references that DataFusion calls unknown, as in `error`. False if there is none.
+///
+/// It misses a column that USING or NATURAL has merged, and one on the left of a LATERAL if the enclosing query has the same name.
+fn qualify_unresolved(
+    query: &mut Query,
+    error: &DataFusionError,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> Result<bool> {
+    let unknown_name = |error: &_| error_texts::unknown_column(error).map(|column| column.name.clone());
+    let (mut names, mut unknown) = (BTreeSet::new(), unknown_name(error));
+    let planned = loop {
+        if !unknown.is_some_and(|name| names.insert(name)) {
+            return Ok(false);
+        }
+        let mut probed = query.clone();
+        replace_names(&mut probed, &names, &mut |number, name| Ok(Some(assumed_outer(name, number))))?;
+        match plan(probed) {
+            Ok(planned) => break planned,
+            // the caller repairs that, and plans again
+            Err(error) if error_texts::is_name_clash(&error) => return Err(error),
+            Err(error) => unknown = unknown_name(&error),
+        }
+    };
+    let mut tables = BTreeMap::new();
+    visit_outer_references(&planned, &[], &mut |OuterReference { field, column, scope, .. }| {
+        tables.extend(number_of(field).zip(table_of(&column.name, scope)?));
+        Ok(())
+    })?;
+    replace_names(query, &names, &mut |number, name| Ok(tables.get(&number).map(|table| qualified(table, name))))?;
+    Ok(!tables.is_empty())
+}
+
+fn qualified(table: &str, name: &Ident) -> ast::Expr {
+    ast::Expr::CompoundIdentifier(vec![Ident::with_quote_and_span('"', name.span, table), name.clone()])
+}
+
+/// The table of the column that `name` stands for in `scope`. None if it is ambiguous.
+fn table_of(name: &str, scope: &LogicalPlan) -> Result<Option<String>> {
+    let (columns, merged) = (scope.schema().columns_with_unqualified_name(name), scope.using_columns()?);
+    let merges = merged.iter().filter(|keys| columns.iter().filter(|column| keys.contains(column)).count() > 1);
+    let is_unique = columns.len() <= merges.count() + 1;
+    Ok(columns.first().filter(|_| is_unique).and_then(qualifier))
+}
+
+fn qualifier(column: &Column) -> Option<String> {
+    column.relation.as_ref().map(|table| table.table().to_owned())
 }
 
 /// Moves the keys of each DISTINCT ON into its ORDER BY, which resolves names alike. With different numbers the two would not match.
@@ -85,7 +136,7 @@ pub(super) fn place_of_unknown(
     Some(rephrase::known_span(&plan(probed).err()?)?.start)
 }
 
-/// An outer reference whose name is ambiguous in the nearest scope that has it.
+/// An outer reference whose name DataFusion finds ambiguous in the nearest scope that has it.
 struct Shadowed {
     name: String,
     /// Its number, if it is a probe's.
@@ -97,19 +148,17 @@ struct Shadowed {
 fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
     let mut found = Vec::new();
     if has_expression(plan, Expr::contains_outer) {
-        visit_outer_references(plan, &[], &mut |OuterReference { field, column, node, scope }| {
+        visit_outer_references(plan, &[], &mut |OuterReference { field, column, node, scope, is_lateral }| {
             let name = &column.name;
-            let columns @ [first, _, ..] = &scope.schema().columns_with_unqualified_name(name)[..] else {
+            let nearest = scope.schema().columns_with_unqualified_name(name);
+            if nearest.len() < 2 && (!is_lateral || nearest.contains(column)) {
                 return Ok(());
-            };
-            let merged = scope.using_columns()?;
-            let are_merged = columns.iter().all(|column| merged.iter().any(|set| set.contains(column)));
-            let meant = match &node.schema().columns_with_unqualified_name(name)[..] {
+            }
+            let table = match &node.schema().columns_with_unqualified_name(name)[..] {
                 // in ORDER BY a selected column comes first
-                [selected] if matches!(node, LogicalPlan::Sort(_)) => selected.relation.clone(),
-                _ => first.relation.clone().filter(|_| are_merged),
+                [selected] if matches!(node, LogicalPlan::Sort(_)) => qualifier(selected),
+                _ => table_of(name, scope)?,
             };
-            let table = meant.map(|table| table.table().to_owned());
             found.push(Shadowed { name: name.clone(), number: number_of(field), table });
             Ok(())
         })?;
@@ -124,22 +173,24 @@ pub(super) struct OuterReference<'a> {
     node: &'a LogicalPlan,
     /// The nearest scope that has a column of its name.
     pub scope: &'a LogicalPlan,
+    /// True if that is the left side of a LATERAL, which DataFusion merges with the scope of the enclosing query.
+    is_lateral: bool,
 }
 
-/// Searches `node` and all below it. `outer` has the scopes around it, the nearest first.
+/// Searches `node` and all below it. `outer` has the scopes around it, the nearest first, each with whether it is the left side of a LATERAL.
 pub(super) fn visit_outer_references(
     node: &LogicalPlan,
-    outer: &[&LogicalPlan],
+    outer: &[(&LogicalPlan, bool)],
     on_reference: &mut dyn FnMut(OuterReference) -> Result<()>,
 ) -> Result<()> {
-    let scopes = [&[scope_of(node)], outer].concat();
+    let scopes = [&[(scope_of(node), false)], outer].concat();
     for expr in node.expressions() {
         expr.apply(|part| {
             if let Expr::OuterReferenceColumn(field, column) = part
-                && let Some(scope) =
-                    scopes.iter().find(|scope| scope.schema().has_column_with_unqualified_name(&column.name))
+                && let Some(&(scope, is_lateral)) =
+                    scopes.iter().find(|(scope, _)| scope.schema().has_column_with_unqualified_name(&column.name))
             {
-                on_reference(OuterReference { field, column, node, scope })?;
+                on_reference(OuterReference { field, column, node, scope, is_lateral })?;
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
@@ -150,7 +201,7 @@ pub(super) fn visit_outer_references(
     match node {
         LogicalPlan::Join(join) if sees_left_side(join) => {
             visit_outer_references(&join.left, outer, on_reference)?;
-            visit_outer_references(&join.right, &[&[join.left.as_ref()], outer].concat(), on_reference)
+            visit_outer_references(&join.right, &[&[(join.left.as_ref(), true)], outer].concat(), on_reference)
         }
         _ => node.inputs().into_iter().try_for_each(|input| visit_outer_references(input, outer, on_reference)),
     }
