@@ -12,6 +12,8 @@ CREATE VIEW least AS SELECT n FROM tumble(events, ts, INTERVAL '1' DAY) QUALIFY 
 CREATE VIEW pairs AS SELECT * FROM events MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES b.n AS n PATTERN (a b) DEFINE b AS b.n > a.n);
 CREATE TABLE totals (n INT, total BIGINT) WITH ('connector' = 'print');
 INSERT INTO totals SELECT n, sum(n) OVER (PARTITION BY k ORDER BY ts) FROM events WHERE k = 1 EMIT ON WINDOW CLOSE;
+CREATE TABLE keys (k INT) WITH ('connector' = 'file', 'path' = 'keys/', 'format' = 'json');
+INSERT INTO keys SELECT DISTINCT k FROM events;
 
 TEST 'rows count beyond the shorter time, and not beyond the longer one';
 INSERT INTO lasting VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'), (1, 2, TIMESTAMP '2026-01-01 10:10:00'), (8, 9, TIMESTAMP '2026-01-01 10:30:00');
@@ -26,3 +28,10 @@ ASSERT VIEW best_in_windows IS VALUES (1, 1), (2, 5), (8, 9), (1, 4);
 ASSERT VIEW windows IS VALUES (1, 1);
 ASSERT VIEW least IS VALUES (1);
 ASSERT TABLE totals IS VALUES (1, 1), (2, 3), (4, 4);
+
+TEST 'a key in both parts is a duplicate until the longer time is over';
+INSERT INTO brief VALUES (7, 0, TIMESTAMP '2026-01-01 10:00:00'); TICK;
+INSERT INTO lasting VALUES (7, 0, TIMESTAMP '2026-01-01 10:00:01'), (7, 0, TIMESTAMP '2026-01-01 10:59:00');
+ASSERT TABLE keys IS VALUES (7);
+INSERT INTO brief VALUES (7, 0, TIMESTAMP '2026-01-01 11:01:00');
+ASSERT TABLE keys IS VALUES (7), (7);

@@ -27,6 +27,7 @@ mod keyed;
 mod late;
 mod lookup;
 mod matching;
+mod mixed_ttls;
 mod ordered;
 mod over;
 mod over_time;

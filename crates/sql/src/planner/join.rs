@@ -312,7 +312,7 @@ impl Planner<'_> {
         role: impl Fn(usize, Role) -> Role,
     ) -> Stream {
         let kind = join_spec.kind;
-        let (retention, hidden_time) =
+        let (retention, hidden_times) =
             self.carry_retention(streams, &mut join_spec, edges.as_ref().map(|(inputs, _)| &inputs[0]));
         self.warn_of_stale_clock(streams, &join_spec);
         let is_regular = matches!(join_spec.scope, JoinScope::Interval(_) | JoinScope::Always | JoinScope::Remembered);
@@ -363,7 +363,7 @@ impl Planner<'_> {
         stream.roles = roles;
         stream.hide_positions();
         stream.retention = retention;
-        stream.columns.retain(|column| Some(*column) != hidden_time.map(Place::Row));
+        stream.columns.retain(|column| !matches!(column, Place::Row(row) if hidden_times.contains(row)));
         stream
     }
 

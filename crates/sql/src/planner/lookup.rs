@@ -177,7 +177,7 @@ impl Planner<'_> {
     /// Adds a lookup for the rows of `left`. If they carry the place that each was read from, that is the last column of their output.
     fn lookup_step(&mut self, mut left: Stream, mut step: LookupStep) -> Result<Stream> {
         let place = left.place.map(|_| step.output[0].len() - 1);
-        let hidden_time = self.add_expiry_column(&left, &mut step.output[0]);
+        let hidden_times = self.add_expiry_columns(&left, &mut step.output[0]);
         let [own, found] = &step.output;
         let mut fields: Vec<FieldRef> = own.iter().map(|row| Arc::clone(&left.rows.fields()[*row])).collect();
         let mut roles: Vec<_> = own.iter().map(|row| left.roles[*row]).collect();
@@ -204,7 +204,7 @@ impl Planner<'_> {
         stream.hide_positions();
         stream.late = std::mem::take(&mut left.late);
         stream.retention = self.inherited_retention(&left);
-        stream.columns.retain(|column| Some(*column) != hidden_time.map(Place::Row));
+        stream.columns.retain(|column| !matches!(column, Place::Row(row) if hidden_times.contains(row)));
         stream.place = place;
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
         Ok(stream)

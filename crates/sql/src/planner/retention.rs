@@ -6,28 +6,26 @@
 use super::Planner;
 use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
-use crate::names::compile::compile;
 use crate::names::hints::{Retention, StateTtl};
 use crate::names::row_key::is_row_key;
 use crate::text::settings::Dialect;
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
-use datafusion_common::{Column, DFSchema, ScalarValue};
+use arrow::datatypes::{Fields, SchemaRef};
+use datafusion_expr::Expr as Logical;
 use datafusion_expr::logical_plan::LogicalPlan;
-use datafusion_expr::{Expr as Logical, cast, lit};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_functions::volatile::has_part;
-use highwater_plan::expr::{Expr, from_datafusion};
+use highwater_plan::expr::Expr;
 use highwater_plan::{
     Action, Aggregation, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinKind, JoinScope, JoinStep, Past,
-    PresentEpochs, ReduceStep, Reduction, Revision, Route, Step, StepId, Ttl, event_time_type, stateless_inputs,
-    upstream,
+    PresentEpochs, ReduceStep, Reduction, Revision, Route, Step, StepId, Ttl, stateless_inputs, upstream,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name of a [`Role::Expiry`] column.
-const EXPIRY_COLUMN: &str = "expiry time";
+/// The names of hidden [`Stream::expiry_columns`].
+pub(super) const EXPIRY_COLUMNS: [&str; 2] = ["expiry time", "unshifted expiry time"];
 
 impl Planner<'_> {
     /// The setting `state_ttl`. The first revision takes Flink's time to live for it.
@@ -195,61 +193,6 @@ impl Planner<'_> {
         }
     }
 
-    /// The union of `streams`, in which each row keeps its time to live.
-    pub(super) fn union_with_retention(&mut self, mut streams: Vec<Stream>, schema: SchemaRef) -> Result<Stream> {
-        let keep_of = |stream: &Stream| match self.inherited_retention(stream) {
-            Some(Retention::For(keep)) => Some(keep),
-            _ => None,
-        };
-        let keeps: Vec<Option<Micros>> = streams.iter().map(keep_of).collect();
-        let Some(least) = keeps.iter().flatten().copied().min() else {
-            // Flink's time to live of one part must not forget the rows of the others
-            let is_kept = |retention: &Retention| !matches!(retention, Retention::Forget(_));
-            let hinted = streams.iter().find_map(|stream| stream.retention.filter(is_kept));
-            let hinted = hinted.filter(|_| !self.settings.revision().is_first());
-            let union = self.union(streams, schema)?;
-            return Ok(Stream { retention: union.retention.or(hinted), ..union });
-        };
-        let is_time = |stream: &Stream, column: usize| match stream.columns[column] {
-            Place::Row(row) => stream.roles[row] == Role::Time && stream.expiry_column() == Some(row),
-            Place::Window(_) => false,
-        };
-        let has_time = (0..schema.fields().len()).any(|column| streams.iter().all(|stream| is_time(stream, column)));
-        let has_lost_time =
-            streams.iter().zip(&keeps).any(|(stream, keep)| keep.is_some() && stream.expiry_column().is_none());
-        if has_lost_time || (has_time && keeps.iter().all(|keep| *keep == Some(least))) {
-            return Ok(Stream { retention: Some(Retention::For(least)), ..self.union(streams, schema)? });
-        }
-        let longest = streams.iter().try_fold(least, |longest, stream| Some(longest.max(self.longest_ttl(stream)?)));
-        let field = Arc::new(Field::new(EXPIRY_COLUMN, event_time_type(), false));
-        for stream in &mut streams {
-            assign_windows(self, stream)?;
-            let mut builder = ProjectBuilder::of_all(stream);
-            let column = builder.add(expiry_time(stream, least)?, Arc::clone(&field), Role::None);
-            builder.apply(stream);
-            stream.columns.push(Place::Row(column));
-        }
-        let width = schema.fields().len();
-        let fields: Fields = schema.fields().iter().cloned().chain([field]).collect();
-        let without_ttl =
-            streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
-        let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
-        self.parts_without_ttl.insert(union.base, without_ttl);
-        union.roles[width] = match longest {
-            Some(longest) if longest == least => Role::Expiry,
-            _ => Role::ShiftedExpiry { longest: longest.map_or(Retention::Forever, Retention::For) },
-        };
-        union.columns.truncate(width);
-        union.retention = Some(Retention::For(least));
-        Ok(union)
-    }
-
-    /// The steps whose rows reach step `id` through a union, and have no time to live where those of its other parts have one.
-    pub(super) fn parts_without_ttl(&self, id: StepId) -> Vec<StepId> {
-        let before = highwater_plan::upstream(&self.steps, id, highwater_plan::stateless_inputs);
-        before.filter_map(|id| self.parts_without_ttl.get(&id)).flatten().copied().collect()
-    }
-
     /// Lets the rows of each of the windows `id` expire together. One by one they would leave the results of part of a window.
     pub(super) fn expire_windows_together(&self, stream: &mut Stream, id: usize) {
         let expires_by_row = stream.expiry_column().is_some_and(|time| stream.roles[time] == Role::Time);
@@ -278,32 +221,33 @@ impl Planner<'_> {
     /// As [`Planner::project_with_positions`], and keeps the column from which the time to live counts.
     pub(super) fn project_with_expiry(&mut self, stream: &mut Stream, fields: &Fields, positions: usize) -> Result<()> {
         assign_windows(self, stream)?;
-        let Some(time) = stream.expiry_column().filter(|time| !stream.columns.contains(&Place::Row(*time))) else {
-            return self.project_with_positions(stream, fields, positions);
-        };
-        let hidden = Arc::new(stream.rows.field(time).clone().with_name(EXPIRY_COLUMN));
-        stream.columns.push(Place::Row(time));
-        self.project_with_positions(stream, &fields.iter().cloned().chain([hidden]).collect(), positions)?;
-        stream.columns.pop();
+        let (mut times, width) = (stream.expiry_columns(), stream.columns.len());
+        times.retain(|time| !stream.columns.contains(&Place::Row(*time)));
+        let hidden =
+            times.iter().zip(EXPIRY_COLUMNS).map(|(time, name)| stream.rows.field(*time).clone().with_name(name));
+        let fields = fields.iter().cloned().chain(hidden.map(Arc::new)).collect();
+        stream.columns.extend(times.into_iter().map(Place::Row));
+        self.project_with_positions(stream, &fields, positions)?;
+        stream.columns.truncate(width);
         Ok(())
     }
 
-    /// Appends the column from which the time to live of `stream` counts to the `output` of a join, unless it is there. Returns its index.
-    pub(super) fn add_expiry_column(&self, stream: &Stream, output: &mut Vec<usize>) -> Option<usize> {
-        self.inherited_retention(stream)?;
-        let time = stream.expiry_column().filter(|time| !output.contains(time))?;
-        output.push(time);
-        Some(output.len() - 1)
+    /// Appends the [`Stream::expiry_columns`] that the `output` of a join lacks. Returns their indexes there.
+    pub(super) fn add_expiry_columns(&self, stream: &Stream, output: &mut Vec<usize>) -> Range<usize> {
+        let (mut times, start) = (stream.expiry_columns(), output.len());
+        times.retain(|time| self.inherited_retention(stream).is_some() && !output.contains(time));
+        output.extend(times);
+        start..output.len()
     }
 
-    /// Propagates the state TTL of an append-only join's probe side to its output. Returns the TTL, and the index of the event-time column
-    /// if one had to be added to the output for it. `first` is the edge from the left input, if the caller has built the edges.
+    /// Propagates the state TTL of an append-only join's probe side to its output. Returns the TTL, and the indexes of the event-time columns
+    /// that had to be added to the output for it. `first` is the edge from the left input, if the caller has built the edges.
     pub(super) fn carry_retention(
         &self,
         streams: &[Stream; 2],
         join_spec: &mut JoinStep,
         first: Option<&Input>,
-    ) -> (Option<Retention>, Option<usize>) {
+    ) -> (Option<Retention>, Range<usize>) {
         let passes = |input: &Input| {
             let action = &self.steps[input.from].action;
             matches!(action, Action::CollectionInput(CollectionInputStep { presence: PresentEpochs::Own, .. }))
@@ -311,16 +255,16 @@ impl Planner<'_> {
         let side = match join_spec.scope {
             // the bounds of the windows are in the output
             JoinScope::InWindows(_) => {
-                return (self.inherited_retention(&streams[usize::from(join_spec.kind == JoinKind::Right)]), None);
+                return (self.inherited_retention(&streams[usize::from(join_spec.kind == JoinKind::Right)]), 0..0);
             }
             JoinScope::WithTable { table } => 1 - table,
             JoinScope::AsOf(_) => 0,
             JoinScope::Always if first.is_some_and(passes) => 0,
-            JoinScope::Interval(_) | JoinScope::Always | JoinScope::Remembered => return (None, None),
+            JoinScope::Interval(_) | JoinScope::Always | JoinScope::Remembered => return (None, 0..0),
         };
         let before = side * join_spec.sides[0].output.len();
-        let hidden = self.add_expiry_column(&streams[side], &mut join_spec.sides[side].output);
-        (self.inherited_retention(&streams[side]), hidden.map(|column| before + column))
+        let hidden = self.add_expiry_columns(&streams[side], &mut join_spec.sides[side].output);
+        (self.inherited_retention(&streams[side]), before + hidden.start..before + hidden.end)
     }
 
     /// Adds both halves of an aggregate over `input`. Without windows it has the time to live of these rows.
@@ -416,24 +360,6 @@ impl Planner<'_> {
 }
 
 impl Stream {
-    /// The longest retention that any of its rows has.
-    pub(super) fn longest_retention(&self) -> Option<Retention> {
-        match self.expiry_column().map(|column| self.roles[column]) {
-            Some(Role::ShiftedExpiry { longest }) => Some(longest),
-            _ => self.retention,
-        }
-    }
-
-    /// Gives all rows the longest retention, counted from their event time if they have one.
-    pub(super) fn with_single_ttl(mut self) -> Self {
-        let shifted = self.roles.iter().position(|role| matches!(role, Role::ShiftedExpiry { .. }));
-        if let Some(shifted) = shifted.filter(|_| self.has_event_time()) {
-            self.retention = self.longest_retention();
-            self.roles[shifted] = Role::None;
-        }
-        self
-    }
-
     /// Lets the time to live count from the `window_time` of the windows `id`, if the rows have it.
     pub(super) fn expire_with_window(&mut self, id: usize) {
         let Some(time) = self.roles.iter().position(|role| *role == Role::Window(id, Bound::Time)) else { return };
@@ -450,18 +376,4 @@ fn is_plain(plan: &LogicalPlan) -> bool {
         LogicalPlan::Window(_) | LogicalPlan::Extension(_) => false,
         _ => true,
     }
-}
-
-/// The time from which a time to live of `least` microseconds must count, for the rows of `stream` to expire when their own is over.
-fn expiry_time(stream: &Stream, least: Micros) -> Result<Expr> {
-    let unique = |(row, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{row}"));
-    let numbered = Schema::new(stream.rows.fields().iter().enumerate().map(unique).collect::<Fields>());
-    let time = match Planner::ttl(stream) {
-        Some(Ttl { time, keep, .. }) => {
-            let micros = cast(Logical::Column(Column::from_name(format!("c{time}"))), DataType::Int64);
-            cast(micros + lit((keep - least).min(Ttl::NEVER)), event_time_type())
-        }
-        None => lit(ScalarValue::TimestampMicrosecond(Some(Ttl::NEVER), None)),
-    };
-    compile(&time, &DFSchema::try_from(numbered).map_err(from_datafusion)?, &stream.rows)
 }

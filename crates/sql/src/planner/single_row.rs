@@ -31,7 +31,8 @@ impl Planner<'_> {
     }
 
     /// Numbers the append-only rows of `stream`, whose column `schema` has, and fails at the second.
-    fn refuse_second_row(&mut self, mut stream: Stream, schema: &DFSchema) -> Result<Stream> {
+    fn refuse_second_row(&mut self, stream: Stream, schema: &DFSchema) -> Result<Stream> {
+        let mut stream = stream.with_single_ttl();
         assign_windows(self, &mut stream)?;
         stream.compact();
         self.materialize(&mut stream)?;

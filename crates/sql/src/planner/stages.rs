@@ -130,7 +130,7 @@ impl Planner<'_> {
         }
         stream.place = stream.place.map(|row| builder.copy(stream, row, PLACE_COLUMN));
         builder.copy_positions(stream);
-        if let Some(time) = stream.expiry_column() {
+        for time in stream.expiry_columns() {
             builder.copy(stream, time, stream.rows.field(time).name());
         }
         builder.apply(stream);

@@ -152,7 +152,7 @@ pub(super) enum Role {
     Time,
     /// A hidden time from which the row's time to live counts, as in a union of rows whose event times differ.
     Expiry,
-    /// As `Expiry`, in a union of different times to live. The stream has the shortest, and the time is shifted for the other parts.
+    /// The `Expiry` column beside it, shifted for [a union of different times to live](super::mixed_ttls).
     ShiftedExpiry {
         longest: Retention,
     },
@@ -187,10 +187,20 @@ impl Stream {
     /// The column from which the time to live of a row counts, if it has one: its event time, or the end of its window.
     pub(super) fn expiry_column(&self) -> Option<usize> {
         let Some(Retention::For(_)) = self.retention else { return None };
-        let of_row = || self.roles.iter().position(|role| *role == Role::Time);
+        let column = |wanted: Role| self.roles.iter().position(|role| *role == wanted);
         let of_window = || self.roles.iter().position(|role| matches!(role, Role::Window(_, Bound::End | Bound::Time)));
-        let hidden = self.roles.iter().position(|role| matches!(role, Role::Expiry | Role::ShiftedExpiry { .. }));
-        hidden.or_else(of_row).or_else(of_window)
+        self.shifted_expiry().or_else(|| column(Role::Expiry)).or_else(|| column(Role::Time)).or_else(of_window)
+    }
+
+    pub(super) fn shifted_expiry(&self) -> Option<usize> {
+        self.roles.iter().position(|role| matches!(role, Role::ShiftedExpiry { .. }))
+    }
+
+    /// The columns that must stay in the rows for their time to live: the [`Stream::expiry_column`], and its unshifted time.
+    pub(super) fn expiry_columns(&self) -> Vec<usize> {
+        let Some(column) = self.expiry_column() else { return Vec::new() };
+        let unshifted = self.shifted_expiry().and(self.roles.iter().position(|role| *role == Role::Expiry));
+        [column].into_iter().chain(unshifted).collect()
     }
 
     /// Marks the time columns and positions of `before`, whose columns come first among its own. Each row must be one of those of `before`.
@@ -274,7 +284,7 @@ impl Stream {
             .chain(pending)
             .chain(self.place)
             .chain(self.positions())
-            .chain(self.expiry_column())
+            .chain(self.expiry_columns())
             .chain(others.iter().copied())
             .collect();
         if needed.len() == self.rows.fields().len() {
@@ -369,7 +379,7 @@ impl Stream {
         }
         self.place = self.place.map(|row| builder.copy(self, row, PLACE_COLUMN));
         builder.copy_positions(self);
-        if let Some(time) = self.expiry_column() {
+        for time in self.expiry_columns() {
             builder.copy(self, time, self.rows.field(time).name());
         }
         for row in (0..self.roles.len()).filter(|row| self.window_of(*row).is_some()) {
