@@ -305,7 +305,7 @@ impl Plan {
             Action::View(_) => self.held_text(id),
             Action::EmitOnClose(_) | Action::AssignSessions(_) => self.window_bound(id),
             Action::Upsert { .. } => "by keys".into(),
-            Action::MatchRetractions(_) => "rows that are not retracted".into(),
+            Action::MatchRetractions(_) if self.steps[id].has_state() => "rows that are not retracted".into(),
             Action::Top(top) => match (top.keys.is_empty(), top.kept()) {
                 (true, 1) => "1 row".into(),
                 (true, kept) => format!("{kept} rows"),

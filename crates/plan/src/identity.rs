@@ -16,7 +16,9 @@ pub(crate) mod unguarded;
 
 use crate::expr::{Expr, OverCall};
 use crate::fingerprint::{action, aggregation, fields, zone};
-use crate::{Action, Aggregation, Grouping, JoinScope, Plan, Revision, Step, StepId, Transform, upstream};
+use crate::{
+    Action, Aggregation, Grouping, JoinScope, Plan, RetractionMatching, Revision, Step, StepId, Transform, upstream,
+};
 use arrow::datatypes::{FieldRef, Schema};
 use first_release::FirstReleaseState;
 use highwater_core::error::Result;
@@ -230,6 +232,7 @@ impl Plan {
 pub(crate) fn has_state(action: &Action) -> bool {
     match action {
         Action::Join(join) => join.scope != JoinScope::Always,
+        Action::MatchRetractions(matching) => *matching != RetractionMatching::WithinEpoch,
         Action::Aggregate(_)
         | Action::LateRows { .. }
         | Action::Custom(_)
@@ -246,7 +249,6 @@ pub(crate) fn has_state(action: &Action) -> bool {
         | Action::CurrentWatermark
         | Action::CollectionInput(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions(_)
         | Action::EmitAtEnd
         | Action::EmitOnClose(_) => true,
         // it keeps no rows, but stored checkpoints list it, and would not be accepted without `--allow-dropped-state`

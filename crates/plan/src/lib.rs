@@ -436,6 +436,8 @@ pub enum RetractionMatching {
     TimesOfStep,
     /// The matches that an [`Action::Lookup`] has found. A retraction without a row is dropped.
     Lookups,
+    /// As `Positions`, but only among the changes of one epoch, and without state. A retraction without a row passes: it is of an older row.
+    WithinEpoch,
 }
 
 /// A source table.

@@ -6,8 +6,8 @@
 use crate::expr::{AggregateCall, Expr, OverCall};
 use crate::fingerprint::action;
 use crate::{
-    Action, Aggregation, Grouping, JoinKind, JoinScope, JoinStep, KeyFit, OutputColumn, Plan, Reduction, SourceStep,
-    Step, StepId, Transform, WEIGHT, key_fit, upstream,
+    Action, Aggregation, Grouping, JoinKind, JoinScope, JoinStep, KeyFit, OutputColumn, Plan, Reduction,
+    RetractionMatching, SourceStep, Step, StepId, Transform, WEIGHT, key_fit, upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,6 +134,7 @@ impl Trace {
                 Action::PreAggregate(_)
                 | Action::CollectionInput(_)
                 | Action::Consolidate
+                | Action::MatchRetractions(RetractionMatching::WithinEpoch)
                 | Action::NetChanges(_)
                 | Action::Sort(_)
                 | Action::Sink(_)

@@ -228,6 +228,8 @@ pub(crate) struct Planner<'a> {
     emits_at_end: bool,
     /// True while a side of a join is lowered, unless that is a join with a table that ends.
     feeds_join: bool,
+    /// True while a shared view is lowered, whose readers are not known yet.
+    is_in_shared_view: bool,
     /// True while lowering the input of an OVER that is partitioned by `window_start`, `window_end` or `window_time`.
     feeds_window_partitions: bool,
     /// Flink's time to live from a hint, while the steps that replace one aggregate are lowered.
@@ -271,6 +273,7 @@ impl<'a> Planner<'a> {
             warnings: Vec::new(),
             emits_at_end: false,
             feeds_join: false,
+            is_in_shared_view: false,
             feeds_window_partitions: false,
             hinted_ttl: None,
         }

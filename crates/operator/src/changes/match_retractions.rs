@@ -129,8 +129,12 @@ impl Operator for MatchRetractions {
             (RetractionMatching::Lookups, ChangeOrder::RetractionsFirst) => self.batch(&applied)?,
             _ => consolidated(&[self.batch(&applied)?], &schema)?,
         };
-        self.changelog.note(&changes);
-        if self.matching == RetractionMatching::TimesOfSource {
+        if self.matching == RetractionMatching::WithinEpoch {
+            (self.rows, self.count) = Default::default();
+        } else {
+            self.changelog.note(&changes);
+        }
+        if matches!(self.matching, RetractionMatching::TimesOfSource | RetractionMatching::WithinEpoch) {
             push_sliced(self.batch(&unknown)?, out);
         }
         push_sliced(with_unit_weights(changes)?, out);

@@ -390,7 +390,7 @@ fn end_of(split: &SplitState) -> u64 {
 /// True if `step` can emit all rows that it has emitted and not retracted.
 pub(super) fn has_results_in_state(step: &Step) -> bool {
     match &step.action {
-        Action::Upsert { .. } | Action::Top(_) | Action::MatchRetractions(_) => true,
+        Action::Upsert { .. } | Action::Top(_) | Action::MatchRetractions(_) => step.has_state(),
         // the state has no results of calls; and as it only appends, forgotten keys can be computed again
         Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty() && !step.forgets(),
         Action::Aggregate(spec) => {

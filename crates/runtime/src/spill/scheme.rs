@@ -246,6 +246,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
             JoinScope::Always | JoinScope::Remembered => Access::Keyed { timer: None },
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },
+        Action::MatchRetractions(_) if !step.has_state() => return None,
         Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
             Access::Keyed { timer: None }
         }

@@ -71,15 +71,27 @@ impl Planner<'_> {
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
         let (mut values, times): (Vec<usize>, Vec<usize>) =
             read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
+        let renews =
+            (self.feeds_join || self.is_in_shared_view) && self.demands.is_met(&Demand::Renewals(table.clone()));
         if !source.positions {
             // matching retractions needs the arrival order within an epoch
-            if !times.is_empty() {
+            if renews || !times.is_empty() {
                 self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
             }
             return Ok(());
         }
         let needs_positions = self.window_options.carry != Carry::Nothing;
         if times.is_empty() && !needs_positions {
+            if renews {
+                stream.compact();
+                self.materialize(stream)?;
+                self.match_retractions(
+                    stream,
+                    format!("updates of {table}"),
+                    values.len(),
+                    RetractionMatching::WithinEpoch,
+                );
+            }
             stream.keep_only(Carry::Nothing);
             stream.compact();
             return Ok(());

@@ -41,6 +41,9 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
+    /// The joins that forget the rows of the keyless change stream with this name. Only the order of its changes tells an update that
+    /// changes no value, and renews its row, from a row that came and went.
+    Renewals(String),
     /// A subplan below a window that must not retract rows when their `state_ttl` expires.
     Windowed(LogicalPlan, WindowInput),
 }
@@ -214,11 +217,11 @@ impl Planner<'_> {
                 let is_newest_first = |sort: &SortColumn| sort.descending && stream.is_event_time(sort.column);
                 ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
             }
-            // Flink deduplicates only append-only rows
+            // Flink deduplicates only append-only rows. Positions of keyless changes need state that no time to live bounds.
             (None, Some(_))
                 if self.dialect == Dialect::Flink
                     && self.settings.revision() >= Revision::Third
-                    && !(self.reads_keyless_changes(stream) && self.has_any_ttl(stream)) =>
+                    && (self.keyless_change_streams(stream).is_empty() || !self.has_any_ttl(stream)) =>
             {
                 false
             }
@@ -228,12 +231,13 @@ impl Planner<'_> {
         order.iter().copied().chain(stream.by_position(descending)).collect()
     }
 
-    /// True if `stream` reads a changelog without a key. Its arrival order needs state that no time to live bounds.
-    fn reads_keyless_changes(&self, stream: &Stream) -> bool {
-        let mut sources = self.sources_of(stream.base).into_iter().map(|id| &self.steps[id]);
-        sources.any(|step| {
-            step.emit == Emit::Updating && matches!(&step.action, Action::Source(source) if source.key.is_empty())
-        })
+    /// The names of the change streams without a key that `stream` reads.
+    pub(super) fn keyless_change_streams(&self, stream: &Stream) -> Vec<String> {
+        let name = |id: StepId| match (&self.steps[id].action, self.steps[id].emit) {
+            (Action::Source(source), Emit::Updating) if source.key.is_empty() => Some(source.table.clone()),
+            _ => None,
+        };
+        self.sources_of(stream.base).into_iter().filter_map(name).collect()
     }
 
     /// The column of `order` that is processing time.

@@ -4,6 +4,7 @@
 //! that retracts its rows. Flink's time to live needs no column, and holds for every step whose rows have no retention of their own.
 
 use super::Planner;
+use super::positions::Demand;
 use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use crate::names::hints::{Retention, StateTtl};
@@ -333,6 +334,8 @@ impl Planner<'_> {
         }
         if self.forgets_after(stream).is_none() {
             self.refuse_unbounded(stream.base, what)?;
+        } else if stream.emit == Emit::Updating && self.settings.revision() >= Revision::Third {
+            self.keyless_change_streams(stream).into_iter().for_each(|table| self.demand(Demand::Renewals(table)));
         }
         Ok(stream.base)
     }
