@@ -2,11 +2,11 @@
 
 use crate::text::calls::{HIDDEN, hidden};
 use crate::text::dialect::normal;
-use arrow::datatypes::{DataType, Field};
+use arrow::datatypes::Field;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, DataFusionError, Diagnostic, Result, unqualified_field_not_found};
+use datafusion_expr::Expr;
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion_expr::{Expr, out_ref_col};
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, BinaryOperator, Ident, Value};
 use std::sync::Arc;
@@ -29,9 +29,10 @@ pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
     with_operator(name, &number.to_string())
 }
 
-/// As [`numbered`], but only for a name that does not resolve: it becomes an outer reference of type NULL.
-pub(crate) fn assumed_outer(name: &Ident, number: usize) -> ast::Expr {
-    with_operator(name, &format!("{OUTER} {number}"))
+/// As [`numbered`], but only for a name that does not resolve: the first of the `candidates` that is an outer reference stands in for it.
+pub(crate) fn assumed_outer(name: &Ident, number: usize, candidates: impl Iterator<Item = ast::Expr>) -> ast::Expr {
+    let operator = format!("{OUTER} {number}");
+    candidates.fold(ast::Expr::Identifier(name.clone()), |left, right| hidden_operation(left, &operator, right))
 }
 
 /// The number of the outer reference to `field`.
@@ -82,8 +83,11 @@ pub(crate) fn leftmost(name: &Ident) -> ast::Expr {
 
 /// `name` as the operand of a hidden operator: its planner is the only hook that sees a resolved name.
 fn with_operator(name: &Ident, operator: &str) -> ast::Expr {
+    hidden_operation(ast::Expr::Identifier(name.clone()), operator, ast::Expr::Value(Value::Null.into()))
+}
+
+fn hidden_operation(left: ast::Expr, operator: &str, right: ast::Expr) -> ast::Expr {
     let op = BinaryOperator::Custom(format!("{HIDDEN}{operator}"));
-    let (left, right) = (ast::Expr::Identifier(name.clone()), ast::Expr::Value(Value::Null.into()));
     ast::Expr::Nested(Box::new(ast::Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }))
 }
 
@@ -112,7 +116,10 @@ impl ExprPlanner for WrappedNames {
                 if let Some((OUTER, number)) = operator.split_once(' ')
                     && is_unknown(&column) =>
             {
-                with_tag(out_ref_col(DataType::Null, column), NUMBER, number)?
+                match expr.right {
+                    outer @ Expr::OuterReferenceColumn(..) => with_tag(outer, NUMBER, number)?,
+                    _ => Expr::Column(column),
+                }
             }
             Expr::Column(ref column) | Expr::OuterReferenceColumn(_, ref column) if operator == LEFTMOST => {
                 schema.columns_with_unqualified_name(&column.name).into_iter().next().map_or(expr.left, Expr::Column)

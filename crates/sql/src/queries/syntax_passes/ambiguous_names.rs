@@ -4,6 +4,8 @@
 //! with itself. Its plan does not tell `id` from `outer.id`. So a query that may have such a name is planned once more, with a probe that
 //! numbers the unqualified ones.
 
+use super::relation_names::relation_names;
+use super::unnest::is_unnest_join;
 use super::using_joins::names_in_path;
 use crate::names::probes::{assumed_outer, number_of, numbered, required};
 use crate::names::{error_texts, rephrase};
@@ -14,7 +16,7 @@ use arrow::datatypes::Field;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Column, DataFusionError, Diagnostic, Result, SchemaError};
 use datafusion_expr::Expr;
-use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use highwater_functions::volatile::has_expression;
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, Distinct, Ident, OrderByExpr, OrderByKind, Query, SetExpr, TableFactor, VisitorMut};
@@ -65,12 +67,15 @@ fn qualify_unresolved(
 ) -> Result<bool> {
     let unknown_name = |error: &_| error_texts::unknown_column(error).map(|column| column.name.clone());
     let (mut names, mut unknown) = (BTreeSet::new(), unknown_name(error));
+    let relations = relation_names(query);
     let planned = loop {
         if !unknown.is_some_and(|name| names.insert(name)) {
             return Ok(false);
         }
         let mut probed = query.clone();
-        replace_names(&mut probed, &names, &mut |number, name| Ok(Some(assumed_outer(name, number))))?;
+        replace_names(&mut probed, &names, &mut |number, name| {
+            Ok(Some(assumed_outer(name, number, relations.iter().map(|table| qualified(table, name)))))
+        })?;
         match plan(probed) {
             Ok(planned) => break planned,
             // the caller repairs that, and plans again
@@ -79,7 +84,7 @@ fn qualify_unresolved(
         }
     };
     let mut tables = BTreeMap::new();
-    visit_outer_references(&planned, &[], &mut |OuterReference { field, column, scope, .. }| {
+    visit_outer_references(&planned, &mut |OuterReference { field, column, scope, .. }| {
         tables.extend(number_of(field).zip(table_of(&column.name, scope)?));
         Ok(())
     })?;
@@ -148,7 +153,7 @@ struct Shadowed {
 fn shadowed(plan: &LogicalPlan) -> Result<Vec<Shadowed>> {
     let mut found = Vec::new();
     if has_expression(plan, Expr::contains_outer) {
-        visit_outer_references(plan, &[], &mut |OuterReference { field, column, node, scope, is_lateral }| {
+        visit_outer_references(plan, &mut |OuterReference { field, column, node, scope, is_lateral }| {
             let name = &column.name;
             let nearest = scope.schema().columns_with_unqualified_name(name);
             if nearest.len() < 2 && (!is_lateral || nearest.contains(column)) {
@@ -177,13 +182,23 @@ pub(super) struct OuterReference<'a> {
     is_lateral: bool,
 }
 
-/// Searches `node` and all below it. `outer` has the scopes around it, the nearest first, each with whether it is the left side of a LATERAL.
+/// Calls `on_reference` for each outer reference in `plan` and its subqueries.
 pub(super) fn visit_outer_references(
+    plan: &LogicalPlan,
+    on_reference: &mut dyn FnMut(OuterReference) -> Result<()>,
+) -> Result<()> {
+    search(plan, None, &[], on_reference)
+}
+
+/// Searches `node` and all below it. `before` has the relations on its left in the same FROM. `outer` has the scopes around that, the nearest
+/// first, each with whether it is the left side of a LATERAL.
+fn search(
     node: &LogicalPlan,
+    before: Option<&LogicalPlan>,
     outer: &[(&LogicalPlan, bool)],
     on_reference: &mut dyn FnMut(OuterReference) -> Result<()>,
 ) -> Result<()> {
-    let scopes = [&[(scope_of(node), false)], outer].concat();
+    let scopes = [&[(scope_of(node), false)], before.map(|left| (left, true)).as_slice(), outer].concat();
     for expr in node.expressions() {
         expr.apply(|part| {
             if let Expr::OuterReferenceColumn(field, column) = part
@@ -195,15 +210,17 @@ pub(super) fn visit_outer_references(
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    node.apply_subqueries(|query| {
-        visit_outer_references(query, &scopes, on_reference).map(|()| TreeNodeRecursion::Continue)
-    })?;
+    node.apply_subqueries(|query| search(query, None, &scopes, on_reference).map(|()| TreeNodeRecursion::Continue))?;
     match node {
         LogicalPlan::Join(join) if sees_left_side(join) => {
-            visit_outer_references(&join.left, outer, on_reference)?;
-            visit_outer_references(&join.right, &[&[(join.left.as_ref(), true)], outer].concat(), on_reference)
+            search(&join.left, before, outer, on_reference)?;
+            let with_left = |rows: &LogicalPlan| {
+                LogicalPlanBuilder::from(rows.clone()).cross_join(join.left.as_ref().clone())?.build()
+            };
+            let left = before.and_then(|rows| with_left(rows).ok());
+            search(&join.right, left.as_ref().or(Some(&join.left)), outer, on_reference)
         }
-        _ => node.inputs().into_iter().try_for_each(|input| visit_outer_references(input, outer, on_reference)),
+        _ => node.inputs().into_iter().try_for_each(|input| search(input, None, &scopes[1..], on_reference)),
     }
 }
 
@@ -236,7 +253,7 @@ struct Names<'a, 'b> {
     replace: Replace<'b>,
     count: usize,
     /// For each query and relation around the place of the walk: true if names in it are replaced. Those in the arguments of a
-    /// table function are read as they are written.
+    /// table function other than UNNEST are read as they are written.
     are_columns: Vec<bool>,
     /// The places of the [names in paths](names_in_path).
     in_paths: Vec<Span>,
@@ -256,7 +273,10 @@ impl VisitorMut for Names<'_, '_> {
     }
 
     fn pre_visit_table_factor(&mut self, relation: &mut TableFactor) -> ControlFlow<DataFusionError> {
-        self.are_columns.push(matches!(relation, TableFactor::NestedJoin { .. }));
+        self.are_columns.push(match relation {
+            TableFactor::TableFunction { expr: ast::Expr::Function(function), .. } => is_unnest_join(function),
+            other => matches!(other, TableFactor::NestedJoin { .. }),
+        });
         ControlFlow::Continue(())
     }
 

@@ -36,7 +36,7 @@ fn check_outer_names(mut probed: Query, plan: &dyn Fn(&Query) -> Result<LogicalP
     let mut marks = Marks(Vec::new());
     let _ = walk_mut(&mut probed, &mut marks);
     let Some(Ok(planned)) = (!marks.0.is_empty()).then(|| plan(&probed)) else { return Ok(()) };
-    visit_outer_references(&planned, &[], &mut |OuterReference { field, column, scope, .. }| {
+    visit_outer_references(&planned, &mut |OuterReference { field, column, scope, .. }| {
         let Some((name, limit)) = mark_of(field).map(|number| &marks.0[number]) else { return Ok(()) };
         let nearest = scope.schema().columns_with_unqualified_name(&column.name);
         if nearest.contains(column) && nearest.len() <= *limit { Ok(()) } else { Err(ambiguous(name)) }

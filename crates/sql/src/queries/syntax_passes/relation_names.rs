@@ -12,10 +12,9 @@ use std::ops::ControlFlow;
 
 /// Appends a space to a name such as `"b.t"` if `query` also reads a `t`: DataFusion would take `t.id` for `"b.t".id`.
 pub(super) fn rename_dotted_relations(query: &mut Query) {
-    let mut names = Names(BTreeSet::new());
-    let _ = walk_mut(query, &mut names);
-    let ends_with_other = |name: &&String| name.match_indices('.').any(|(dot, _)| names.0.contains(&name[dot + 1..]));
-    let dotted: BTreeSet<String> = names.0.iter().filter(ends_with_other).cloned().collect();
+    let names = relation_names(query);
+    let ends_with_other = |name: &&String| name.match_indices('.').any(|(dot, _)| names.contains(&name[dot + 1..]));
+    let dotted: BTreeSet<String> = names.iter().filter(ends_with_other).cloned().collect();
     if !dotted.is_empty() {
         let _ = walk_mut(query, &mut Renaming(dotted));
     }
@@ -32,7 +31,13 @@ fn alias_of(name: Ident) -> TableAlias {
     TableAlias { explicit: true, name, columns: Vec::new(), at: None }
 }
 
-/// Collects the names by which columns can be qualified.
+/// The names by which columns can be qualified anywhere in `query`.
+pub(super) fn relation_names(query: &mut Query) -> BTreeSet<String> {
+    let mut names = Names(BTreeSet::new());
+    let _ = walk_mut(query, &mut names);
+    names.0
+}
+
 struct Names(BTreeSet<String>);
 
 impl VisitorMut for Names {

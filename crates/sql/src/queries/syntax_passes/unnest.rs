@@ -199,6 +199,11 @@ fn values_of(arguments: &[FunctionArg]) -> Option<Vec<Expr>> {
     arguments.iter().map(|argument| unnamed(argument).cloned()).collect()
 }
 
+/// True for a call of the hidden function.
+pub(super) fn is_unnest_join(function: &Function) -> bool {
+    function.name.0.iter().any(|part| part.as_ident().is_some_and(|name| name.value == FUNCTION))
+}
+
 /// Plans the hidden function.
 #[derive(Debug)]
 pub(crate) struct UnnestFunction;
@@ -206,9 +211,7 @@ pub(crate) struct UnnestFunction;
 impl RelationPlanner for UnnestFunction {
     fn plan_relation(&self, table: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {
         match table {
-            TableFactor::TableFunction { expr: Expr::Function(function), alias }
-                if function.name.0.iter().any(|part| part.as_ident().is_some_and(|name| name.value == FUNCTION)) =>
-            {
+            TableFactor::TableFunction { expr: Expr::Function(function), alias } if is_unnest_join(&function) => {
                 let FunctionArguments::List(list) = function.args else { return internal_err!("an UNNEST of nothing") };
                 let mut arguments = values_of(&list.args).unwrap_or_default().into_iter();
                 let mut flag =
