@@ -15,6 +15,8 @@ CREATE VIEW seen AS SELECT c.id FROM (SELECT DISTINCT k FROM t) d JOIN c ON d.k 
 CREATE VIEW common AS SELECT c.id FROM (SELECT k FROM t INTERSECT SELECT k FROM t WHERE x > 0) d JOIN c ON d.k = c.k;
 CREATE VIEW highest_id AS SELECT k, MAX(id) AS id FROM c GROUP BY k;
 CREATE VIEW total AS SELECT COUNT(*) AS n, SUM(x) AS total FROM c;
+CREATE VIEW lowest AS SELECT id FROM c ORDER BY x LIMIT 2;
+CREATE VIEW ranked AS SELECT x, RANK() OVER (PARTITION BY k ORDER BY x) AS place FROM t;
 CREATE MATERIALIZED VIEW served AS SELECT k, SUM(x) AS total FROM t GROUP BY k;
 
 TEST 'the first rows after a jump of the clock';
@@ -70,3 +72,12 @@ INSERT INTO c VALUES (3, 'a', 5);
 ASSERT VIEW total IS VALUES (2, 30), (1, 5);
 DELETE FROM c VALUES (3, 'a', 5);
 ASSERT VIEW total IS VALUES (2, 30);
+
+TEST 'results stay if their key gets a row in the epoch in which it is forgotten';
+INSERT INTO c VALUES (1, 'a', 10), (2, 'a', 20);
+INSERT INTO t VALUES ('a', 1), ('a', 2);
+ADVANCE TIME BY INTERVAL '30' MINUTE;
+INSERT INTO c VALUES (3, 'a', 30);
+INSERT INTO t VALUES ('a', 3);
+ASSERT VIEW lowest IS VALUES (1), (2), (3);
+ASSERT VIEW ranked IS VALUES (1, 1), (2, 2), (3, 1);

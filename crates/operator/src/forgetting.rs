@@ -49,15 +49,17 @@ impl ChangeOrder {
         if self == ChangeOrder::Net {
             return Ok(vec![consolidated(changes, schema)?]);
         }
-        let with_sign = |sign: i64| {
-            let part = |rows: &Batch| {
-                let chosen = (0..).zip(weights(rows)).filter(|(_, weight)| weight.signum() == sign);
-                take_rows(rows, chosen.map(|(row, _)| row).collect())
-            };
-            consolidated(&changes.iter().map(part).collect::<Result<Vec<_>>>()?, schema)
+        let part = |sign: i64| {
+            consolidated(&changes.iter().map(|rows| with_sign(rows, sign)).collect::<Result<Vec<_>>>()?, schema)
         };
-        Ok(vec![with_sign(-1)?, with_sign(1)?])
+        Ok(vec![part(-1)?, part(1)?])
     }
+}
+
+/// The `changes` whose weights have this `sign`.
+pub(crate) fn with_sign(changes: &Batch, sign: i64) -> Result<Batch> {
+    let chosen = (0..).zip(weights(changes)).filter(|(_, weight)| weight.signum() == sign);
+    take_rows(changes, chosen.map(|(row, _)| row).collect())
 }
 
 /// The `changes` of an epoch, which are in order, as the retractions of older rows and the additions after them. Unlike their sum, these

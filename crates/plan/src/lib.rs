@@ -350,6 +350,7 @@ pub enum Action {
     Reduce(Arc<ReduceStep>),
     /// The changes of its first input, a reduction, for the keys that its second input, that of the reduction, has in the same epoch. So
     /// results stay when the reduction [forgets](Expiry::Forget) their rows. The keys are the columns by which the inputs are routed.
+    /// The third input is the step that forgets: it shows the keys that are forgotten in the very epoch of their next row.
     OfTouchedKeys,
     /// Inside a recursion: the rows of the previous round. Its input is the step that the recursion begins with.
     Round,

@@ -1,32 +1,43 @@
 //! Passes on the changes of a reduction for the keys that had input in the epoch.
 //!
 //! A key is [forgotten](crate::forgetting) by retracting its rows, and those are the changes that are left out. If it has input in that very
-//! epoch, its new results replace the old ones. It has no state in checkpoints.
+//! epoch, only its new results pass. It has no state in checkpoints.
 
 use super::renewals::Renewals;
+use crate::forgetting::with_sign;
 use arrow::datatypes::SchemaRef;
+use highwater_core::batch::changes::{consolidated, negated, weights};
 use highwater_core::batch::{Batch, from_arrow, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{MultiInputOperator, Output};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The operator. Its first input is the output of the reduction, its second one the input.
+/// The port of the reduction's output.
+const RESULTS: usize = 0;
+/// The port of the rows as they arrive.
+const INPUT: usize = 1;
+/// The port of the rows as the reduction gets them, with the retractions of forgotten ones.
+const HELD: usize = 2;
+
+/// The operator.
 pub struct OfTouchedKeys {
     /// The key columns of each input.
-    columns: [Vec<usize>; 2],
+    columns: [Vec<usize>; 3],
     touched: Groups,
-    changes: Vec<Batch>,
+    /// The batches of the open epoch, by port.
+    arrived: [Vec<Batch>; 3],
     renewals: Option<Renewals>,
 }
 
 impl OfTouchedKeys {
     /// Makes the operator. `input` has the columns of the reduction's input. `renewals` are needed if a step downstream forgets.
-    pub fn new(columns: [Vec<usize>; 2], input: &SchemaRef, renewals: Option<Renewals>) -> Result<Self> {
-        let touched = Groups::new(Arc::new(input.project(&columns[1]).map_err(from_arrow)?))?;
-        Ok(OfTouchedKeys { columns, touched, changes: Vec::new(), renewals })
+    pub fn new(columns: [Vec<usize>; 3], input: &SchemaRef, renewals: Option<Renewals>) -> Result<Self> {
+        let touched = Groups::new(Arc::new(input.project(&columns[INPUT]).map_err(from_arrow)?))?;
+        Ok(OfTouchedKeys { columns, touched, arrived: Default::default(), renewals })
     }
 
     fn intern(&mut self, port: usize, rows: &Batch) -> Result<Vec<usize>> {
@@ -35,27 +46,43 @@ impl OfTouchedKeys {
         self.touched.intern(&keys, rows.num_rows(), &mut numbers)?;
         Ok(numbers)
     }
+
+    /// The numbers of the keys that were forgotten in this epoch: `held` retracts rows of theirs that `input` does not.
+    fn forgotten_keys(&mut self, input: &[Batch], held: &[Batch]) -> Result<BTreeSet<usize>> {
+        let Some(schema) = held.first().map(Batch::schema) else { return Ok(BTreeSet::new()) };
+        let mut difference = held.iter().map(retractions).collect::<Result<Vec<_>>>()?;
+        // append-only input has no weights
+        for changes in input.iter().filter(|rows| rows.num_columns() == schema.fields().len()) {
+            difference.push(negated(&retractions(changes)?)?);
+        }
+        Ok(self.intern(HELD, &retractions(&consolidated(&difference, &schema)?)?)?.into_iter().collect())
+    }
+}
+
+fn retractions(changes: &Batch) -> Result<Batch> {
+    with_sign(changes, -1)
 }
 
 impl MultiInputOperator for OfTouchedKeys {
     fn on_batch(&mut self, port: usize, batch: Batch, _: &mut Output) -> Result<()> {
-        match &mut self.renewals {
-            Some(renewals) if port == 1 => renewals.on_input(&batch)?,
-            Some(renewals) => renewals.on_results(&batch)?,
-            None => {}
+        match (&mut self.renewals, port) {
+            (Some(renewals), INPUT) => renewals.on_input(&batch)?,
+            (Some(renewals), RESULTS) => renewals.on_results(&batch)?,
+            _ => {}
         }
-        if port == 1 {
-            return self.intern(port, &batch).map(drop);
-        }
-        self.changes.push(batch);
+        self.arrived[port].push(batch);
         Ok(())
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+        let [results, input, held] = std::mem::take(&mut self.arrived);
+        input.iter().try_for_each(|rows| self.intern(INPUT, rows).map(drop))?;
         let touched = self.touched.len();
-        for changes in std::mem::take(&mut self.changes) {
-            let rows = (0..).zip(self.intern(0, &changes)?).filter(|(_, key)| *key < touched);
-            out.push(take_rows(&changes, rows.map(|(row, _)| row).collect())?);
+        let forgotten = self.forgotten_keys(&input, &held)?;
+        for changes in results {
+            let (keys, weights) = (self.intern(RESULTS, &changes)?, weights(&changes));
+            let passes = |row: &usize| keys[*row] < touched && (weights[*row] > 0 || !forgotten.contains(&keys[*row]));
+            out.push(take_rows(&changes, (0..keys.len()).filter(passes).map(|row| row as u32).collect())?);
         }
         if let Some(renewals) = &mut self.renewals {
             renewals.emit(out)?;

@@ -318,10 +318,15 @@ impl Planner<'_> {
             Reduction::Aggregate(_) => Route::by_key((0..spec.keys.len()).collect()),
             Reduction::First { .. } | Reduction::Over { .. } => of_input.clone(),
         };
-        let kept = Input { from: self.forgetting_input(stream, of_input.clone()), route: Route::Forward };
+        let held = self.forgetting_input(stream, of_input.clone());
+        let kept = Input { from: held, route: Route::Forward };
         let reduced =
             self.step(name.clone(), Action::Reduce(Arc::new(spec)), vec![kept], Arc::clone(rows), Emit::Updating);
-        let inputs = vec![Input { from: reduced, route: of_results }, Input { from: stream.base, route: of_input }];
+        let inputs = vec![
+            Input { from: reduced, route: of_results },
+            Input { from: stream.base, route: of_input.clone() },
+            Input { from: held, route: of_input },
+        ];
         let base =
             self.step(format!("changes of {name}"), Action::OfTouchedKeys, inputs, Arc::clone(rows), Emit::Updating);
         Stream::of_step(base, Arc::clone(rows), Emit::Updating)
