@@ -6,8 +6,8 @@
 
 use super::relation_names::relation_names;
 use super::unnest::is_unnest_join;
-use super::using_joins::names_in_path;
-use crate::names::probes::{assumed_outer, number_of, numbered, required};
+use super::using_joins::{names_in_path, replace_columns};
+use crate::names::probes::{assumed_outer, exceeded_limit, limited, number_of, numbered, required};
 use crate::names::{error_texts, rephrase};
 use crate::queries::plan_passes::sees_left_side;
 use crate::text::dialect::normal;
@@ -46,14 +46,12 @@ pub(super) fn plan_by_nearest_scope(
     let _ = walk_mut(&mut probed, &mut DistinctOnAsSort);
     // the probe fails where two outer references have to be equal; then the name cannot be checked
     let shadowed = shadowed(&plan(probed).map_err(|_| ambiguous(&first))?)?;
-    if shadowed.iter().all(|found| found.number.is_none()) {
+    // the first place of a name decides
+    let tables = BTreeMap::from_iter(shadowed.into_iter().rev().filter_map(|found| Some((found.number?, found.table))));
+    if tables.is_empty() {
         return Ok(planned);
     }
-    replace_names(&mut query, &names, &mut |number, name| {
-        let Some(found) = shadowed.iter().find(|found| found.number == Some(number)) else { return Ok(None) };
-        let table = found.table.as_ref().ok_or_else(|| ambiguous(name))?;
-        Ok(Some(qualified(table, name)))
-    })?;
+    qualify(&mut query, &names, &tables)?;
     plan(query)
 }
 
@@ -80,16 +78,28 @@ fn qualify_unresolved(
             Ok(planned) => break planned,
             // the caller repairs that, and plans again
             Err(error) if error_texts::is_name_clash(&error) => return Err(error),
+            // the first name has resolved, and this one does not
+            Err(error) if names.len() > 1 && unknown_name(&error).is_some_and(|name| names.contains(&name)) => {
+                return Err(error);
+            }
             Err(error) => unknown = unknown_name(&error),
         }
     };
     let mut tables = BTreeMap::new();
     visit_outer_references(&planned, &mut |OuterReference { field, column, scope, .. }| {
-        tables.extend(number_of(field).zip(table_of(&column.name, scope)?));
+        tables.extend(number_of(field).zip(Some(table_of(&column.name, scope)?)));
         Ok(())
     })?;
-    replace_names(query, &names, &mut |number, name| Ok(tables.get(&number).map(|table| qualified(table, name))))?;
+    qualify(query, &names, &tables)?;
     Ok(!tables.is_empty())
+}
+
+/// Qualifies the `names` whose numbers are in `tables`. One without a table is ambiguous.
+fn qualify(query: &mut Query, names: &BTreeSet<String>, tables: &BTreeMap<usize, Option<String>>) -> Result<()> {
+    replace_names(query, names, &mut |number, name| {
+        let Some(table) = tables.get(&number) else { return Ok(None) };
+        Ok(Some(qualified(table.as_ref().ok_or_else(|| ambiguous(name))?, name)))
+    })
 }
 
 fn qualified(table: &str, name: &Ident) -> ast::Expr {
@@ -139,6 +149,18 @@ pub(super) fn place_of_unknown(
     let mut probed = query.clone();
     replace_names(&mut probed, &names, &mut |_, name| Ok(Some(required(name)))).ok()?;
     Some(rephrase::known_span(&plan(probed).err()?)?.start)
+}
+
+/// The place of the name that `error` calls ambiguous, if the tables of its own query do not have it.
+pub(super) fn place_of_ambiguous_outer(
+    query: &Query,
+    error: &DataFusionError,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> Option<Location> {
+    let place = rephrase::known_span(error).filter(|_| error_texts::is_ambiguous(error))?.start;
+    let mut probed = query.clone();
+    replace_columns(&mut probed, &mut |name, _| (name.span.start == place).then(|| limited(name, 0, 0)));
+    exceeded_limit(&plan(probed).err()?).is_none().then_some(place)
 }
 
 /// An outer reference whose name DataFusion finds ambiguous in the nearest scope that has it.

@@ -10,6 +10,7 @@ use crate::text::calls::{function_call, unnamed};
 use crate::text::dialect::DIALECT;
 use crate::text::tokens::IN_GROUP_BY;
 use crate::text::walk::walk_mut;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     Expr, Function, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr, Statement, TableFactor,
     TableWithJoins, VisitorMut,
@@ -36,6 +37,9 @@ pub(super) fn all_rows(from: Vec<TableWithJoins>) -> Box<Query> {
     let Ok(Some(Statement::Query(mut rows))) = template else { unreachable!("the template is a query") };
     if let SetExpr::Select(select) = rows.body.as_mut() {
         select.from = from;
+        // places in the template mean nothing in the user's text
+        select.select_token = AttachedToken::empty();
+        select.projection = vec![SelectItem::Wildcard(Default::default())];
     }
     rows
 }

@@ -2,7 +2,7 @@
 //!
 //! DataFusion would take the left side's column, which is NULL for the rows that only the right side has.
 
-use super::ambiguous_names::place_of_unknown;
+use super::ambiguous_names::{place_of_ambiguous_outer, place_of_unknown};
 use super::outer_names::add_aliases;
 use super::using_joins::{name_of, replace_columns, wildcard_without};
 use crate::text::calls::named;
@@ -34,7 +34,8 @@ impl NestedNames {
     pub(crate) fn resolve(mut self, query: &mut Query, plan: &dyn Fn(Query) -> Result<LogicalPlan>) {
         while !self.0.is_empty()
             && let Err(error) = plan(query.clone())
-            && let Some(place) = place_of_unknown(query, &error, plan)
+            && let Some(place) =
+                place_of_unknown(query, &error, plan).or_else(|| place_of_ambiguous_outer(query, &error, plan))
             && let Some(value) = self.0.remove(&place)
         {
             add_aliases(query, &|name| name.span.start == place);
