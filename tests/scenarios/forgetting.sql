@@ -17,6 +17,7 @@ CREATE VIEW highest_id AS SELECT k, MAX(id) AS id FROM c GROUP BY k;
 CREATE VIEW total AS SELECT COUNT(*) AS n, SUM(x) AS total FROM c;
 CREATE VIEW lowest AS SELECT id FROM c ORDER BY x LIMIT 2;
 CREATE VIEW ranked AS SELECT x, RANK() OVER (PARTITION BY k ORDER BY x) AS place FROM t;
+CREATE VIEW winners AS SELECT c.id FROM (SELECT k, RANK() OVER (PARTITION BY k ORDER BY x DESC) AS place FROM t) r JOIN c ON r.k = c.k AND place = 1;
 CREATE MATERIALIZED VIEW served AS SELECT k, SUM(x) AS total FROM t GROUP BY k;
 
 TEST 'the first rows after a jump of the clock';
@@ -81,3 +82,10 @@ INSERT INTO c VALUES (3, 'a', 30);
 INSERT INTO t VALUES ('a', 3);
 ASSERT VIEW lowest IS VALUES (1), (2), (3);
 ASSERT VIEW ranked IS VALUES (1, 1), (2, 2), (3, 1);
+
+TEST 'a new result that equals forgotten ones reaches the next step';
+INSERT INTO t VALUES ('a', 5), ('a', 5);
+ADVANCE TIME BY INTERVAL '30' MINUTE;
+INSERT INTO t VALUES ('a', 5); TICK;
+INSERT INTO c VALUES (1, 'a', 10);
+ASSERT VIEW winners IS VALUES (1);

@@ -76,15 +76,21 @@ impl MultiInputOperator for OfTouchedKeys {
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         let [results, input, held] = std::mem::take(&mut self.arrived);
-        input.iter().try_for_each(|rows| self.intern(INPUT, rows).map(drop))?;
+        let keys_of_input = input.iter().map(|rows| self.intern(INPUT, rows)).collect::<Result<Vec<_>>>()?;
         let touched = self.touched.len();
         let forgotten = self.forgotten_keys(&input, &held)?;
         for changes in results {
             let (keys, weights) = (self.intern(RESULTS, &changes)?, weights(&changes));
-            let passes = |row: &usize| keys[*row] < touched && (weights[*row] > 0 || !forgotten.contains(&keys[*row]));
+            // with renewals, the new results of a forgotten key come from there
+            let is_new = |row: usize| weights[row] > 0 && self.renewals.is_none();
+            let passes = |row: &usize| keys[*row] < touched && (is_new(*row) || !forgotten.contains(&keys[*row]));
             out.push(take_rows(&changes, (0..keys.len()).filter(passes).map(|row| row as u32).collect())?);
         }
         if let Some(renewals) = &mut self.renewals {
+            for (rows, keys) in input.iter().zip(keys_of_input).filter(|_| !forgotten.is_empty()) {
+                let restarted = (0..).zip(keys).filter(|(_, key)| forgotten.contains(key));
+                renewals.emit_anew(&take_rows(rows, restarted.map(|(row, _)| row).collect())?, out)?;
+            }
             renewals.emit(out)?;
         }
         self.touched.drain().map(drop)

@@ -68,6 +68,17 @@ impl Renewals {
         Ok(())
     }
 
+    /// Inserts all results of the input `rows`, whose keys were forgotten in this epoch. They are new even if they equal the old ones.
+    pub(super) fn emit_anew(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
+        let (origins, mut insertions) = (self.origin_of_input.encode(rows)?, EncodedChanges::default());
+        for origin in (0..rows.num_rows()).map(|row| Bytes::from_slice(origins.row(row))) {
+            if let Some(results) = self.touched.remove(&origin).and(self.results.get(&origin)) {
+                results.for_each(|row, weight| insertions.push(&[row], 0, weight));
+            }
+        }
+        self.push(insertions, out)
+    }
+
     /// Ends the epoch: retracts and inserts each result whose origin had input, unless it has changed.
     pub(super) fn emit(&mut self, out: &mut Output) -> Result<()> {
         let mut updates = EncodedChanges::default();
@@ -78,8 +89,12 @@ impl Renewals {
                 updates.push(&[row], 0, weight);
             });
         }
-        let columns = updates.columns(&self.rows, &self.rows.places())?;
-        push_sliced(updates.finish(columns, &self.schema)?, out);
+        self.push(updates, out)
+    }
+
+    fn push(&self, mut changes: EncodedChanges, out: &mut Output) -> Result<()> {
+        let columns = changes.columns(&self.rows, &self.rows.places())?;
+        push_sliced(changes.finish(columns, &self.schema)?, out);
         Ok(())
     }
 
