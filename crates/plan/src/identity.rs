@@ -212,7 +212,12 @@ impl Plan {
                     stages.iter().for_each(|stage| lineage.0.push_str(&computed(&stage.transform)));
                     lineage
                 }
-                (Action::CollectionInput(_) | Action::PreAggregate(_), [input]) => (*input).clone(),
+                (
+                    Action::CollectionInput(_)
+                    | Action::PreAggregate(_)
+                    | Action::MatchRetractions(RetractionMatching::WithinEpoch),
+                    [input],
+                ) => (*input).clone(),
                 (action, inputs) => {
                     let mut text = match action {
                         Action::Source(source) => format!("source {}", source.table),

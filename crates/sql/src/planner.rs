@@ -228,8 +228,6 @@ pub(crate) struct Planner<'a> {
     emits_at_end: bool,
     /// True while a side of a join is lowered, unless that is a join with a table that ends.
     feeds_join: bool,
-    /// True while a shared view is lowered, whose readers are not known yet.
-    is_in_shared_view: bool,
     /// True while lowering the input of an OVER that is partitioned by `window_start`, `window_end` or `window_time`.
     feeds_window_partitions: bool,
     /// Flink's time to live from a hint, while the steps that replace one aggregate are lowered.
@@ -273,7 +271,6 @@ impl<'a> Planner<'a> {
             warnings: Vec::new(),
             emits_at_end: false,
             feeds_join: false,
-            is_in_shared_view: false,
             feeds_window_partitions: false,
             hinted_ttl: None,
         }
@@ -322,8 +319,10 @@ impl<'a> Planner<'a> {
             append_only,
             keeps_first_rows_of,
             feeds_windows: None,
+            skips_renewals: self.demands.skips_renewals(&query.table.name),
         };
         let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
+        self.demand_renewals(&stream, &query.table.name);
         self.window_options = WindowOptions::default();
         self.emits_at_end = false;
         Ok((stream, std::mem::take(&mut self.late)))

@@ -71,8 +71,7 @@ impl Planner<'_> {
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
         let (mut values, times): (Vec<usize>, Vec<usize>) =
             read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
-        let renews =
-            (self.feeds_join || self.is_in_shared_view) && self.demands.is_met(&Demand::Renewals(table.clone()));
+        let renews = !self.window_options.skips_renewals && self.demands.has_renewals_from(&table);
         if !source.positions {
             // matching retractions needs the arrival order within an epoch
             if renews || !times.is_empty() {

@@ -41,9 +41,9 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
-    /// The joins that forget the rows of the keyless change stream with this name. Only the order of its changes tells an update that
-    /// changes no value, and renews its row, from a row that came and went.
-    Renewals(String),
+    /// The steps before the table `written` that forget rows of the keyless change stream `read`. Only the order of its changes tells
+    /// an update that changes no value, and renews its row, from a row that came and went.
+    Renewals { read: String, written: String },
     /// A subplan below a window that must not retract rows when their `state_ttl` expires.
     Windowed(LogicalPlan, WindowInput),
 }
@@ -99,6 +99,24 @@ impl Demands {
             _ => None,
         });
         written.collect()
+    }
+
+    /// The tables that are read and written in each [`Demand::Renewals`].
+    fn renewals(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.met.iter().filter_map(|demand| match demand {
+            Demand::Renewals { read, written } => Some((read.as_str(), written.as_str())),
+            _ => None,
+        })
+    }
+
+    /// True if some query needs renewals from the change stream `name`.
+    pub(super) fn has_renewals_from(&self, name: &str) -> bool {
+        self.renewals().any(|(read, _)| read == name)
+    }
+
+    /// True if other queries need renewals, but none that writes the table `name`.
+    pub(super) fn skips_renewals(&self, name: &str) -> bool {
+        self.renewals().next().is_some() && self.renewals().all(|(_, written)| written != name)
     }
 
     fn highest(&self, demand: impl Fn(Carry) -> Demand) -> Carry {
@@ -221,7 +239,7 @@ impl Planner<'_> {
             (None, Some(_))
                 if self.dialect == Dialect::Flink
                     && self.settings.revision() >= Revision::Third
-                    && (self.keyless_change_streams(stream).is_empty() || !self.has_any_ttl(stream)) =>
+                    && (self.keyless_change_streams(stream.base).is_empty() || !self.has_any_ttl(stream)) =>
             {
                 false
             }
@@ -231,13 +249,13 @@ impl Planner<'_> {
         order.iter().copied().chain(stream.by_position(descending)).collect()
     }
 
-    /// The names of the change streams without a key that `stream` reads.
-    pub(super) fn keyless_change_streams(&self, stream: &Stream) -> Vec<String> {
+    /// The names of the change streams without a key that step `id` reads.
+    pub(super) fn keyless_change_streams(&self, id: StepId) -> Vec<String> {
         let name = |id: StepId| match (&self.steps[id].action, self.steps[id].emit) {
             (Action::Source(source), Emit::Updating) if source.key.is_empty() => Some(source.table.clone()),
             _ => None,
         };
-        self.sources_of(stream.base).into_iter().filter_map(name).collect()
+        self.sources_of(id).into_iter().filter_map(name).collect()
     }
 
     /// The column of `order` that is processing time.

@@ -97,6 +97,17 @@ impl Planner<'_> {
             && self.forgets_after(stream).is_some()
     }
 
+    /// Notes the keyless change streams whose rows a step before `stream` forgets, on their way into the table `written`.
+    pub(super) fn demand_renewals(&mut self, stream: &Stream, written: &str) {
+        if self.settings.revision() < Revision::Third {
+            return;
+        }
+        let forgetting = upstream(&self.steps, stream.base, |step| &step.inputs).filter(|id| self.steps[*id].forgets());
+        for read in Vec::from_iter(forgetting.flat_map(|id| self.keyless_change_streams(id))) {
+            self.demand(Demand::Renewals { read, written: written.to_owned() });
+        }
+    }
+
     /// Warns if `side` of a join comes from a DISTINCT that does not [renew](Planner::renews_joined_rows) its rows there.
     pub(super) fn warn_of_forgotten_keys(&mut self, side: &Stream) {
         let mut before = upstream(&self.steps, side.base, stateless_inputs).map(|id| &self.steps[id]);
@@ -339,8 +350,6 @@ impl Planner<'_> {
         }
         if self.forgets_after(stream).is_none() {
             self.refuse_unbounded(stream.base, what)?;
-        } else if stream.emit == Emit::Updating && self.settings.revision() >= Revision::Third {
-            self.keyless_change_streams(stream).into_iter().for_each(|table| self.demand(Demand::Renewals(table)));
         }
         Ok(stream.base)
     }

@@ -241,10 +241,7 @@ impl Planner<'_> {
         emit_final: bool,
     ) -> Result<Reader> {
         let first = self.steps.len();
-        let outer = std::mem::replace(&mut self.is_in_shared_view, true);
-        let stream = self.lower(plan, emit_final);
-        self.is_in_shared_view = outer;
-        let mut stream = stream?;
+        let mut stream = self.lower(plan, emit_final)?;
         assign_windows(self, &mut stream)?;
         self.materialize(&mut stream)?;
         self.assign_to_view(first, name);
