@@ -35,6 +35,14 @@ pub(crate) fn offered_outer_columns(error: &DataFusionError) -> Vec<&str> {
     paths.filter_map(|path| path.rsplit('.').next()).collect()
 }
 
+/// The outer column `c`, if the error refuses to read `c.name` as one of its fields.
+pub(crate) fn outer_column_of_field(error: &DataFusionError) -> Option<Column> {
+    let DataFusionError::NotImplemented(text) = error.find_root() else { return None };
+    let column =
+        text.lines().next()?.strip_prefix("Nested identifiers are not yet supported for OuterReferenceColumn ")?;
+    Some(Column::from_qualified_name(column))
+}
+
 /// The name before `.*`, if the error says that no table has it.
 pub(crate) fn unknown_qualifier(error: &DataFusionError) -> Option<&str> {
     let DataFusionError::Plan(text) = error.find_root() else { return None };

@@ -63,26 +63,26 @@ fn qualify_unresolved(
     error: &DataFusionError,
     plan: &dyn Fn(Query) -> Result<LogicalPlan>,
 ) -> Result<bool> {
-    let unknown_name = |error: &_| error_texts::unknown_column(error).map(|column| column.name.clone());
-    let (mut names, mut unknown) = (BTreeSet::new(), unknown_name(error));
-    let relations = relation_names(query);
+    let Some(unknown) = error_texts::unknown_column(error) else { return Ok(false) };
+    let (mut names, mut relations) = (BTreeSet::from([unknown.name.clone()]), relation_names(query));
     let planned = loop {
-        if !unknown.is_some_and(|name| names.insert(name)) {
-            return Ok(false);
-        }
         let mut probed = query.clone();
         replace_names(&mut probed, &names, &mut |number, name| {
             Ok(Some(assumed_outer(name, number, relations.iter().map(|table| qualified(table, name)))))
         })?;
-        match plan(probed) {
+        let error = match plan(probed) {
             Ok(planned) => break planned,
-            // the caller repairs that, and plans again
-            Err(error) if error_texts::is_name_clash(&error) => return Err(error),
+            Err(error) => error,
+        };
+        match (error_texts::unknown_column(&error), error_texts::outer_column_of_field(&error)) {
+            (Some(column), _) if names.insert(column.name.clone()) => {}
             // the first name has resolved, and this one does not
-            Err(error) if names.len() > 1 && unknown_name(&error).is_some_and(|name| names.contains(&name)) => {
-                return Err(error);
-            }
-            Err(error) => unknown = unknown_name(&error),
+            (Some(_), _) if names.len() > 1 => return Err(error),
+            // a relation that is not in scope has the name of a column that is
+            (_, Some(column)) if relations.remove(&column.name) => {}
+            // the caller repairs that, and plans again
+            _ if error_texts::is_name_clash(&error) => return Err(error),
+            _ => return Ok(false),
         }
     };
     let mut tables = BTreeMap::new();
