@@ -18,6 +18,7 @@ pub(crate) mod refuse;
 mod relation_names;
 mod row_lists;
 pub(super) mod row_wildcards;
+mod scopes;
 mod shift_defaults;
 pub(super) mod unnest;
 mod using_joins;

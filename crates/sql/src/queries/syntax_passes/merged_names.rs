@@ -2,9 +2,10 @@
 //!
 //! The passes that qualify such a name see no schemas. So a copy of the query is planned, with probes that count the columns of that name.
 
-use super::ambiguous_names::{OuterReference, ambiguous, visit_outer_references};
+use super::ambiguous_names::ambiguous;
 use super::column_names::may_select;
 use super::outer_names::add_aliases;
+use super::scopes::{OuterReference, visit_outer_references};
 use super::using_joins::replace_columns;
 use crate::names::probes::{exceeded_limit, limited, mark_of, marked};
 use crate::text::dialect::normal;
