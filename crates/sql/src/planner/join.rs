@@ -363,7 +363,7 @@ impl Planner<'_> {
         stream.roles = roles;
         stream.hide_positions();
         stream.retention = retention;
-        stream.columns.retain(|column| !matches!(column, Place::Row(row) if hidden_times.contains(row)));
+        stream.hide(hidden_times);
         stream
     }
 

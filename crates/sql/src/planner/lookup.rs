@@ -204,9 +204,9 @@ impl Planner<'_> {
         stream.hide_positions();
         stream.late = std::mem::take(&mut left.late);
         stream.retention = self.inherited_retention(&left);
-        stream.columns.retain(|column| !matches!(column, Place::Row(row) if hidden_times.contains(row)));
+        stream.hide(hidden_times);
         stream.place = place;
-        stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
+        stream.hide(place);
         Ok(stream)
     }
 

@@ -5,7 +5,7 @@
 //! all demands are met.
 
 use super::Planner;
-use super::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
+use super::stream::{Bound, PositionOf, ProjectBuilder, Role, Stream};
 use crate::names::compile::{compile, null_of};
 use crate::names::hints::StateTtl;
 use crate::names::match_recognize::MatchRows;
@@ -397,8 +397,7 @@ impl Stream {
 
     /// Takes the positions out of the query's columns, after a step has given all its columns as such.
     pub(super) fn hide_positions(&mut self) {
-        let positions = self.positions();
-        self.columns.retain(|place| !matches!(place, Place::Row(row) if positions.contains(row)));
+        self.hide(self.positions());
     }
 
     /// Marks the positions of `before`, whose columns come first among its own.

@@ -203,6 +203,11 @@ impl Stream {
         [column].into_iter().chain(unshifted).collect()
     }
 
+    /// Removes these physical columns from the query's output. They stay in the rows as hidden columns.
+    pub(super) fn hide(&mut self, columns: impl IntoIterator<Item = usize>) {
+        columns.into_iter().for_each(|column| self.columns.retain(|place| *place != Place::Row(column)));
+    }
+
     /// Marks the time columns and positions of `before`, whose columns come first among its own. Each row must be one of those of `before`.
     pub(super) fn keep_time(&mut self, before: &Stream) {
         for (role, of_before) in self.roles.iter_mut().zip(&before.roles) {

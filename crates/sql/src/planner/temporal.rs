@@ -144,7 +144,7 @@ impl Planner<'_> {
         self.set_expiry(stream.base, &streams[1]);
         stream.late = std::mem::take(&mut streams[0].late);
         stream.place = place;
-        stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
+        stream.hide(place);
         // columns of the right input that only the condition needs are not columns of the query
         stream.columns.truncate(plans[0].schema().fields().len() + join.right.schema().fields().len());
         // the last write wins in an upsert sink; the join emits by event time across epochs, so that order must hold within one, too
