@@ -16,11 +16,11 @@ use highwater_plan::operator::{MultiInputOperator, Output};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The port of the reduction's output.
+/// Input port: the reduction's output changelog.
 const RESULTS: usize = 0;
-/// The port of the rows as they arrive.
+/// Input port: the upstream rows, before the TTL is applied.
 const INPUT: usize = 1;
-/// The port of the rows as the reduction gets them, with the retractions of forgotten ones.
+/// Input port: the same rows after the TTL is applied, including the retractions of expired ones.
 const HELD: usize = 2;
 
 /// The operator.
@@ -28,7 +28,7 @@ pub struct OfTouchedKeys {
     /// The key columns of each input.
     columns: [Vec<usize>; 3],
     touched: Groups,
-    /// The batches of the open epoch, by port.
+    /// For each input port, the batches that are buffered until the epoch is complete.
     arrived: [Vec<Batch>; 3],
     renewals: Option<Renewals>,
 }
@@ -81,7 +81,7 @@ impl MultiInputOperator for OfTouchedKeys {
         let forgotten = self.forgotten_keys(&input, &held)?;
         for changes in results {
             let (keys, weights) = (self.intern(RESULTS, &changes)?, weights(&changes));
-            // with renewals, the new results of a forgotten key come from there
+            // if there are renewals, `emit_anew` below emits the insertions of an expired key
             let is_new = |row: usize| weights[row] > 0 && self.renewals.is_none();
             let passes = |row: &usize| keys[*row] < touched && (is_new(*row) || !forgotten.contains(&keys[*row]));
             out.push(take_rows(&changes, (0..keys.len()).filter(passes).map(|row| row as u32).collect())?);

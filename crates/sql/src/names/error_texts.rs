@@ -35,7 +35,7 @@ pub(crate) fn offered_outer_columns(error: &DataFusionError) -> Vec<&str> {
     paths.filter_map(|path| path.rsplit('.').next()).collect()
 }
 
-/// The outer column `c`, if the error refuses to read `c.name` as one of its fields.
+/// The column `c` in DataFusion's error that field access (`c.field`) on an outer reference is not supported.
 pub(crate) fn outer_column_of_field(error: &DataFusionError) -> Option<Column> {
     let DataFusionError::NotImplemented(text) = error.find_root() else { return None };
     let column =

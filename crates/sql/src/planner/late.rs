@@ -40,7 +40,7 @@ pub(super) struct WindowOptions {
     pub keeps_first_rows_of: Option<usize>,
     /// Set in the input of windows, if `state_ttl` retracts rows there.
     pub feeds_windows: Option<WindowInput>,
-    /// True if the query does without the [renewals](super::positions::Demand::Renewals) that others need. Shared views never do.
+    /// True if only other queries need [TTL refreshes](super::positions::Demand::Renewals). False in shared views, which serve all readers.
     pub skips_renewals: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Unions whose parts differ in their `state_ttl`, or in the column from which it counts.
 //!
-//! Such a stream has the shortest time to live, and a hidden time that is shifted for the other parts. That serves steps that only let rows
-//! expire. Steps that compare the times of rows need them unshifted, and take the longest time to live.
+//! The union has the shortest TTL, and a hidden column `event time + (own TTL - shortest TTL)`, so each row still expires on time.
+//! Steps that compare timestamps between rows, such as deduplication, use the unshifted event time and the longest TTL.
 
 use super::Planner;
 use super::retention::EXPIRY_COLUMNS;
@@ -118,7 +118,7 @@ impl Stream {
     }
 }
 
-/// The time in a column of `rows`, plus a shift. Without a column, a time that never expires.
+/// Compiles `column + shift` as the timestamp from which the TTL counts. None gives the constant [`Ttl::NEVER`].
 fn expiry_time(rows: &Schema, column_and_shift: Option<(usize, Micros)>) -> Result<Expr> {
     let unique = |(row, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{row}"));
     let numbered = Schema::new(rows.fields().iter().enumerate().map(unique).collect::<Fields>());

@@ -41,8 +41,8 @@ pub(super) enum Demand {
     Written(String, Carry),
     /// The table `written`, from the change stream `read`: [positions that survive updates](super::stable_positions).
     Stable { read: String, written: String },
-    /// The steps before the table `written` that forget rows of the keyless change stream `read`. Only the order of its changes tells
-    /// an update that changes no value, and renews its row, from a row that came and went.
+    /// The query into `written` keeps rows of the keyless changelog `read` under Flink's TTL. It needs their order within an epoch to tell a
+    /// no-op update (-row, +row), which refreshes the TTL, from an insert and its delete (+row, -row).
     Renewals { read: String, written: String },
     /// A subplan below a window that must not retract rows when their `state_ttl` expires.
     Windowed(LogicalPlan, WindowInput),
@@ -249,7 +249,7 @@ impl Planner<'_> {
         order.iter().copied().chain(stream.by_position(descending)).collect()
     }
 
-    /// The names of the change streams without a key that step `id` reads.
+    /// The names of the changelog sources without a PRIMARY KEY upstream of step `id`.
     pub(super) fn keyless_change_streams(&self, id: StepId) -> Vec<String> {
         let name = |id: StepId| match (&self.steps[id].action, self.steps[id].emit) {
             (Action::Source(source), Emit::Updating) if source.key.is_empty() => Some(source.table.clone()),

@@ -138,7 +138,7 @@ impl Planner<'_> {
     }
 }
 
-/// True if PARTITION BY has one of the [`WINDOW_COLUMNS`]. They are matched by name, since a join drops their roles.
+/// True if PARTITION BY has `window_start`, `window_end` or `window_time`. Matched by name: after a join they are plain timestamps.
 fn is_partitioned_by_window(window: &Window) -> bool {
     let mut keys = window.window_expr.iter().flat_map(call_of).flat_map(|call| call.params.partition_by);
     keys.any(|key| bare(&key).is_some_and(|column| WINDOW_COLUMNS.contains(&column.name())))

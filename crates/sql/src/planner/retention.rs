@@ -60,7 +60,7 @@ impl Planner<'_> {
             .filter(|retention| matches!(retention, Retention::For(_)) && !self.settings.revision().is_first())
     }
 
-    /// The time to live by event time for a step that has a single one for all rows of `stream`.
+    /// The maximum `state_ttl` over the rows of `stream`, for a step that cannot track it per row.
     pub(super) fn longest_ttl(&self, stream: &Stream) -> Option<Micros> {
         match self.inherited_retention(stream).and(stream.longest_retention()) {
             Some(Retention::For(keep)) => Some(keep),
@@ -97,7 +97,7 @@ impl Planner<'_> {
             && self.forgets_after(stream).is_some()
     }
 
-    /// Notes the keyless change streams whose rows a step before `stream` forgets, on their way into the table `written`.
+    /// Records a [`Demand::Renewals`] for each keyless changelog that feeds a step with Flink's TTL upstream of `stream`.
     pub(super) fn demand_renewals(&mut self, stream: &Stream, written: &str) {
         if self.settings.revision() < Revision::Third {
             return;

@@ -152,7 +152,7 @@ pub(super) enum Role {
     Time,
     /// A hidden time from which the row's time to live counts, as in a union of rows whose event times differ.
     Expiry,
-    /// The `Expiry` column beside it, shifted for [a union of different times to live](super::mixed_ttls).
+    /// In [a union of different TTLs](super::mixed_ttls): `event time + (own TTL - shortest TTL)`. `longest` is the maximum over its inputs.
     ShiftedExpiry {
         longest: Retention,
     },

@@ -43,7 +43,7 @@ pub(super) fn plan_by_nearest_scope(
     let _ = walk_mut(&mut probed, &mut DistinctOnAsSort);
     // the probe fails where two outer references have to be equal; then the name cannot be checked
     let shadowed = shadowed(&plan(probed).map_err(|_| ambiguous(&first))?)?;
-    // the first place of a name decides
+    // a probe can occur in several plan nodes; the first occurrence wins
     let tables = BTreeMap::from_iter(shadowed.into_iter().rev().filter_map(|found| Some((found.number?, found.table))));
     if tables.is_empty() {
         return Ok(planned);
@@ -54,7 +54,7 @@ pub(super) fn plan_by_nearest_scope(
 
 /// Qualifies the outer references that DataFusion calls unknown, as in `error`. False if there is none.
 ///
-/// It misses a column that USING or NATURAL has merged, and one on the left of a LATERAL if the enclosing query has the same name.
+/// DataFusion cannot bind a USING or NATURAL join key, nor a column left of a LATERAL whose name the enclosing query has, too.
 fn qualify_unresolved(
     query: &mut Query,
     error: &DataFusionError,
@@ -73,11 +73,11 @@ fn qualify_unresolved(
         };
         match (error_texts::unknown_column(&error), error_texts::outer_column_of_field(&error)) {
             (Some(column), _) if names.insert(column.name.clone()) => {}
-            // the first name has resolved, and this one does not
+            // the original name is valid, so report the one that is really unknown
             (Some(_), _) if names.len() > 1 => return Err(error),
-            // a relation that is not in scope has the name of a column that is
+            // the candidate `t.name` was bound as a field of an outer column `t`: retry without it
             (_, Some(column)) if relations.remove(&column.name) => {}
-            // the caller repairs that, and plans again
+            // `plan_with_repairs` renames duplicate output columns, and retries
             _ if error_texts::is_name_clash(&error) => return Err(error),
             _ => return Ok(false),
         }
@@ -91,7 +91,7 @@ fn qualify_unresolved(
     Ok(!tables.is_empty())
 }
 
-/// Qualifies the `names` whose numbers are in `tables`. One without a table is ambiguous.
+/// Rewrites each probed `name` to `table.name`. `tables` maps probe numbers to qualifiers; None fails as an ambiguous reference.
 fn qualify(query: &mut Query, names: &BTreeSet<String>, tables: &BTreeMap<usize, Option<String>>) -> Result<()> {
     replace_names(query, names, &mut |number, name| {
         let Some(table) = tables.get(&number) else { return Ok(None) };
@@ -148,7 +148,7 @@ pub(super) fn place_of_unknown(
     Some(rephrase::known_span(&plan(probed).err()?)?.start)
 }
 
-/// The place of the name that `error` calls ambiguous, if the tables of its own query do not have it.
+/// The source location of the ambiguous name in `error`, if it is an outer reference.
 pub(super) fn place_of_ambiguous_outer(
     query: &Query,
     error: &DataFusionError,

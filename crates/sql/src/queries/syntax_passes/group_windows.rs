@@ -37,7 +37,7 @@ pub(super) fn all_rows(from: Vec<TableWithJoins>) -> Box<Query> {
     let Ok(Some(Statement::Query(mut rows))) = template else { unreachable!("the template is a query") };
     if let SetExpr::Select(select) = rows.body.as_mut() {
         select.from = from;
-        // places in the template mean nothing in the user's text
+        // clear the template's spans, or errors would point to line 1 of the user's file
         select.select_token = AttachedToken::empty();
         select.projection = vec![SelectItem::Wildcard(Default::default())];
     }

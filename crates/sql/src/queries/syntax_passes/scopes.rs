@@ -1,4 +1,4 @@
-//! Finds the scope in which SQL resolves each outer reference of a plan. DataFusion may have chosen another.
+//! Name resolution for outer references: finds the innermost scope that has each name, to check DataFusion's binding against.
 
 use crate::queries::plan_passes::sees_left_side;
 use arrow::datatypes::Field;
