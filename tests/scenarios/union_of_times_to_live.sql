@@ -1,4 +1,4 @@
--- A step with a single time to live takes the longest one of a union.
+-- A step with a single time to live takes the longest one of a union. Deduplication has one for each key.
 
 CREATE TABLE brief (k INT, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'state.ttl' = '1 min');
 CREATE TABLE lasting (k INT, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'state.ttl' = '1 h');
@@ -14,6 +14,9 @@ CREATE TABLE totals (n INT, total BIGINT) WITH ('connector' = 'print');
 INSERT INTO totals SELECT n, sum(n) OVER (PARTITION BY k ORDER BY ts) FROM events WHERE k = 1 EMIT ON WINDOW CLOSE;
 CREATE TABLE keys (k INT) WITH ('connector' = 'file', 'path' = 'keys/', 'format' = 'json');
 INSERT INTO keys SELECT DISTINCT k FROM events;
+CREATE TABLE kept (k INT, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
+CREATE TABLE some_kept (k INT) WITH ('connector' = 'file', 'path' = 'some_kept/', 'format' = 'json');
+INSERT INTO some_kept SELECT k FROM brief UNION SELECT k + n FROM kept WHERE n > 0;
 
 TEST 'rows count beyond the shorter time, and not beyond the longer one';
 INSERT INTO lasting VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'), (1, 2, TIMESTAMP '2026-01-01 10:10:00'), (8, 9, TIMESTAMP '2026-01-01 10:30:00');
@@ -29,9 +32,19 @@ ASSERT VIEW windows IS VALUES (1, 1);
 ASSERT VIEW least IS VALUES (1);
 ASSERT TABLE totals IS VALUES (1, 1), (2, 3), (4, 4);
 
-TEST 'a key in both parts is a duplicate until the longer time is over';
+TEST 'a key in both parts has the time to live of its first row';
 INSERT INTO brief VALUES (7, 0, TIMESTAMP '2026-01-01 10:00:00'); TICK;
-INSERT INTO lasting VALUES (7, 0, TIMESTAMP '2026-01-01 10:00:01'), (7, 0, TIMESTAMP '2026-01-01 10:59:00');
+INSERT INTO lasting VALUES (7, 0, TIMESTAMP '2026-01-01 10:00:01');
 ASSERT TABLE keys IS VALUES (7);
+INSERT INTO lasting VALUES (7, 0, TIMESTAMP '2026-01-01 10:02:00'); TICK;
 INSERT INTO brief VALUES (7, 0, TIMESTAMP '2026-01-01 11:01:00');
 ASSERT TABLE keys IS VALUES (7), (7);
+INSERT INTO brief VALUES (7, 0, TIMESTAMP '2026-01-01 11:03:00');
+ASSERT TABLE keys IS VALUES (7), (7), (7);
+
+TEST 'a part without a time to live keeps only its own keys';
+INSERT INTO brief VALUES (1, 0, TIMESTAMP '2026-01-01 10:00:00'), (2, 0, TIMESTAMP '2026-01-01 10:00:00'); TICK;
+INSERT INTO kept VALUES (0, 1, TIMESTAMP '2026-01-01 10:00:30'), (0, 2, TIMESTAMP '2026-01-01 10:05:00');
+ASSERT TABLE some_kept IS VALUES (1), (2), (2);
+INSERT INTO brief VALUES (1, 0, TIMESTAMP '2026-01-01 12:00:00'), (2, 0, TIMESTAMP '2026-01-01 12:00:00');
+ASSERT TABLE some_kept IS VALUES (1), (2), (2), (1);

@@ -17,11 +17,13 @@ pub struct EarliestStep {
     pub time: Option<usize>,
     /// `state_ttl`: a key expires this long after the event time of its first row. Mutually exclusive with `time`.
     pub ttl: Option<Ttl>,
+    /// The event-time column, if the column of `ttl` is shifted to give each row a time to live of its own.
+    pub unshifted_time: Option<usize>,
 }
 
 impl EarliestStep {
     /// A step for rows that come in order, and whose keys do not expire by event time.
     pub fn new(keys: Vec<usize>, order: Vec<SortColumn>, limit: usize) -> Self {
-        EarliestStep { keys, order, limit, time: None, ttl: None }
+        EarliestStep { keys, order, limit, time: None, ttl: None, unshifted_time: None }
     }
 }

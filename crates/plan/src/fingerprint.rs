@@ -122,7 +122,7 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
             writeln!(out, "  keyed {} {keys} {order:?} {arguments:?}", blake3::Hash::from(function.digest))
         }
         Action::Earliest(earliest) => {
-            let EarliestStep { keys, order, limit, time, ttl } = earliest.as_ref();
+            let EarliestStep { keys, order, limit, time, ttl, unshifted_time: _ } = earliest.as_ref();
             ttl.iter().try_for_each(|ttl| writeln!(out, "  expires by {}", ttl.time))?;
             let domain = if time.is_some() { "event" } else { "processing" };
             operator_named(&format!("the first {limit} rows by {domain} time, by {keys:?} {order:?}"), out)

@@ -57,7 +57,7 @@ impl Earliest {
             keys: Groups::new(keys)?,
             emitted: Vec::new(),
             limit: spec.limit as u64,
-            expiry: spec.ttl.map(KeyExpiry::new),
+            expiry: spec.ttl.map(|ttl| KeyExpiry::new(ttl, spec.unshifted_time)),
             late_rows: 0,
             unsaved: None,
         })
@@ -100,12 +100,12 @@ impl Earliest {
 
     /// Emits those of the sorted `rows` that are among the first of their keys.
     fn emit(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
-        let times = self.expiry.as_ref().map(|expiry| event_times(rows.column(expiry.ttl.time))).transpose()?;
+        let times = self.expiry.as_ref().map(|expiry| expiry.times_of(rows)).transpose()?;
         let (mut kept, mut keys, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         for (row, key) in self.intern(&columns_of(rows, &self.key_columns), rows.num_rows())?.into_iter().enumerate() {
             let emitted = &mut self.emitted[key];
-            if let (Some(expiry), Some(times)) = (&mut self.expiry, &times)
-                && expiry.restart(key, times[row])
+            if let (Some(expiry), Some([times, starts])) = (&mut self.expiry, &times)
+                && expiry.restart(key, times[row], starts[row])
             {
                 *emitted = 0;
             }

@@ -42,9 +42,10 @@ impl Planner<'_> {
 
     /// As [`Planner::earliest`], with keys that expire by the `state_ttl` of `stream`.
     pub(super) fn deduplicate(&mut self, stream: Stream, name: String, spec: EarliestStep) -> Result<Stream> {
-        let stream = stream.with_single_ttl();
+        let stream = stream.for_deduplication();
         let ttl = self.required_ttl(&stream, "a deduplication")?;
-        Ok(self.earliest(stream, name, EarliestStep { ttl, ..spec }))
+        let unshifted_time = stream.expiry_columns().get(1).copied();
+        Ok(self.earliest(stream, name, EarliestStep { ttl, unshifted_time, ..spec }))
     }
 
     /// The first row of each key in an `order` that begins with event time.
@@ -55,7 +56,7 @@ impl Planner<'_> {
         keys: Vec<usize>,
         order: Vec<SortColumn>,
     ) -> Result<Stream> {
-        let stream = stream.with_single_ttl();
+        let stream = stream.for_deduplication();
         if self.settings.revision() >= Revision::Third && Planner::ttl(&stream).is_none() {
             let time = Some(order[0].column);
             return Ok(self.earliest(stream, name, EarliestStep { time, ..EarliestStep::new(keys, order, 1) }));

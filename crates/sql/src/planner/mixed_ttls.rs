@@ -1,7 +1,7 @@
 //! Unions whose parts differ in their `state_ttl`, or in the column from which it counts.
 //!
 //! The union has the shortest TTL, and a hidden column `event time + (own TTL - shortest TTL)`, so each row still expires on time.
-//! Steps that compare timestamps between rows, such as deduplication, use the unshifted event time and the longest TTL.
+//! Deduplication also reads the unshifted event time. Steps that cannot keep a TTL for each row, such as windows, take the longest.
 
 use super::Planner;
 use super::retention::EXPIRY_COLUMNS;
@@ -15,7 +15,8 @@ use datafusion_expr::{Expr as Logical, cast, lit};
 use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, StepId, Ttl, event_time_type};
+use highwater_plan::{Action, Emit, Stage, Step, StepId, Transform, Ttl, event_time_type};
+use std::slice;
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -47,17 +48,43 @@ impl Planner<'_> {
         self.union_with_expiry_columns(streams, &schema, least)
     }
 
+    /// True if the rows of step `id` come from a table with a watermark.
+    fn has_watermark(&self, id: StepId) -> bool {
+        let is_timed = |id: StepId| matches!(&self.steps[id].action, Action::Source(source) if source.time.is_some());
+        self.sources_of(id).into_iter().any(is_timed)
+    }
+
     /// The roles of the hidden times of a union of `streams`. Tables without a watermark do not count: their rows never expire in any step.
     fn expiry_roles(&self, streams: &[Stream], least: Micros) -> Vec<Role> {
-        let has_watermark =
-            |id: StepId| matches!(&self.steps[id].action, Action::Source(source) if source.time.is_some());
-        let mut timed = streams.iter().filter(|stream| self.sources_of(stream.base).into_iter().any(has_watermark));
+        let mut timed = streams.iter().filter(|stream| self.has_watermark(stream.base));
+        let lacks_times = timed.clone().any(|stream| stream.unshifted_time().is_none() || stream.lacks_times());
         match timed.try_fold(least, |longest, stream| Some(longest.max(self.longest_ttl(stream)?))) {
             Some(longest) if longest == least => vec![Role::Expiry],
             longest => {
-                vec![Role::ShiftedExpiry { longest: longest.map_or(Retention::Forever, Retention::For) }, Role::Expiry]
+                let longest = longest.map_or(Retention::Forever, Retention::For);
+                vec![Role::ShiftedExpiry { longest, lacks_times }, Role::Expiry]
             }
         }
+    }
+
+    /// Passes the event time of an append-only source through the pending filters and projections of `stream`, which have dropped it.
+    fn restore_event_time(&self, stream: &mut Stream) {
+        let Step { action: Action::Source(source), emit: Emit::Append, schema, .. } = &self.steps[stream.base] else {
+            return;
+        };
+        let is_plain = stream.stages.iter().all(|stage| stage.transform.never_repeats_rows());
+        let Some(time) = source.time.as_ref().filter(|_| is_plain && stream.unshifted_time().is_none()) else { return };
+        let (field, mut column) = (&schema.fields()[time.column], time.column);
+        let is_filter = |stage: &&mut Stage| matches!(stage.transform, Transform::Filter(_));
+        for stage in stream.stages.iter_mut().skip_while(is_filter) {
+            if let Transform::Project(values) = &mut stage.transform {
+                values.push(Expr::column(field.name(), column));
+                column = values.len() - 1;
+            }
+            stage.schema = Arc::new(Schema::new([&stage.schema.fields()[..], slice::from_ref(field)].concat()));
+            stream.rows = Arc::clone(&stage.schema);
+        }
+        stream.roles.resize(stream.rows.fields().len(), Role::Time);
     }
 
     /// The union of `streams` with its hidden times. `least` is the shortest time to live.
@@ -67,12 +94,13 @@ impl Planner<'_> {
         schema: &Schema,
         least: Micros,
     ) -> Result<Stream> {
+        streams.iter_mut().for_each(|stream| self.restore_event_time(stream));
         let roles = self.expiry_roles(&streams, least);
         let hidden = &EXPIRY_COLUMNS.map(|name| Arc::new(Field::new(name, event_time_type(), false)))[..roles.len()];
         for stream in &mut streams {
             assign_windows(self, stream)?;
             let shifted = Planner::ttl(stream).map(|ttl| (ttl.time, ttl.keep - least));
-            let unshifted = stream.expiry_columns().pop().map(|time| (time, 0));
+            let unshifted = stream.unshifted_time().map(|time| (time, 0));
             let mut builder = ProjectBuilder::of_all(stream);
             for (field, time) in hidden.iter().zip([shifted, unshifted]) {
                 let column = builder.add(expiry_time(&stream.rows, time)?, Arc::clone(field), Role::None);
@@ -103,9 +131,24 @@ impl Stream {
     /// The longest retention that any of its rows has.
     pub(super) fn longest_retention(&self) -> Option<Retention> {
         match self.expiry_column().map(|column| self.roles[column]) {
-            Some(Role::ShiftedExpiry { longest }) => Some(longest),
+            Some(Role::ShiftedExpiry { longest, .. }) => Some(longest),
             _ => self.retention,
         }
+    }
+
+    /// The event-time column of a part of a union. Without a time to live only deduplication reads it, which takes no changes.
+    fn unshifted_time(&self) -> Option<usize> {
+        let event_time = (0..self.roles.len()).find(|column| self.is_event_time(*column));
+        self.expiry_columns().pop().or(event_time.filter(|_| self.emit != Emit::Updating))
+    }
+
+    fn lacks_times(&self) -> bool {
+        self.roles.iter().any(|role| matches!(role, Role::ShiftedExpiry { lacks_times: true, .. }))
+    }
+
+    /// Keeps all rows if some lack their event time: whether their keys have expired would depend on the size of epochs.
+    pub(super) fn for_deduplication(self) -> Self {
+        if self.lacks_times() { self.with_single_ttl() } else { self }
     }
 
     /// Gives all rows the longest retention, counted from their event time if they have one.

@@ -32,11 +32,12 @@ impl Planner<'_> {
 
     /// Numbers the append-only rows of `stream`, whose column `schema` has, and fails at the second.
     fn refuse_second_row(&mut self, stream: Stream, schema: &DFSchema) -> Result<Stream> {
-        let mut stream = stream.with_single_ttl();
+        let mut stream = stream.for_deduplication();
         assign_windows(self, &mut stream)?;
         stream.compact();
         self.materialize(&mut stream)?;
-        let by_time = stream.expiry_column().map(|column| SortColumn { column, descending: false, nulls_first: false });
+        let by_time =
+            stream.expiry_columns().pop().map(|column| SortColumn { column, descending: false, nulls_first: false });
         let spec = EarliestStep::new(Vec::new(), Vec::from_iter(by_time), 2);
         let mut numbered = self.deduplicate(stream, "only row of a subquery".to_owned(), spec)?;
         let number = DFSchema::try_from(Schema::new(vec![Field::new(NUMBER, DataType::UInt64, false)]));

@@ -155,6 +155,8 @@ pub(super) enum Role {
     /// In [a union of different TTLs](super::mixed_ttls): `event time + (own TTL - shortest TTL)`. `longest` is the maximum over its inputs.
     ShiftedExpiry {
         longest: Retention,
+        /// True if an input without a TTL has dropped its event time, so that its unshifted time is unknown.
+        lacks_times: bool,
     },
     /// The time at which the row's epoch began, where no watermark covers it.
     Clock,
