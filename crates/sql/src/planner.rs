@@ -200,6 +200,8 @@ pub(crate) struct Planner<'a> {
     collection_inputs: HashMap<(StepId, CollectionInputStep, Micros), StepId>,
     /// For unions whose parts have different times to live: the parts that have none.
     parts_without_ttl: HashMap<StepId, Vec<StepId>>,
+    /// The unions of rows with a `state_ttl` and rows that have a watermark but never expire.
+    partly_expiring_unions: Vec<StepId>,
     /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
     rounds: Vec<(String, Stream)>,
     /// The window options of the query that is being lowered.
@@ -257,6 +259,7 @@ impl<'a> Planner<'a> {
             lowered: HashMap::new(),
             collection_inputs: HashMap::new(),
             parts_without_ttl: HashMap::new(),
+            partly_expiring_unions: Vec::new(),
             rounds: Vec::new(),
             window_options: WindowOptions::default(),
             late: Vec::new(),
@@ -364,7 +367,7 @@ impl<'a> Planner<'a> {
     pub fn finish(mut self) -> Plan {
         self.apply_expression_errors();
         self.begin_joined_aggregates_with_results();
-        let warnings = [self.steps_beyond_state_ttl(), self.warnings].concat();
+        let warnings = [self.steps_beyond_state_ttl(), self.steps_beyond_ttl_of_union(), self.warnings].concat();
         Plan { settings: self.settings.clone(), steps: self.steps, notes: Vec::new(), warnings, view_planner: None }
     }
 

@@ -15,7 +15,10 @@ use datafusion_expr::{Expr as Logical, cast, lit};
 use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, Emit, Stage, Step, StepId, Transform, Ttl, event_time_type};
+use highwater_plan::{
+    Action, Emit, Grouping, Input, JoinScope, Past, PresentEpochs, Stage, Step, StepId, Transform, Ttl,
+    event_time_type, stateless_inputs, unbounded_source, upstream,
+};
 use std::slice;
 use std::sync::Arc;
 
@@ -114,6 +117,9 @@ impl Planner<'_> {
             streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
         let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
         self.parts_without_ttl.insert(union.base, without_ttl);
+        if matches!(roles[0], Role::ShiftedExpiry { longest: Retention::Forever, .. }) {
+            self.partly_expiring_unions.push(union.base);
+        }
         union.roles[width..][..roles.len()].copy_from_slice(&roles);
         union.columns.truncate(width);
         union.retention = Some(Retention::For(least));
@@ -122,8 +128,26 @@ impl Planner<'_> {
 
     /// The steps whose rows reach step `id` through a union, and have no time to live where those of its other parts have one.
     pub(super) fn parts_without_ttl(&self, id: StepId) -> Vec<StepId> {
-        let before = highwater_plan::upstream(&self.steps, id, highwater_plan::stateless_inputs);
+        let before = upstream(&self.steps, id, stateless_inputs);
         before.filter_map(|id| self.parts_without_ttl.get(&id)).flatten().copied().collect()
+    }
+
+    /// A warning for each step that has no time to live because it takes the longest of a union, and one part has none.
+    pub(super) fn steps_beyond_ttl_of_union(&self) -> Vec<String> {
+        let reads_union = |input: &Input| {
+            let mut before = upstream(&self.steps, input.from, |step| {
+                if step.retracts_expired_rows() || step.row_ttl().is_some() { &[] } else { &step.inputs }
+            });
+            before.any(|id| self.partly_expiring_unions.contains(&id) && unbounded_source(&self.steps, id).is_some())
+        };
+        let warning = |step: &Step| {
+            format!(
+                "no time to live bounds step \"{}\": it takes the longest of the UNION before it, and one part has none. Give the \
+                 table of that part a 'state.ttl'",
+                step.name
+            )
+        };
+        self.steps.iter().filter(|step| input_kept_for_ever(step).is_some_and(reads_union)).map(warning).collect()
     }
 }
 
@@ -159,6 +183,19 @@ impl Stream {
         dropped.into_iter().for_each(|column| self.roles[column] = Role::None);
         self
     }
+}
+
+/// The input from which `step` keeps state that a `state_ttl` would bound, if it has no time to live.
+fn input_kept_for_ever(step: &Step) -> Option<&Input> {
+    let is_kept = match &step.action {
+        Action::Aggregate(spec) => spec.grouping == Grouping::Updating,
+        Action::CollectionInput(spec) => spec.presence == PresentEpochs::Before && spec.ttl.is_none(),
+        Action::OverTime(spec) => matches!(spec.past, Past::Rows(1..) | Past::All),
+        Action::Match(spec) => spec.within.is_none(),
+        Action::Join(spec) => matches!(spec.scope, JoinScope::AsOf(_)),
+        action => matches!(action, Action::Top(_) | Action::Earliest(_) | Action::Keyed(_)),
+    };
+    step.inputs.last().filter(|_| is_kept && step.expiry.is_none())
 }
 
 /// Compiles `column + shift` as the timestamp from which the TTL counts. None gives the constant [`Ttl::NEVER`].
