@@ -333,23 +333,33 @@ fn changes_without_a_key_retract_the_oldest_equal_row_if_there_is_one() {
             if let Some(oldest) = present.iter().position(|row| *row == (id, n)) {
                 present.remove(oldest);
             }
-            lines += &format!("{{\"op\":\"d\",\"before\":{{\"id\":{id},\"n\":{n}}}}}\n");
+            let row = format!("{{\"id\":{id},\"n\":{n}}}");
+            if rng.random_bool(0.3) {
+                present.push((id, n));
+                lines += &format!("{{\"op\":\"u\",\"before\":{row},\"after\":{row}}}\n");
+            } else {
+                lines += &format!("{{\"op\":\"d\",\"before\":{row}}}\n");
+            }
         }
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("changes.jsonl"), lines).unwrap();
         let (last, first): (BTreeMap<i64, i64>, BTreeMap<i64, i64>) =
             (present.iter().copied().collect(), present.iter().copied().rev().collect());
+        let ties = "id, n FROM t QUALIFY row_number() OVER (PARTITION BY id ORDER BY n / 4) = 1";
         for (setting, query, expected) in [
+            ("'dialect' = 'flink'; SET 'table.exec.state.ttl' = '1 h'", ties, &first),
+            ("'dialect' = 'flink'; SET 'state_ttl' = '1 h'", &ties.replace("FROM t", "FROM timed"), &first),
             ("'dialect' = 'highwater'", "* FROM t", &last),
             ("'state_memory' = '0'", "* FROM t", &last),
             ("'dialect' = 'flink'", "id, first_value(n) FROM t GROUP BY id", &first),
-            ("'dialect' = 'flink'", "* FROM t QUALIFY row_number() OVER (PARTITION BY id ORDER BY n / 4) = 1", &first),
+            ("'dialect' = 'flink'", ties, &first),
             ("'table.exec.state.ttl' = '1 h'", "* FROM t", &last),
             ("'dialect' = 'flink'", "id, last_value(n) FROM t GROUP BY id", &last),
         ] {
             let text = format!(
                 "SET 'tick' = '{} rows'; SET {setting};
                  CREATE TABLE t (id BIGINT, n BIGINT) WITH ('connector' = 'file', 'path' = '{}/changes.jsonl', 'format' = 'debezium-json');
+                 CREATE TABLE timed (ts AS to_timestamp_millis(n), WATERMARK FOR ts AS ts) LIKE t;
                  CREATE TABLE out (id BIGINT, step BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
                  INSERT INTO out SELECT {query};",
                 [3, 20, 1000].choose(rng).unwrap(),

@@ -272,6 +272,54 @@ fn state_is_freed_in_memory_and_in_checkpoints() {
     }
 }
 
+/// As [`tables`], but the changes of `c` have no key.
+fn keyless_tables() -> String {
+    tables("").replace(", PRIMARY KEY (id) NOT ENFORCED", "")
+}
+
+#[test]
+fn positions_of_keyless_changes_are_freed() {
+    for setting in ["state_ttl", "table.exec.state.ttl"] {
+        for from in ["c", "c LEFT JOIN a USING (k)", "(SELECT * FROM c UNION ALL SELECT * FROM a) AS c"] {
+            let query =
+                format!("SELECT c.id FROM {from} QUALIFY row_number() OVER (PARTITION BY c.k ORDER BY c.v) = 1");
+            let plan =
+                plan(&format!("SET 'dialect' = 'flink'; SET '{setting}' = '8 s'; {} {query};", keyless_tables()))
+                    .unwrap();
+            assert_eq!(plan.warnings, [""; 0]);
+            for (id, step) in plan.steps.iter().enumerate() {
+                if step.forgets() || (step.has_state() && matches!(step.action, Action::MatchRetractions(_))) {
+                    check_freed(&plan, id, false);
+                }
+            }
+        }
+    }
+    let recent = "SET 'table.exec.state.ttl' = '1 h'; SELECT k, max(v) FROM c WHERE ts < now() GROUP BY k;";
+    assert!(
+        plan(&(keyless_tables() + recent)).unwrap().warnings.concat().contains("bounds step \"present rows of c\"")
+    );
+}
+
+#[test]
+fn a_part_of_a_union_that_leaves_a_step_unbounded_is_warned_of() {
+    let union = "CREATE VIEW u AS SELECT /*+ STATE_TTL('a' = '1 h') */ * FROM a UNION ALL SELECT * FROM b;";
+    let windows = "SELECT k, sum(v) AS n FROM tumble(u, ts, INTERVAL '1' MINUTE) GROUP BY k, window_start, window_end";
+    for (query, warnings) in [
+        (windows, 0),
+        ("SELECT max(n) FROM (SELECT k, count(*) AS n FROM u GROUP BY k)", 0),
+        (&format!("SELECT k, sum(n) FROM ({windows}) GROUP BY k"), 1),
+        ("SELECT lag(v) OVER (PARTITION BY k ORDER BY ts) FROM u EMIT ON WINDOW CLOSE", 1),
+        ("SELECT u.v FROM a ASOF JOIN u MATCH_CONDITION (a.ts >= u.ts) ON a.k = u.k", 1),
+        (
+            "SELECT y FROM u MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES q.v AS y PATTERN (p q) DEFINE q AS q.v < p.v)",
+            1,
+        ),
+    ] {
+        let said = plan(&format!("{} {union} {query};", tables(""))).unwrap().warnings.concat();
+        assert_eq!(said.matches("the longest of the UNION").count(), warnings, "{query}: {said}");
+    }
+}
+
 #[test]
 fn sums_drop_keys_whose_rows_are_all_retracted() {
     let plan = plan(&format!("{} SELECT k, count(*), sum(v) FROM c GROUP BY k;", tables(""))).unwrap();

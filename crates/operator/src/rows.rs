@@ -11,6 +11,7 @@ pub(crate) mod ranked_rows;
 pub(crate) mod row_log;
 pub mod row_store;
 pub mod segments;
+pub(crate) mod stamped;
 pub(crate) mod timeline;
 pub mod waiting;
 

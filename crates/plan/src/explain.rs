@@ -3,8 +3,8 @@
 use crate::{
     Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinScope, JoinStep,
     KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position, PresentEpochs, Ranking,
-    ReduceStep, Reduction, Route, SinkStep, SortColumn, Stage, Step, StepId, Tick, TimeBounds, Transform, Ttl,
-    describe_sessions, describe_windows, unbounded_source,
+    ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage, Step, StepId, Tick, TimeBounds,
+    Transform, Ttl, describe_sessions, describe_windows, unbounded_source,
 };
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
@@ -178,6 +178,9 @@ impl Plan {
             Action::EmitAtEnd | Action::Consolidate => Vec::new(),
             Action::EmitOnClose(_) => vec!["rows that are there when their window closes".into()],
             Action::OfTouchedKeys => vec!["changes of keys that had input in the epoch, not of forgotten ones".into()],
+            Action::MatchRetractions(RetractionMatching::Deferred) => {
+                vec!["left to the steps that keep the rows".into()]
+            }
             Action::MatchRetractions(_) => vec!["a retraction takes the oldest row with its values".into()],
             Action::Round => vec!["the rows of the round before".into()],
             Action::Recurse { distinct: true, .. } => {

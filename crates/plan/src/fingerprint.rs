@@ -5,7 +5,7 @@
 
 use crate::{
     Action, Aggregation, CollectionInputStep, EarliestStep, ExpressionErrors, KeyedStep, NetChangesStep, OverTimeStep,
-    Past, Plan, ReduceStep, Reduction, Settings, Stage, Step, TopStep, Transform, Ttl,
+    Past, Plan, ReduceStep, Reduction, RetractionMatching, Settings, Stage, Step, TopStep, Transform, Ttl,
 };
 use highwater_connector::Gives;
 use std::fmt::{self, Write};
@@ -107,6 +107,9 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::EmitOnClose(windows) => writeln!(out, "  closing {windows:?}"),
         Action::Consolidate => writeln!(out, "  consolidate"),
         Action::OfTouchedKeys => writeln!(out, "  of touched keys"),
+        Action::MatchRetractions(RetractionMatching::UntilExpired(ttl)) => {
+            writeln!(out, "  match retractions within {} of {}", ttl.admit, ttl.time)
+        }
         Action::MatchRetractions(_) => writeln!(out, "  match retractions"),
         Action::Round => writeln!(out, "  round"),
         Action::Recurse { round, distinct } => writeln!(out, "  recurse {round} distinct {distinct}"),

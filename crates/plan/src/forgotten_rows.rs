@@ -4,7 +4,7 @@
 //! must tolerate the retraction of a row that they never had.
 
 use crate::copies::readers;
-use crate::{Action, Emit, Expiry, Grouping, JoinKind, JoinScope, Plan, Step, StepId, upstream};
+use crate::{Action, Emit, Expiry, Grouping, JoinKind, JoinScope, Plan, RetractionMatching, Step, StepId, upstream};
 use std::collections::BTreeSet;
 
 /// A join's policy for the retraction of an input row whose state has expired.
@@ -83,6 +83,30 @@ impl Plan {
 pub fn forgetting_joins(steps: &[Step], id: StepId) -> impl Iterator<Item = StepId> {
     let before = upstream(steps, id, |step| if passes_changes_on(step) { &step.inputs } else { &[] });
     before.filter(|join| forgets_changing_rows(steps, *join))
+}
+
+/// True if step `id` never retracts a row in the epoch in which it has added it.
+pub fn retracts_only_older_rows(steps: &[Step], id: StepId) -> bool {
+    let keeps_order = |action: &Action| {
+        matches!(
+            action,
+            Action::Transform(_)
+                | Action::Union
+                | Action::PreAggregate(_)
+                | Action::KeptResults(_)
+                | Action::ProcessingTime
+                | Action::Lookup(_)
+        )
+    };
+    let mut before = upstream(steps, id, |step| if keeps_order(&step.action) { &step.inputs } else { &[] });
+    before.all(|id| match &steps[id].action {
+        action if keeps_order(action) => true,
+        Action::Upsert { every, .. } => !every,
+        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys => true,
+        Action::MatchRetractions(matching) => *matching != RetractionMatching::Deferred,
+        Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
+        _ => steps[id].emit != Emit::Updating,
+    })
 }
 
 /// True for a join with a time to live on an updating input, or on the side opposite an updating preserved input.

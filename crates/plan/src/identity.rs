@@ -215,7 +215,7 @@ impl Plan {
                 (
                     Action::CollectionInput(_)
                     | Action::PreAggregate(_)
-                    | Action::MatchRetractions(RetractionMatching::WithinEpoch),
+                    | Action::MatchRetractions(RetractionMatching::WithinEpoch | RetractionMatching::Deferred),
                     [input],
                 ) => (*input).clone(),
                 (action, inputs) => {
@@ -237,7 +237,7 @@ impl Plan {
 pub(crate) fn has_state(action: &Action) -> bool {
     match action {
         Action::Join(join) => join.scope != JoinScope::Always,
-        Action::MatchRetractions(matching) => *matching != RetractionMatching::WithinEpoch,
+        Action::MatchRetractions(matching) => matching.has_state(),
         Action::Aggregate(_)
         | Action::LateRows { .. }
         | Action::Custom(_)

@@ -28,6 +28,7 @@ mod position;
 mod ranking;
 mod revision;
 mod stable_positions;
+mod stamps;
 mod target;
 mod timed_deletions;
 mod upstream;
@@ -45,7 +46,7 @@ pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
 pub use expiry::Expiry;
 pub use failing_rows::LeavingOut;
-pub use forgotten_rows::{ForgottenRows, forgetting_joins};
+pub use forgotten_rows::{ForgottenRows, forgetting_joins, retracts_only_older_rows};
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{
@@ -64,6 +65,7 @@ pub use revision::Revision;
 pub use stable_positions::{
     Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
 };
+pub use stamps::{Stamps, stamp_columns};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
 pub use within_ttl::{Lookahead, OverWithinTtlStep};
@@ -391,7 +393,7 @@ pub enum Action {
         /// The columns that it fills with positions which survive updates.
         stable_positions: Vec<StablePosition>,
     },
-    /// Replaces each retraction by that of the oldest row with its values. The values are the first columns, by which the input is
+    /// Replaces each retraction by that of the oldest row with its values. The values are the columns by which the input is
     /// partitioned. The others tell when a change was read, so a retraction comes with its own.
     MatchRetractions(RetractionMatching),
     /// Consolidates the changes of each epoch by key, which the input is partitioned by.
@@ -433,12 +435,23 @@ pub enum RetractionMatching {
     Positions,
     /// The processing times of such a stream. A retraction without a row passes, as it does in a query without the clock.
     TimesOfSource,
+    /// None: changes pass as they are, and each step that stores their [`Stamps`] matches them within its own time to live.
+    Deferred,
+    /// As `Positions`, right before a step with this `state_ttl`. Changes that are late for that step pass unmatched.
+    UntilExpired(Ttl),
     /// The times that an [`Action::ProcessingTime`] has added. A retraction without a row is dropped.
     TimesOfStep,
     /// The matches that an [`Action::Lookup`] has found. A retraction without a row is dropped.
     Lookups,
     /// As `Positions`, but only among the changes of one epoch, and without state. A retraction without a row passes: it is of an older row.
     WithinEpoch,
+}
+
+impl RetractionMatching {
+    /// True if it keeps rows from one epoch to the next.
+    pub(crate) fn has_state(self) -> bool {
+        !matches!(self, RetractionMatching::WithinEpoch | RetractionMatching::Deferred)
+    }
 }
 
 /// A source table.

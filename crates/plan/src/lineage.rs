@@ -134,7 +134,7 @@ impl Trace {
                 Action::PreAggregate(_)
                 | Action::CollectionInput(_)
                 | Action::Consolidate
-                | Action::MatchRetractions(RetractionMatching::WithinEpoch)
+                | Action::MatchRetractions(RetractionMatching::WithinEpoch | RetractionMatching::Deferred)
                 | Action::NetChanges(_)
                 | Action::Sort(_)
                 | Action::Sink(_)

@@ -33,6 +33,7 @@ mod over;
 mod over_time;
 mod positions;
 mod present;
+mod present_rows;
 mod rank;
 mod retention;
 mod single_row;
@@ -367,6 +368,7 @@ impl<'a> Planner<'a> {
     pub fn finish(mut self) -> Plan {
         self.apply_expression_errors();
         self.begin_joined_aggregates_with_results();
+        self.bound_present_rows();
         let warnings = [self.steps_beyond_state_ttl(), self.steps_beyond_ttl_of_union(), self.warnings].concat();
         Plan { settings: self.settings.clone(), steps: self.steps, notes: Vec::new(), warnings, view_planner: None }
     }

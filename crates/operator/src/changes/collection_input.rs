@@ -64,11 +64,6 @@ impl ExpiringRows {
         ExpiringRows { ttl, mark: Watermark::NONE, held: BTreeMap::new(), late_rows: 0 }
     }
 
-    /// True if a row with event time `time`, in microseconds, has expired at the watermark.
-    fn is_expired(&self, time: Micros) -> bool {
-        self.mark.micros() >= time.saturating_add(self.ttl.keep)
-    }
-
     /// Holds the rows of `changes` that are not late, and returns them. Counts the others.
     pub fn admit(&mut self, changes: Batch) -> Result<Batch> {
         let times = event_times(changes.column(self.ttl.time))?.to_vec();
@@ -89,10 +84,7 @@ impl ExpiringRows {
 
     /// Splits rows into expired ones and others.
     fn split_expired(&self, rows: &Batch) -> Result<(Batch, Batch)> {
-        let times = event_times(rows.column(self.ttl.time))?;
-        let (expired, live): (Vec<u32>, Vec<u32>) =
-            (0..rows.num_rows() as u32).partition(|row| self.is_expired(times[*row as usize]));
-        Ok((take_rows(rows, expired)?, take_rows(rows, live)?))
+        split_expired(rows, self.ttl.time, self.ttl.keep, self.mark.micros())
     }
 
     /// The number of late rows since the last call.
@@ -143,6 +135,14 @@ impl ExpiringRows {
     pub fn bytes(&self) -> usize {
         bytes_of(self.held.values().flatten())
     }
+}
+
+/// Splits `rows` into those whose column `time` is at least `keep` behind the watermark `mark`, and the others.
+pub(super) fn split_expired(rows: &Batch, time: usize, keep: Micros, mark: Micros) -> Result<(Batch, Batch)> {
+    let times = event_times(rows.column(time))?;
+    let (expired, live): (Vec<u32>, Vec<u32>) =
+        (0..rows.num_rows() as u32).partition(|row| mark >= times[*row as usize].saturating_add(keep));
+    Ok((take_rows(rows, expired)?, take_rows(rows, live)?))
 }
 
 impl Operator for CollectionInput {

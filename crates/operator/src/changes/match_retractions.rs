@@ -4,27 +4,28 @@
 //! the changes since the last one.
 
 use super::changelog::ChangelogState;
+use super::collection_input::split_expired;
 use crate::aggregate::windowed::push_sliced;
 use crate::forgetting::ChangeOrder;
 use crate::rows::{Bytes, FastMap};
 use arrow::array::Int64Array;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::changes::{consolidated, weights, with_unit_weights};
+use highwater_core::batch::changes::{consolidated, negated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, batch_of, from_arrow, with_types, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
-use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::RetractionMatching;
+use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{Operator, Output};
-use std::collections::VecDeque;
+use highwater_plan::{Expiry, RetractionMatching};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The encoded values of a row, its encoded stamp and its weight.
 type Change = (Bytes, Bytes, i64);
 
-/// The operator. Its rows have their values first, then their *stamp*: either their lookup results, or their arrival times.
+/// The operator. Its rows have values and a *stamp*: either their lookup results, or their arrival times.
 /// Of those, the last column gives the arrival order.
 pub struct MatchRetractions {
     changelog: ChangelogState,
@@ -38,21 +39,33 @@ pub struct MatchRetractions {
     /// The stamps of the rows with the same values, oldest first.
     rows: FastMap<Box<[u8]>, VecDeque<Bytes>>,
     count: usize,
+    /// The last watermark before the end of the input.
+    mark: Micros,
+    /// The watermark at which expired rows are removed next.
+    next_sweep: Micros,
 }
 
 impl MatchRetractions {
-    /// Makes the operator for changes with the columns of `schema`, followed by the weight. Rows are matched by their first `values`
-    /// columns. Changes without positions are applied in `order`.
-    pub fn new(schema: &SchemaRef, values: usize, matching: RetractionMatching, order: ChangeOrder) -> Result<Self> {
+    /// Makes the operator for changes with the columns of `schema`, followed by the weight. Rows are matched by the columns
+    /// `values`. Changes without positions are applied in `order`.
+    pub fn new(
+        schema: &SchemaRef,
+        values: Vec<usize>,
+        matching: RetractionMatching,
+        order: ChangeOrder,
+    ) -> Result<Self> {
+        let stamps = (0..schema.fields().len()).rev().filter(|column| !values.contains(column)).collect();
         Ok(MatchRetractions {
-            changelog: ChangelogState::new(with_weight(schema), (0..values).collect()),
-            values: Coder::new(schema, (0..values).collect())?,
-            stamps: Coder::new(schema, (values..schema.fields().len()).rev().collect())?,
+            changelog: ChangelogState::new(with_weight(schema), values.clone()),
+            values: Coder::new(schema, values)?,
+            stamps: Coder::new(schema, stamps)?,
             matching,
             order,
             arrived: Vec::new(),
             rows: FastMap::default(),
             count: 0,
+            mark: Micros::MIN,
+            next_sweep: Micros::MIN,
         })
     }
 
@@ -60,7 +73,8 @@ impl MatchRetractions {
     fn apply(&mut self, changes: &Batch, applied: &mut Vec<Change>, unknown: &mut Vec<Change>) -> Result<()> {
         let (values, stamps, weights) = (self.values.encode(changes)?, self.stamps.encode(changes)?, weights(changes));
         let mut order: Vec<usize> = (0..changes.num_rows()).collect();
-        order.sort_by_key(|row| stamps.row(*row));
+        // the halves of an update share a stamp
+        order.sort_by_key(|row| (stamps.row(*row), weights[*row]));
         for row in order {
             let (values, copies) = (values.row(row), weights[row].unsigned_abs() as usize);
             if weights[row] > 0 {
@@ -85,8 +99,10 @@ impl MatchRetractions {
     }
 
     fn batch(&self, changes: &[Change]) -> Result<Batch> {
-        let mut columns = self.values.decode(changes.iter().map(|(values, ..)| &**values))?;
-        columns.extend(self.stamps.decode(changes.iter().map(|(_, stamp, _)| &**stamp))?.into_iter().rev());
+        let values = self.values.decode(changes.iter().map(|(values, ..)| &**values))?;
+        let stamps = self.stamps.decode(changes.iter().map(|(_, stamp, _)| &**stamp))?;
+        let by_index = self.values.columns().iter().zip(values).chain(self.stamps.columns().iter().zip(stamps));
+        let mut columns: Vec<_> = by_index.collect::<BTreeMap<_, _>>().into_values().collect();
         columns.push(Arc::new(changes.iter().map(|(.., weight)| *weight).collect::<Int64Array>()));
         let schema = self.changelog.schema();
         batch_of(Arc::clone(schema), with_types(&columns, schema)?, changes.len())
@@ -97,15 +113,8 @@ impl MatchRetractions {
         let rows = rows.flat_map(|(values, equal)| equal.iter().map(|stamp| (values[..].into(), stamp.clone(), 1)));
         self.batch(&rows.collect::<Vec<_>>())
     }
-}
 
-impl Operator for MatchRetractions {
-    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        self.arrived.push(batch);
-        Ok(())
-    }
-
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+    fn emit_arrived(&mut self, out: &mut Output) -> Result<()> {
         if self.arrived.is_empty() {
             return Ok(());
         }
@@ -119,6 +128,12 @@ impl Operator for MatchRetractions {
                     parts.reverse();
                 }
                 parts
+            }
+            RetractionMatching::UntilExpired(ttl) => {
+                let changes = concat_batches(&schema, &self.order.arrange(&arrived, &schema)?).map_err(from_arrow)?;
+                let (late, timely) = split_expired(&changes, ttl.time, ttl.admit, self.mark)?;
+                push_sliced(with_unit_weights(late)?, out);
+                vec![timely]
             }
             _ => vec![concat_batches(&schema, &arrived).map_err(from_arrow)?],
         };
@@ -141,6 +156,43 @@ impl Operator for MatchRetractions {
         Ok(())
     }
 
+    fn advance(&mut self, mark: Watermark) {
+        if mark != Watermark::END {
+            self.mark = self.mark.max(mark.micros());
+        }
+    }
+
+    /// Now and then removes the rows whose retractions would be late.
+    fn sweep(&mut self) -> Result<()> {
+        let RetractionMatching::UntilExpired(ttl) = self.matching else { return Ok(()) };
+        if self.mark <= self.next_sweep {
+            return Ok(());
+        }
+        self.next_sweep = self.mark.saturating_add(Expiry::sweep_interval(ttl.admit));
+        let (expired, _) = split_expired(&self.present_rows()?, ttl.time, ttl.admit, self.mark)?;
+        let retractions = negated(&expired)?;
+        self.changelog.note(&retractions);
+        self.apply(&retractions, &mut Vec::new(), &mut Vec::new())?;
+        self.rows.shrink_to(2 * self.rows.len());
+        Ok(())
+    }
+}
+
+impl Operator for MatchRetractions {
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        match self.matching {
+            RetractionMatching::Deferred => out.push(batch),
+            _ => self.arrived.push(batch),
+        }
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        self.emit_arrived(out)?;
+        self.advance(mark);
+        self.sweep()
+    }
+
     fn track(&mut self) {
         self.changelog.track();
     }
@@ -153,7 +205,8 @@ impl Operator for MatchRetractions {
         self.changelog.restore(saved)
     }
 
-    fn restored(&mut self, _: Watermark) -> Result<()> {
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.advance(mark);
         let rows = self.changelog.restored()?;
         self.changelog.take_restored();
         self.apply(&rows, &mut Vec::new(), &mut Vec::new())

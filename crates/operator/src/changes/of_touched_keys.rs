@@ -5,8 +5,10 @@
 
 use super::renewals::Renewals;
 use crate::forgetting::with_sign;
+use crate::rows::{Bytes, FastMap};
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::changes::{consolidated, negated, weights};
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, from_arrow, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
@@ -28,16 +30,25 @@ pub struct OfTouchedKeys {
     /// The key columns of each input.
     columns: [Vec<usize>; 3],
     touched: Groups,
+    /// Encodes an input row without its stamp.
+    values: Coder,
     /// For each input port, the batches that are buffered until the epoch is complete.
     arrived: [Vec<Batch>; 3],
     renewals: Option<Renewals>,
 }
 
 impl OfTouchedKeys {
-    /// Makes the operator. `input` has the columns of the reduction's input. `renewals` are needed if a step downstream forgets.
-    pub fn new(columns: [Vec<usize>; 3], input: &SchemaRef, renewals: Option<Renewals>) -> Result<Self> {
+    /// Makes the operator. `input` has the columns of the reduction's input, without a weight; a retraction may differ from its row in
+    /// the `stamps`. `renewals` are needed if a step downstream forgets.
+    pub fn new(
+        columns: [Vec<usize>; 3],
+        input: &SchemaRef,
+        stamps: &[usize],
+        renewals: Option<Renewals>,
+    ) -> Result<Self> {
+        let values = Coder::new(input, (0..input.fields().len()).filter(|column| !stamps.contains(column)).collect())?;
         let touched = Groups::new(Arc::new(input.project(&columns[INPUT]).map_err(from_arrow)?))?;
-        Ok(OfTouchedKeys { columns, touched, arrived: Default::default(), renewals })
+        Ok(OfTouchedKeys { columns, touched, values, arrived: Default::default(), renewals })
     }
 
     fn intern(&mut self, port: usize, rows: &Batch) -> Result<Vec<usize>> {
@@ -49,18 +60,28 @@ impl OfTouchedKeys {
 
     /// The numbers of the keys that were forgotten in this epoch: `held` retracts rows of theirs that `input` does not.
     fn forgotten_keys(&mut self, input: &[Batch], held: &[Batch]) -> Result<BTreeSet<usize>> {
-        let Some(schema) = held.first().map(Batch::schema) else { return Ok(BTreeSet::new()) };
-        let mut difference = held.iter().map(retractions).collect::<Result<Vec<_>>>()?;
+        let (mut retracted, mut forgotten) = (FastMap::<Bytes, i64>::default(), BTreeSet::new());
         // append-only input has no weights
-        for changes in input.iter().filter(|rows| rows.num_columns() == schema.fields().len()) {
-            difference.push(negated(&retractions(changes)?)?);
+        let has_weights = |rows: &&Batch| Some(rows.num_columns()) == held.first().map(Batch::num_columns);
+        for changes in input.iter().filter(has_weights) {
+            let retractions = with_sign(changes, -1)?;
+            let values = self.values.encode(&retractions)?;
+            for (row, weight) in weights(&retractions).iter().enumerate() {
+                *retracted.entry(values.row(row).into()).or_default() -= weight;
+            }
         }
-        Ok(self.intern(HELD, &retractions(&consolidated(&difference, &schema)?)?)?.into_iter().collect())
+        for changes in held {
+            let retractions = with_sign(changes, -1)?;
+            let (values, keys) = (self.values.encode(&retractions)?, self.intern(HELD, &retractions)?);
+            for (row, weight) in weights(&retractions).iter().enumerate() {
+                match retracted.get_mut(values.row(row)) {
+                    Some(copies) if *copies >= -weight => *copies += weight,
+                    _ => _ = forgotten.insert(keys[row]),
+                }
+            }
+        }
+        Ok(forgotten)
     }
-}
-
-fn retractions(changes: &Batch) -> Result<Batch> {
-    with_sign(changes, -1)
 }
 
 impl MultiInputOperator for OfTouchedKeys {

@@ -11,6 +11,7 @@ use super::window_join::TABLES;
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
 use crate::forgetting::{ChangeOrder, forget_at_field, with_renewals};
+use crate::rows::stamped::StampedCoder;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, TimestampMicrosecondArray, new_null_array};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use highwater_core::batch::changes::{added, consolidated, present_rows, weights, with_unit_weights};
@@ -22,6 +23,7 @@ use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep};
+use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -48,7 +50,7 @@ struct Side {
     /// The columns of its table in a delta: those of the input, and of an [`Entry`].
     table: SchemaRef,
     keys: Coder,
-    coder: Coder,
+    coder: StampedCoder,
     ttl: Option<Micros>,
     /// Input changes that are buffered until the current epoch is complete.
     arrived: Vec<Batch>,
@@ -86,15 +88,14 @@ struct Pair {
 }
 
 impl Side {
-    fn new(input: &Schema, keys: &[usize], ttl: Option<Micros>) -> Result<Self> {
+    fn new(input: &Schema, keys: &[usize], stamps: &[usize], ttl: Option<Micros>) -> Result<Self> {
         let counts = ["copies", "matched", "partners"].map(|name| Arc::new(Field::new(name, DataType::Int64, false)));
         let table: Fields = input.fields().iter().cloned().chain(counts).chain([forget_at_field()]).collect();
-        let others = (0..input.fields().len()).filter(|column| !keys.contains(column));
         Ok(Side {
             changes: with_weight(input),
             table: Arc::new(Schema::new(table)),
             keys: Coder::new(input, keys.to_vec())?,
-            coder: Coder::new(input, keys.iter().copied().chain(others).collect())?,
+            coder: StampedCoder::new(input, keys, stamps)?,
             ttl,
             arrived: Vec::new(),
             rows: BTreeMap::new(),
@@ -109,11 +110,32 @@ impl Side {
 
     /// The columns of `rows`, in the order of the input.
     fn decode<'a>(&self, rows: impl Iterator<Item = &'a Row>) -> Result<Vec<ArrayRef>> {
-        self.coder.decode_in_schema_order(rows.map(|row| &**row))
+        self.coder.rows.decode_in_schema_order(rows.map(|row| &**row))
     }
 
     fn get(&self, row: &[u8]) -> Entry {
         self.rows.get(row).copied().unwrap_or_default()
+    }
+
+    /// The rows from the encoded row or prefix `first` on.
+    fn rows_from(&self, first: &[u8]) -> Range<'_, Row, Entry> {
+        self.rows.range::<[u8], _>((Bound::Included(first), Bound::Unbounded))
+    }
+
+    /// Renews the rows that differ from `changes` in their stamps alone, as copies of one row would be.
+    fn renew_equal_rows(&mut self, changes: &Batch, due: Micros) -> Result<()> {
+        let Some(values) = &self.coder.values else { return Ok(()) };
+        let values = values.encode(changes)?;
+        for prefix in (0..changes.num_rows()).map(|row| values.row(row)) {
+            let rows = self.rows.range_mut::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            for (row, entry) in rows.take_while(|(row, entry)| row.starts_with(prefix) && entry.due != due) {
+                entry.due = due;
+                if let Some(unsaved) = &mut self.unsaved {
+                    unsaved.insert(Arc::clone(row));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn put(&mut self, row: Row, entry: Entry) {
@@ -186,16 +208,17 @@ impl Entry {
 
 impl ForgettingJoin {
     /// Makes the operator of `spec` over rows with the columns of `inputs`, with or without a weight, which are kept for `ttls`. The output
-    /// has the columns of `schema`, followed by a weight if it `is_updating`.
+    /// has the columns of `schema`, followed by a weight if it `is_updating`. A retraction may differ from its row in the columns `stamps`.
     pub fn new(
         spec: Arc<JoinStep>,
         inputs: [&Schema; 2],
+        stamps: [Vec<usize>; 2],
         ttls: [Option<Micros>; 2],
         orders: [ChangeOrder; 2],
         schema: &Schema,
         is_updating: bool,
     ) -> Result<Self> {
-        let side = |side: usize| Side::new(inputs[side], &spec.sides[side].keys, ttls[side]);
+        let side = |side: usize| Side::new(inputs[side], &spec.sides[side].keys, &stamps[side], ttls[side]);
         Ok(ForgettingJoin {
             sides: [side(0)?, side(1)?],
             schema: with_weight(schema),
@@ -226,14 +249,14 @@ impl ForgettingJoin {
         else {
             return Ok(BTreeSet::new());
         };
-        let encoded = self.sides[side].coder.encode(additions)?;
+        let encoded = self.sides[side].coder.rows.encode(additions)?;
         Ok((0..additions.num_rows()).map(|row| encoded.row(row).into()).collect())
     }
 
     /// Joins consolidated `changes` of input `side` with the rows of the other, and stores them.
     fn join_changes(&mut self, side: usize, changes: &Batch, restored: &BTreeSet<Row>) -> Result<()> {
         let own = &self.sides[side];
-        let (encoded, keys) = (own.coder.encode(changes)?, own.keys.encode(changes)?);
+        let (encoded, keys) = (own.coder.rows.encode(changes)?, own.keys.encode(changes)?);
         let rows: Vec<Row> = (0..changes.num_rows()).map(|row| encoded.row(row).into()).collect();
         let forgotten_rows = self.forgotten_rows;
         let guesses_results = |row: &Row| forgotten_rows != ForgottenRows::Ignored && !restored.contains(row);
@@ -250,8 +273,7 @@ impl ForgettingJoin {
         for change in 0..rows.len() {
             if applied[change] != 0 && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(change)) {
                 let key = keys.row(change);
-                let from_key = self.sides[1 - side].rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded));
-                let of_key = from_key.take_while(|(row, _)| row.starts_with(key));
+                let of_key = self.sides[1 - side].rows_from(key).take_while(|(row, _)| row.starts_with(key));
                 let pair = |(row, entry): (&Row, &Entry)| Pair {
                     change,
                     partner: Arc::clone(row),
@@ -268,6 +290,7 @@ impl ForgettingJoin {
         let (own, kind) = (&mut self.sides[side], self.spec.kind);
         let due = Expiry::forget_at(self.now, own.ttl);
         self.next_due = self.next_due.min(due);
+        own.renew_equal_rows(changes, due)?;
         for change in (0..rows.len()).filter(|change| applied[*change] != 0) {
             if applied[change] < 0 && own.get(&rows[change]).copies == 0 {
                 // a forgotten row is taken to have had the partners that it has now
@@ -407,7 +430,9 @@ impl MultiInputOperator for ForgettingJoin {
             if arrived.is_empty() {
                 continue;
             }
-            let parts = self.orders[side].arrange(&arrived, &self.sides[side].changes)?;
+            let own = &self.sides[side];
+            let stored_from = |first: &[u8]| own.rows_from(first).map(|(row, entry)| (&**row, entry.copies));
+            let parts = own.coder.match_retractions(self.orders[side].arrange(&arrived, &own.changes)?, stored_from)?;
             let restored = self.restored_rows(side, parts.get(1))?;
             parts.iter().try_for_each(|changes| self.join_changes(side, changes, &restored))?;
         }
@@ -450,7 +475,7 @@ impl MultiInputOperator for ForgettingJoin {
             let port = usize::from(table.name != TABLES[0]);
             let side = &mut self.sides[port];
             let rows = table.into_rows(TABLES[port], &side.table)?;
-            let encoded = side.coder.encode(&rows)?;
+            let encoded = side.coder.rows.encode(&rows)?;
             let [copies, matched, partners] =
                 [0, 1, 2].map(|n| rows.column(side.width() + n).as_primitive::<Int64Type>().values().clone());
             for (n, &due) in event_times(rows.column(rows.num_columns() - 1))?.iter().enumerate() {

@@ -125,27 +125,12 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
-    let keeps_order = |action: &Action| {
-        matches!(
-            action,
-            Action::Transform(_)
-                | Action::Union
-                | Action::PreAggregate(_)
-                | Action::KeptResults(_)
-                | Action::ProcessingTime
-                | Action::Lookup(_)
-        )
-    };
-    let mut before =
-        highwater_plan::upstream(&plan.steps, id, |step| if keeps_order(&step.action) { &step.inputs } else { &[] });
-    let retracts_only_older_rows = before.all(|id| match &plan.steps[id].action {
-        action if keeps_order(action) => true,
-        Action::Upsert { every, .. } => !every,
-        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions(_) => true,
-        Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
-        _ => plan.steps[id].emit != Emit::Updating,
-    });
-    if retracts_only_older_rows { ChangeOrder::RetractionsFirst } else { ChangeOrder::Net }
+    // the planner defers matching only where all other retractions are of older rows
+    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).is_empty() {
+        ChangeOrder::RetractionsFirst
+    } else {
+        ChangeOrder::Net
+    }
 }
 
 /// The table in the state of `step` whose rows may wait for the watermark, and its event-time column.
@@ -163,6 +148,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
     let step = &plan.steps[id];
     let input = |n: usize| edge_schema(plan, step.inputs[n].from);
     let rows = |n: usize| Arc::clone(&plan.steps[step.inputs[n].from].schema);
+    let stamps = |n: usize| plan.unmatched_stamps(step.inputs[n].from);
     let one = |operator: Box<dyn Operator>, input: SchemaRef| {
         Ok(Some(StepOperator { operator: Box::new(OneInput(operator)), inputs: vec![input] }))
     };
@@ -280,6 +266,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                         ForgettingJoin::new(
                             spec,
                             rows,
+                            [0, 1].map(stamps),
                             forgets_after(step),
                             [0, 1].map(|side| order_of_changes(plan, step.inputs[side].from)),
                             &output,
@@ -297,7 +284,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let (updating, by) = (from.emit == Emit::Updating, routed_by(step));
             let operator: Box<dyn Operator> = match keeping {
                 _ if step.forgets() => {
-                    Box::new(HeldRows::new(&from.schema, by, order_of_changes(plan, step.inputs[0].from))?)
+                    Box::new(HeldRows::new(&from.schema, by, &stamps(0), order_of_changes(plan, step.inputs[0].from))?)
                 }
                 CollectionInputStep { presence: PresentEpochs::Last, ttl: Some(ttl), .. } => {
                     Box::new(Expire::new(&from.schema, by, *ttl))
@@ -313,7 +300,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             };
             let renewals =
                 is_forgotten_later(plan, id).then(|| Renewals::new(spec, &rows(1), &step.schema)).transpose()?;
-            let operator = OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &input(1), renewals)?;
+            let operator =
+                OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &rows(1), &stamps(1), renewals)?;
             Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1), input(2)] }))
         }
         Action::Consolidate => one(Box::new(Consolidate::new(&step.schema)), input(0)),
@@ -332,9 +320,10 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
         Action::MatchRetractions(matching) => {
-            let keeps_order = step.forgets() || *matching == RetractionMatching::Lookups;
+            let keeps_order =
+                step.forgets() || matches!(matching, RetractionMatching::Lookups | RetractionMatching::UntilExpired(_));
             let order = if keeps_order { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
-            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), *matching, order)?), input(0))
+            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step), *matching, order)?), input(0))
         }
         Action::NetChanges(spec) => {
             let has_equivalent_keys = plan

@@ -19,8 +19,8 @@ use highwater_operator::join::{as_of, bounded_join, window_join};
 use highwater_operator::ordered::{earliest, earliest_by_time, keyed_function};
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
-    Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs, Route,
-    Step, StepId, TimeBounds, Ttl,
+    Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs,
+    RetractionMatching, Route, Step, StepId, TimeBounds, Ttl,
 };
 use std::sync::Arc;
 
@@ -247,6 +247,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },
         Action::MatchRetractions(_) if !step.has_state() => return None,
+        Action::MatchRetractions(RetractionMatching::UntilExpired(ttl)) => cleanup(ttl.time, ttl.admit),
         Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
             Access::Keyed { timer: None }
         }

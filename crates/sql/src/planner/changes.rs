@@ -2,6 +2,7 @@
 
 use super::Planner;
 use super::positions::{Carry, Demand};
+use super::present_rows::PRESENT_ROWS;
 use super::stream::{Role, Stream};
 use super::windows::assign_windows;
 use crate::names::tables::{ColumnDef, TableDef, table_of_source};
@@ -65,7 +66,7 @@ impl Planner<'_> {
     /// either drops these, or passes a step that matches them.
     pub(super) fn match_scanned_retractions(&mut self, stream: &mut Stream) -> Result<()> {
         let (Action::Source(source), Emit::Updating) = (&self.steps[stream.base].action, stream.emit) else {
-            return Ok(());
+            return self.match_updates_of_view(stream);
         };
         let (table, of_source) = (source.table.clone(), source.value_columns());
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
@@ -87,7 +88,7 @@ impl Planner<'_> {
                 self.match_retractions(
                     stream,
                     format!("updates of {table}"),
-                    values.len(),
+                    0..values.len(),
                     RetractionMatching::WithinEpoch,
                 );
             }
@@ -107,19 +108,19 @@ impl Planner<'_> {
         }
         self.materialize(stream)?;
         let matching = if needs_positions { RetractionMatching::Positions } else { RetractionMatching::TimesOfSource };
-        self.match_retractions(stream, format!("present rows of {table}"), values.len(), matching);
+        self.match_retractions(stream, format!("{PRESENT_ROWS} of {table}"), 0..values.len(), matching);
         Ok(())
     }
 
-    /// Adds an [`Action::MatchRetractions`] for `stream`, which must be materialised. Rows are matched by their first `values` columns.
+    /// Adds an [`Action::MatchRetractions`] for `stream`, which must be materialised. Rows are matched by the columns `values`.
     pub(super) fn match_retractions(
         &mut self,
         stream: &mut Stream,
         name: String,
-        values: usize,
+        values: impl Iterator<Item = usize>,
         matching: RetractionMatching,
     ) {
-        let route = Route::by_key((0..values).collect());
+        let route = Route::by_key(values.collect());
         let (action, input) = (Action::MatchRetractions(matching), Input { from: stream.base, route });
         stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), Emit::Updating);
     }

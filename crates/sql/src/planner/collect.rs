@@ -177,7 +177,8 @@ impl Planner<'_> {
         let emit = if input_spec.ttl.is_some() { Emit::Updating } else { stream.emit };
         let verb = if input_spec.presence == PresentEpochs::Last { "wait with" } else { "keep" };
         let name = format!("{verb} {}", self.steps[stream.base].name);
-        let input = Input { from: stream.base, route };
+        let state_ttl = input_spec.ttl.filter(|_| input_spec.presence == PresentEpochs::Before);
+        let input = Input { from: state_ttl.map_or(stream.base, |ttl| self.matched_within_ttl(stream, ttl)), route };
         let input_step =
             self.step(name, Action::CollectionInput(input_spec), vec![input], Arc::clone(&stream.rows), emit);
         self.steps[input_step].lateness = behind;

@@ -72,13 +72,15 @@ impl Planner<'_> {
         if self.is_behind(stream.base, Action::sorts_by_event_time) {
             self.demand(Demand::Windowed(node.clone(), WindowInput::Eager));
         }
-        let input = Input { from: stream.base, route: Route::by_key(reduce.keys.clone()) };
+        let mut input = Input { from: stream.base, route: Route::by_key(reduce.keys.clone()) };
         let action = match reduce.as_top() {
             Some(top) if stream.emit == Emit::Append => Action::TopWithinTtl(Arc::new(top), ttl),
             _ => {
                 // an upstream ranking updates rows up to its reach behind its input, and these updates must not count as late
                 let admit = self.updating_steps(stream.base).filter_map(reach).fold(ttl.admit, Micros::saturating_add);
-                Action::OverWithinTtl(Arc::new(OverWithinTtlStep { reduce, ttl: Ttl { admit, ..ttl } }))
+                let ttl = Ttl { admit, ..ttl };
+                input.from = self.matched_within_ttl(stream, ttl);
+                Action::OverWithinTtl(Arc::new(OverWithinTtlStep { reduce, ttl }))
             }
         };
         let base = self.step(name, action, vec![input], Arc::clone(rows), Emit::Updating);

@@ -229,7 +229,7 @@ impl Planner<'_> {
         let kept = format!("rows found in {}", step.table);
         let base = self.step(name, Action::Lookup(step), vec![input], Arc::clone(&listed), Emit::Updating);
         let mut stream = Stream::of_step(base, listed, Emit::Updating);
-        self.match_retractions(&mut stream, kept, own.len(), RetractionMatching::Lookups);
+        self.match_retractions(&mut stream, kept, 0..own.len(), RetractionMatching::Lookups);
         // only rows that expire upstream are never retracted; expiring others would drop their deletions
         if upstream(&self.steps, base, |step| &step.inputs).any(|id| self.steps[id].forgets()) {
             self.set_forgetting(stream.base, &stream);

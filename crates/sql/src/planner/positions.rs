@@ -235,14 +235,8 @@ impl Planner<'_> {
                 let is_newest_first = |sort: &SortColumn| sort.descending && stream.is_event_time(sort.column);
                 ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
             }
-            // Flink deduplicates only append-only rows. Positions of keyless changes need state that no time to live bounds.
-            (None, Some(_))
-                if self.dialect == Dialect::Flink
-                    && self.settings.revision() >= Revision::Third
-                    && (self.keyless_change_streams(stream.base).is_empty() || !self.has_any_ttl(stream)) =>
-            {
-                false
-            }
+            // Flink deduplicates only append-only rows
+            (None, Some(_)) if self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third => false,
             (None, _) => return order.to_vec(),
         };
         self.demand(Demand::Node(node.clone()));

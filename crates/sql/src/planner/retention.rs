@@ -81,14 +81,6 @@ impl Planner<'_> {
         }
     }
 
-    /// True if either kind of time to live applies to the rows of `stream`, or to a step before it.
-    pub(super) fn has_any_ttl(&self, stream: &Stream) -> bool {
-        let mut before = upstream(&self.steps, stream.base, |step| &step.inputs).map(|id| &self.steps[id]);
-        self.inherited_retention(stream).is_some()
-            || self.forgets_after(stream).is_some()
-            || before.any(|step| step.forgets() || step.retracts_expired_rows())
-    }
-
     /// True if the results over `stream` go to a join that forgets them, and may be updates.
     pub(super) fn renews_joined_rows(&self, stream: &Stream) -> bool {
         self.feeds_join

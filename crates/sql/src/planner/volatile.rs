@@ -85,7 +85,12 @@ impl Planner<'_> {
         let time = Field::new("processing time", timestamp_ltz_type(), false);
         let field = self.column_step(stream, Action::ProcessingTime, time, Role::Clock)?;
         if stream.emit == Emit::Updating {
-            self.match_retractions(stream, "times of present rows".to_owned(), values, RetractionMatching::TimesOfStep);
+            self.match_retractions(
+                stream,
+                "times of present rows".to_owned(),
+                0..values,
+                RetractionMatching::TimesOfStep,
+            );
             self.set_forgetting(stream.base, stream);
         }
         let column = Column::from_name(field.field(0).name());

@@ -1,0 +1,55 @@
+-- Under Flink's time to live ties of keyless changes go by arrival, and a deletion finds its row for as long as a step keeps it.
+
+SET 'dialect' = 'flink';
+SET 'table.exec.state.ttl' = '8 min';
+CREATE TABLE c (id INT, k INT, score INT)
+WITH ('connector' = 'kafka', 'topic' = 'c', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'debezium-json');
+CREATE TABLE names (k INT, name STRING) WITH ('connector' = 'datagen');
+CREATE VIEW best AS SELECT id FROM c QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
+CREATE VIEW named AS SELECT id, name FROM c LEFT JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
+CREATE VIEW paired AS SELECT id, name FROM c JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
+CREATE VIEW doubled AS SELECT id, 2 * score AS score FROM c WHERE k = 2;
+CREATE VIEW first_doubled AS SELECT id FROM doubled ORDER BY score LIMIT 1;
+CREATE VIEW named_doubled AS SELECT id, name FROM doubled JOIN names ON id = k;
+
+TEST 'a row that its key or its partners have kept alive';
+INSERT INTO names VALUES (1, 'a'); TICK;
+INSERT INTO c VALUES (3, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (2, 1, 5); TICK;
+INSERT INTO c VALUES (1, 1, 5);
+INSERT INTO names VALUES (1, 'b');
+ASSERT VIEW best IS VALUES (3);
+ASSERT VIEW named IS VALUES (3, 'a'), (3, 'b');
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+DELETE FROM c VALUES (3, 1, 5); TICK;
+INSERT INTO names VALUES (1, 'c');
+ASSERT VIEW best IS VALUES (2);
+ASSERT VIEW named IS VALUES (3, 'a'), (2, 'b'), (2, 'c');
+ASSERT VIEW paired IS VALUES (3, 'a'), (2, 'b'), (2, 'c');
+
+TEST 'a copy renews its row in a join';
+INSERT INTO c VALUES (3, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (3, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+DELETE FROM c VALUES (3, 1, 5); TICK;
+INSERT INTO names VALUES (1, 'a');
+ASSERT VIEW paired IS VALUES (3, 'a');
+
+TEST 'a deletion takes the oldest copy, even one that is older than the time to live';
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (2, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5);
+ASSERT VIEW best IS VALUES (2);
+
+TEST 'updates renew rows for a reader of a shared view that needs no order';
+INSERT INTO c VALUES (1, 2, 5), (2, 2, 5), (3, 2, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+DELETE FROM c VALUES (1, 2, 5); INSERT INTO c VALUES (1, 2, 5), (4, 2, 5); DELETE FROM c VALUES (4, 2, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO names VALUES (1, 'a'), (2, 'b'), (4, 'd');
+ASSERT VIEW first_doubled IS VALUES (2);
+ASSERT VIEW named_doubled IS VALUES (1, 'a');
