@@ -8,6 +8,7 @@ CREATE TABLE names (k INT, name STRING) WITH ('connector' = 'datagen');
 CREATE VIEW best AS SELECT id FROM c QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
 CREATE VIEW named AS SELECT id, name FROM c LEFT JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
 CREATE VIEW paired AS SELECT id, name FROM c JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
+CREATE VIEW unranked AS SELECT id, name FROM c JOIN names USING (k);
 CREATE VIEW doubled AS SELECT id, 2 * score AS score FROM c WHERE k = 2;
 CREATE VIEW first_doubled AS SELECT id FROM doubled ORDER BY score LIMIT 1;
 CREATE VIEW named_doubled AS SELECT id, name FROM doubled JOIN names ON id = k;
@@ -28,14 +29,16 @@ ASSERT VIEW best IS VALUES (2);
 ASSERT VIEW named IS VALUES (3, 'a'), (2, 'b'), (2, 'c');
 ASSERT VIEW paired IS VALUES (3, 'a'), (2, 'b'), (2, 'c');
 
-TEST 'a copy renews its row in a join';
+TEST 'adding or deleting a copy renews its row in a join';
 INSERT INTO c VALUES (3, 1, 5); TICK;
 ADVANCE TIME BY INTERVAL '6' MINUTE;
 INSERT INTO c VALUES (3, 1, 5); TICK;
 ADVANCE TIME BY INTERVAL '6' MINUTE;
 DELETE FROM c VALUES (3, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
 INSERT INTO names VALUES (1, 'a');
 ASSERT VIEW paired IS VALUES (3, 'a');
+ASSERT VIEW unranked IS VALUES (3, 'a');
 
 TEST 'a deletion takes the oldest copy, even one that is older than the time to live';
 INSERT INTO c VALUES (1, 1, 5); TICK;

@@ -186,7 +186,6 @@ impl Entry {
     /// The entry after `weight` more copies of its row, which matches `partners` rows of the other input now.
     fn with_copies(self, weight: i64, partners: i64, due: Micros, kind: JoinKind) -> Entry {
         let copies = self.copies + weight;
-        let due = if weight > 0 { due } else { self.due };
         let is_counted_anew = self.copies == 0 || (weight > 0 && !kind.is_multiset());
         let partners = if is_counted_anew { partners } else { self.partners };
         let matched = match partners {
