@@ -56,3 +56,9 @@ ADVANCE TIME BY INTERVAL '6' MINUTE;
 INSERT INTO names VALUES (1, 'a'), (2, 'b'), (4, 'd');
 ASSERT VIEW first_doubled IS VALUES (2);
 ASSERT VIEW named_doubled IS VALUES (1, 'a');
+
+TEST 'a deletion in the epoch in which its key is forgotten leaves the old result alone';
+INSERT INTO c VALUES (1, 1, 5), (3, 3, 5); TICK;
+ADVANCE TIME BY INTERVAL '30' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5), (3, 3, 5);
+ASSERT VIEW best IS VALUES (1), (3);

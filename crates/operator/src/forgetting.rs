@@ -21,7 +21,7 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Expiry;
 use highwater_plan::expr::{Expr, Groups};
 use highwater_plan::operator::{MultiInputOperator, Output};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Name of the last column of a table in a delta, if it has the processing times at which the rows are forgotten.
@@ -274,7 +274,7 @@ impl Forgetting {
             let (kept, dropped): (Vec<u32>, _) =
                 (0..numbers.len() as u32).partition(|row| self.due[numbers[*row as usize]] > now);
             if self.spec.retracts {
-                push_sliced(with_unit_weights(negated(&take_rows(&table.rows, dropped)?)?)?, out);
+                self.retract(&take_rows(&table.rows, dropped)?, out)?;
             }
             if !kept.is_empty() {
                 self.inner.restore(vec![Table { rows: take_rows(&table.rows, kept)?, ..table }])?;
@@ -285,6 +285,21 @@ impl Forgetting {
         self.set_times(&take_rows(&keys, kept)?, due.into_iter().filter(|due| *due > now))?;
         let times = vec![now; dropped.len()];
         self.with_times(&take_rows(&keys, dropped)?, times)
+    }
+
+    /// Retracts forgotten `rows`. Those whose keys have input in this epoch are first added and retracted once more, which tells
+    /// [`OfTouchedKeys`](crate::changes::of_touched_keys) that the input has not deleted them.
+    fn retract(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
+        let mut touched = BTreeSet::new();
+        for (port, input) in self.arrived.clone() {
+            touched.extend(self.intern(&self.keys_of(port, &input)?)?);
+        }
+        let keys = (0..).zip(self.intern(&self.keys_of(0, rows)?)?);
+        let marked = take_rows(rows, keys.filter(|(_, key)| touched.contains(key)).map(|(row, _)| row).collect())?;
+        for changes in [marked.clone(), negated(&marked)?, negated(rows)?] {
+            push_sliced(with_unit_weights(changes)?, out);
+        }
+        Ok(())
     }
 
     /// Takes all keys, and their times.

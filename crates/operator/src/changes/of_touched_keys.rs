@@ -4,7 +4,6 @@
 //! epoch, only its new results pass. It has no state in checkpoints.
 
 use super::renewals::Renewals;
-use crate::forgetting::with_sign;
 use crate::rows::{Bytes, FastMap};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::weights;
@@ -30,25 +29,18 @@ pub struct OfTouchedKeys {
     /// The key columns of each input.
     columns: [Vec<usize>; 3],
     touched: Groups,
-    /// Encodes an input row without its stamp.
-    values: Coder,
+    rows: Coder,
     /// For each input port, the batches that are buffered until the epoch is complete.
     arrived: [Vec<Batch>; 3],
     renewals: Option<Renewals>,
 }
 
 impl OfTouchedKeys {
-    /// Makes the operator. `input` has the columns of the reduction's input, without a weight; a retraction may differ from its row in
-    /// the `stamps`. `renewals` are needed if a step downstream forgets.
-    pub fn new(
-        columns: [Vec<usize>; 3],
-        input: &SchemaRef,
-        stamps: &[usize],
-        renewals: Option<Renewals>,
-    ) -> Result<Self> {
-        let values = Coder::new(input, (0..input.fields().len()).filter(|column| !stamps.contains(column)).collect())?;
+    /// Makes the operator. `input` has the columns of the reduction's input, without a weight. `renewals` are needed if a step downstream forgets.
+    pub fn new(columns: [Vec<usize>; 3], input: &SchemaRef, renewals: Option<Renewals>) -> Result<Self> {
+        let rows = Coder::new(input, (0..input.fields().len()).collect())?;
         let touched = Groups::new(Arc::new(input.project(&columns[INPUT]).map_err(from_arrow)?))?;
-        Ok(OfTouchedKeys { columns, touched, values, arrived: Default::default(), renewals })
+        Ok(OfTouchedKeys { columns, touched, rows, arrived: Default::default(), renewals })
     }
 
     fn intern(&mut self, port: usize, rows: &Batch) -> Result<Vec<usize>> {
@@ -58,25 +50,17 @@ impl OfTouchedKeys {
         Ok(numbers)
     }
 
-    /// The numbers of the keys that were forgotten in this epoch: `held` retracts rows of theirs that `input` does not.
-    fn forgotten_keys(&mut self, input: &[Batch], held: &[Batch]) -> Result<BTreeSet<usize>> {
-        let (mut retracted, mut forgotten) = (FastMap::<Bytes, i64>::default(), BTreeSet::new());
-        // append-only input has no weights
-        let has_weights = |rows: &&Batch| Some(rows.num_columns()) == held.first().map(Batch::num_columns);
-        for changes in input.iter().filter(has_weights) {
-            let retractions = with_sign(changes, -1)?;
-            let values = self.values.encode(&retractions)?;
-            for (row, weight) in weights(&retractions).iter().enumerate() {
-                *retracted.entry(values.row(row).into()).or_default() -= weight;
-            }
+    /// The numbers of the keys with input that were forgotten in this epoch. Only for these does `held` both add and retract a row.
+    fn forgotten_keys(&mut self, held: &[Batch]) -> Result<BTreeSet<usize>> {
+        let (mut signs, mut forgotten) = (FastMap::<Bytes, i64>::default(), BTreeSet::new());
+        if held.iter().flat_map(weights).all(|weight| *weight > 0) {
+            return Ok(forgotten);
         }
         for changes in held {
-            let retractions = with_sign(changes, -1)?;
-            let (values, keys) = (self.values.encode(&retractions)?, self.intern(HELD, &retractions)?);
-            for (row, weight) in weights(&retractions).iter().enumerate() {
-                match retracted.get_mut(values.row(row)) {
-                    Some(copies) if *copies >= -weight => *copies += weight,
-                    _ => _ = forgotten.insert(keys[row]),
+            let (rows, keys) = (self.rows.encode(changes)?, self.intern(HELD, changes)?);
+            for (row, weight) in weights(changes).iter().enumerate() {
+                if *signs.entry(rows.row(row).into()).or_insert(weight.signum()) != weight.signum() {
+                    forgotten.insert(keys[row]);
                 }
             }
         }
@@ -99,7 +83,7 @@ impl MultiInputOperator for OfTouchedKeys {
         let [results, input, held] = std::mem::take(&mut self.arrived);
         let keys_of_input = input.iter().map(|rows| self.intern(INPUT, rows)).collect::<Result<Vec<_>>>()?;
         let touched = self.touched.len();
-        let forgotten = self.forgotten_keys(&input, &held)?;
+        let forgotten = self.forgotten_keys(&held)?;
         for changes in results {
             let (keys, weights) = (self.intern(RESULTS, &changes)?, weights(&changes));
             // if there are renewals, `emit_anew` below emits the insertions of an expired key

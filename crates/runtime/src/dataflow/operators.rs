@@ -300,8 +300,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             };
             let renewals =
                 is_forgotten_later(plan, id).then(|| Renewals::new(spec, &rows(1), &step.schema)).transpose()?;
-            let operator =
-                OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &rows(1), &stamps(1), renewals)?;
+            let operator = OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &rows(1), renewals)?;
             Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1), input(2)] }))
         }
         Action::Consolidate => one(Box::new(Consolidate::new(&step.schema)), input(0)),
