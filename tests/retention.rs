@@ -306,6 +306,8 @@ fn a_part_of_a_union_that_leaves_a_step_unbounded_is_warned_of() {
     let windows = "SELECT k, sum(v) AS n FROM tumble(u, ts, INTERVAL '1' MINUTE) GROUP BY k, window_start, window_end";
     for (query, warnings) in [
         (windows, 0),
+        ("SELECT /*+ STATE_TTL('u' = 'off') */ k, count(*) FROM u GROUP BY k", 0),
+        (&format!("CREATE MATERIALIZED VIEW w AS {windows}"), 1),
         ("SELECT max(n) FROM (SELECT k, count(*) AS n FROM u GROUP BY k)", 0),
         (&format!("SELECT k, sum(n) FROM ({windows}) GROUP BY k"), 1),
         ("SELECT lag(v) OVER (PARTITION BY k ORDER BY ts) FROM u EMIT ON WINDOW CLOSE", 1),
@@ -315,8 +317,13 @@ fn a_part_of_a_union_that_leaves_a_step_unbounded_is_warned_of() {
             1,
         ),
     ] {
-        let said = plan(&format!("{} {union} {query};", tables(""))).unwrap().warnings.concat();
-        assert_eq!(said.matches("the longest of the UNION").count(), warnings, "{query}: {said}");
+        let said = plan(&format!("{} {union} {query};", tables("")))
+            .map_or_else(|error| error.to_string(), |plan| plan.warnings.concat());
+        assert_eq!(
+            (said.matches("table 'b' in the UNION").count(), said.is_empty()),
+            (warnings, warnings == 0),
+            "{query}: {said}"
+        );
     }
 }
 

@@ -201,8 +201,8 @@ pub(crate) struct Planner<'a> {
     collection_inputs: HashMap<(StepId, CollectionInputStep, Micros), StepId>,
     /// For unions whose parts have different times to live: the parts that have none.
     parts_without_ttl: HashMap<StepId, Vec<StepId>>,
-    /// The unions of rows with a `state_ttl` and rows that have a watermark but never expire.
-    partly_expiring_unions: Vec<StepId>,
+    /// The unions of rows with a `state_ttl` and rows that have a watermark but never expire, each with the table of the latter.
+    partly_expiring_unions: Vec<(StepId, String)>,
     /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
     rounds: Vec<(String, Stream)>,
     /// The window options of the query that is being lowered.

@@ -191,6 +191,7 @@ impl Planner<'_> {
         let unbounded = highwater_plan::unbounded_source(&self.steps, id);
         let Some(source) = unbounded.filter(|_| !self.settings.unbounded_state) else { return Ok(()) };
         let table = match &self.steps[source].action {
+            _ if let Some(reason) = self.missing_ttl_in_union(id) => format!(": {reason}"),
             Action::Source(source) => format!(" of table '{}', which does not end", source.table),
             _ => String::new(),
         };

@@ -51,15 +51,17 @@ impl Planner<'_> {
         self.union_with_expiry_columns(streams, &schema, least)
     }
 
-    /// True if the rows of step `id` come from a table with a watermark.
-    fn has_watermark(&self, id: StepId) -> bool {
-        let is_timed = |id: StepId| matches!(&self.steps[id].action, Action::Source(source) if source.time.is_some());
-        self.sources_of(id).into_iter().any(is_timed)
+    /// The first table with a watermark from which the rows of step `id` come.
+    fn table_with_watermark(&self, id: StepId) -> Option<String> {
+        self.sources_of(id).into_iter().find_map(|id| match &self.steps[id].action {
+            Action::Source(source) if source.time.is_some() => Some(source.table.clone()),
+            _ => None,
+        })
     }
 
     /// The roles of the hidden times of a union of `streams`. Tables without a watermark do not count: their rows never expire in any step.
     fn expiry_roles(&self, streams: &[Stream], least: Micros) -> Vec<Role> {
-        let mut timed = streams.iter().filter(|stream| self.has_watermark(stream.base));
+        let mut timed = streams.iter().filter(|stream| self.table_with_watermark(stream.base).is_some());
         let lacks_times = timed.clone().any(|stream| stream.unshifted_time().is_none() || stream.lacks_times());
         match timed.try_fold(least, |longest, stream| Some(longest.max(self.longest_ttl(stream)?))) {
             Some(longest) if longest == least => vec![Role::Expiry],
@@ -115,11 +117,11 @@ impl Planner<'_> {
         let fields: Fields = schema.fields().iter().chain(hidden).cloned().collect();
         let without_ttl =
             streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
+        let mut never_expiring = streams.iter().filter(|stream| self.inherited_retention(stream).is_none());
+        let table_without_ttl = never_expiring.find_map(|stream| self.table_with_watermark(stream.base));
         let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
         self.parts_without_ttl.insert(union.base, without_ttl);
-        if matches!(roles[0], Role::ShiftedExpiry { longest: Retention::Forever, .. }) {
-            self.partly_expiring_unions.push(union.base);
-        }
+        self.partly_expiring_unions.extend(table_without_ttl.map(|table| (union.base, table)));
         union.roles[width..][..roles.len()].copy_from_slice(&roles);
         union.columns.truncate(width);
         union.retention = Some(Retention::For(least));
@@ -132,22 +134,24 @@ impl Planner<'_> {
         before.filter_map(|id| self.parts_without_ttl.get(&id)).flatten().copied().collect()
     }
 
+    /// The reason why the rows of step `id` have no time to live, if they come from a union in which one part has none.
+    pub(super) fn missing_ttl_in_union(&self, id: StepId) -> Option<String> {
+        let mut before = upstream(&self.steps, id, |step| {
+            if step.retracts_expired_rows() || step.row_ttl().is_some() { &[] } else { &step.inputs }
+        });
+        let (union, table) =
+            before.find_map(|id| self.partly_expiring_unions.iter().find(|(union, _)| *union == id))?;
+        unbounded_source(&self.steps, *union)?;
+        Some(format!("table '{table}' in the UNION before it has no time to live. Give that table a 'state.ttl'"))
+    }
+
     /// A warning for each step that has no time to live because it takes the longest of a union, and one part has none.
     pub(super) fn steps_beyond_ttl_of_union(&self) -> Vec<String> {
-        let reads_union = |input: &Input| {
-            let mut before = upstream(&self.steps, input.from, |step| {
-                if step.retracts_expired_rows() || step.row_ttl().is_some() { &[] } else { &step.inputs }
-            });
-            before.any(|id| self.partly_expiring_unions.contains(&id) && unbounded_source(&self.steps, id).is_some())
-        };
         let warning = |step: &Step| {
-            format!(
-                "no time to live bounds step \"{}\": it takes the longest of the UNION before it, and one part has none. Give the \
-                 table of that part a 'state.ttl'",
-                step.name
-            )
+            let reason = self.missing_ttl_in_union(input_kept_for_ever(step)?.from)?;
+            Some(format!("no row expires in step \"{}\": {reason}", step.name))
         };
-        self.steps.iter().filter(|step| input_kept_for_ever(step).is_some_and(reads_union)).map(warning).collect()
+        self.steps.iter().filter_map(warning).collect()
     }
 }
 

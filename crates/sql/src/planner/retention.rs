@@ -164,7 +164,13 @@ impl Planner<'_> {
                 return Ok(Stream { retention: Some(Retention::Forget(ttl)), ..self.lower(&hint.input, emit_final)? });
             }
             Retention::For(_) => self.lower_with_retention(&hint.input, hint.retention, emit_final)?,
-            _ => self.lower(&hint.input, emit_final)?,
+            _ => {
+                // rows that a hint keeps need no warning
+                let unions = self.partly_expiring_unions.len();
+                let stream = self.lower(&hint.input, emit_final)?;
+                self.partly_expiring_unions.truncate(unions);
+                stream
+            }
         };
         stream.retention = Some(hint.retention);
         if matches!(hint.retention, Retention::For(_)) && stream.expiry_column().is_none() {
