@@ -8,6 +8,11 @@ CREATE TABLE names (k INT, name STRING) WITH ('connector' = 'datagen');
 CREATE VIEW best AS SELECT id FROM c QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
 CREATE VIEW named AS SELECT id, name FROM c LEFT JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
 CREATE VIEW paired AS SELECT id, name FROM c JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
+CREATE VIEW known AS SELECT id FROM c WHERE k IN (SELECT k FROM names) QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
+CREATE VIEW rivals AS SELECT * FROM (
+  SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k) WHERE a.score > b.score) ORDER BY id LIMIT 1;
+CREATE VIEW squared AS SELECT * FROM (
+  SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k)) ORDER BY id LIMIT 99;
 CREATE VIEW unranked AS SELECT id, name FROM c JOIN names USING (k);
 CREATE VIEW doubled AS SELECT id, 2 * score AS score FROM c WHERE k = 2;
 CREATE VIEW first_doubled AS SELECT id FROM doubled ORDER BY score LIMIT 1;
@@ -62,3 +67,35 @@ INSERT INTO c VALUES (1, 1, 5), (3, 3, 5); TICK;
 ADVANCE TIME BY INTERVAL '30' MINUTE;
 INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5), (3, 3, 5);
 ASSERT VIEW best IS VALUES (1), (3);
+
+TEST 'an update restores a row that only the join has kept; a copy that comes and goes does not';
+INSERT INTO names VALUES (1, 'a'), (3, 'a'); TICK;
+INSERT INTO c VALUES (1, 1, 5), (3, 3, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO names VALUES (1, 'b'), (3, 'b'); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE; TICK;
+INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5);
+INSERT INTO c VALUES (3, 3, 5); DELETE FROM c VALUES (3, 3, 5), (3, 3, 5); INSERT INTO c VALUES (3, 3, 5);
+ASSERT VIEW known IS VALUES (1), (3), (3);
+
+TEST 'an update restores a pair while a copy of its partner comes and goes';
+INSERT INTO c VALUES (1, 1, 5), (7, 1, 0); TICK;
+ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
+INSERT INTO c VALUES (7, 1, 0); DELETE FROM c VALUES (7, 1, 0), (1, 1, 5); INSERT INTO c VALUES (1, 1, 5); TICK;
+INSERT INTO c VALUES (9, 1, 5);
+ASSERT VIEW rivals IS VALUES (1), (1);
+
+TEST 'an update restores all of its equal pairs';
+INSERT INTO c VALUES (1, 1, 5), (7, 1, 0), (8, 1, 0); TICK;
+ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
+DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5); TICK;
+DELETE FROM c VALUES (8, 1, 0);
+ASSERT VIEW rivals IS VALUES (1), (1);
+
+TEST 'forgotten and kept pairs with equal values are retracted in one epoch';
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
+INSERT INTO c VALUES (1, 1, 5), (1, 1, 5); TICK;
+DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5);
+DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5);
+ASSERT VIEW squared IS VALUES (1), (1), (1), (1);

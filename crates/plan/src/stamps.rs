@@ -6,6 +6,7 @@
 use crate::expr::Expr;
 use crate::{
     Action, Input, JoinScope, JoinStep, Plan, RetractionMatching, Stage, Step, StepId, Transform, stateless_inputs,
+    upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,10 +57,23 @@ pub fn stamp_columns(steps: &[Step], id: StepId, kind: RetractionMatching) -> Ve
     traced.flat_map(|stamps| stamps.of(id).to_vec()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// The stamps of changes whose matching is [deferred](RetractionMatching::Deferred).
+pub struct UnmatchedStamps {
+    /// The columns in which a retraction may differ from its row.
+    pub columns: Vec<usize>,
+    /// True if each change has a stamp of its own, which orders it within its epoch. False behind a join.
+    pub are_of_source: bool,
+}
+
 impl Plan {
-    /// The columns in which a retraction from step `id` may differ from its row, because no step has matched them yet.
-    pub fn unmatched_stamps(&self, id: StepId) -> Vec<usize> {
-        stamp_columns(&self.steps, id, RetractionMatching::Deferred)
+    /// The unmatched stamps in the output of step `id`.
+    pub fn unmatched_stamps(&self, id: StepId) -> UnmatchedStamps {
+        let defers =
+            |id: StepId| matches!(self.steps[id].action, Action::MatchRetractions(RetractionMatching::Deferred));
+        UnmatchedStamps {
+            columns: stamp_columns(&self.steps, id, RetractionMatching::Deferred),
+            are_of_source: upstream(&self.steps, id, stateless_inputs).any(defers),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use highwater_core::batch::{Batch, batch_of, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::UnmatchedStamps;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -33,15 +34,15 @@ pub struct HeldRows {
 
 impl HeldRows {
     /// Makes the operator for rows with the columns of `schema`, with or without a weight. `keys` are the columns by which rows are routed.
-    /// A retraction may differ from its row in the columns `stamps`.
-    pub fn new(schema: &SchemaRef, keys: Vec<usize>, stamps: &[usize], order: ChangeOrder) -> Result<Self> {
+    /// A retraction may differ from its row in the `stamps`.
+    pub fn new(schema: &SchemaRef, keys: Vec<usize>, stamps: &UnmatchedStamps, order: ChangeOrder) -> Result<Self> {
         Ok(HeldRows {
             order,
             changelog: ChangelogState::new(with_weight(schema), keys),
             coder: StampedCoder::new(schema, &[], stamps)?,
             arrived: Vec::new(),
             rows: HashMap::default(),
-            sorted: (!stamps.is_empty()).then(BTreeSet::new),
+            sorted: (!stamps.columns.is_empty()).then(BTreeSet::new),
         })
     }
 

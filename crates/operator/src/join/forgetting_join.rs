@@ -22,7 +22,7 @@ use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep};
+use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep, UnmatchedStamps};
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -72,6 +72,8 @@ pub struct ForgettingJoin {
     forgotten_rows: ForgottenRows,
     orders: [ChangeOrder; 2],
     sides: [Side; 2],
+    /// Encodes results, which may have the stamps of their inputs.
+    output: StampedCoder,
     /// The changes of the output in the open epoch.
     results: Vec<Batch>,
     now: Micros,
@@ -88,7 +90,7 @@ struct Pair {
 }
 
 impl Side {
-    fn new(input: &Schema, keys: &[usize], stamps: &[usize], ttl: Option<Micros>) -> Result<Self> {
+    fn new(input: &Schema, keys: &[usize], stamps: &UnmatchedStamps, ttl: Option<Micros>) -> Result<Self> {
         let counts = ["copies", "matched", "partners"].map(|name| Arc::new(Field::new(name, DataType::Int64, false)));
         let table: Fields = input.fields().iter().cloned().chain(counts).chain([forget_at_field()]).collect();
         Ok(Side {
@@ -207,11 +209,11 @@ impl Entry {
 
 impl ForgettingJoin {
     /// Makes the operator of `spec` over rows with the columns of `inputs`, with or without a weight, which are kept for `ttls`. The output
-    /// has the columns of `schema`, followed by a weight if it `is_updating`. A retraction may differ from its row in the columns `stamps`.
+    /// has the columns of `schema`, followed by a weight if it `is_updating`. `stamps` are those of both inputs and of the output.
     pub fn new(
         spec: Arc<JoinStep>,
         inputs: [&Schema; 2],
-        stamps: [Vec<usize>; 2],
+        stamps: [UnmatchedStamps; 3],
         ttls: [Option<Micros>; 2],
         orders: [ChangeOrder; 2],
         schema: &Schema,
@@ -222,6 +224,7 @@ impl ForgettingJoin {
             sides: [side(0)?, side(1)?],
             schema: with_weight(schema),
             is_updating,
+            output: StampedCoder::new(schema, &[], &stamps[2])?,
             repeats: false,
             forgotten_rows: ForgottenRows::Ignored,
             orders,
@@ -441,7 +444,7 @@ impl MultiInputOperator for ForgettingJoin {
             results.iter().try_for_each(|rows| present_rows(rows).map(|rows| push_sliced(rows, out)))?;
         } else if !results.is_empty() {
             let parts = if self.repeats {
-                with_renewals(&results, &self.schema)?
+                self.output.mark_trailing(with_renewals(&results, &self.schema)?, &results)?
             } else {
                 vec![consolidated(&results, &self.schema)?]
             };

@@ -126,7 +126,7 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     // the planner defers matching only where all other retractions are of older rows
-    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).is_empty() {
+    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).columns.is_empty() {
         ChangeOrder::RetractionsFirst
     } else {
         ChangeOrder::Net
@@ -266,7 +266,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                         ForgettingJoin::new(
                             spec,
                             rows,
-                            [0, 1].map(stamps),
+                            [stamps(0), stamps(1), plan.unmatched_stamps(id)],
                             forgets_after(step),
                             [0, 1].map(|side| order_of_changes(plan, step.inputs[side].from)),
                             &output,
