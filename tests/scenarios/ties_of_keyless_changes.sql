@@ -13,6 +13,9 @@ CREATE VIEW rivals AS SELECT * FROM (
   SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k) WHERE a.score > b.score) ORDER BY id LIMIT 1;
 CREATE VIEW squared AS SELECT * FROM (
   SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k)) ORDER BY id LIMIT 99;
+CREATE VIEW brief_pairs AS SELECT a.id FROM c AS a JOIN c AS b USING (k) ORDER BY a.id LIMIT 99;
+CREATE VIEW mixed AS SELECT * FROM (
+  SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k) UNION ALL SELECT -id FROM c) ORDER BY id LIMIT 99;
 CREATE VIEW unranked AS SELECT id, name FROM c JOIN names USING (k);
 CREATE VIEW doubled AS SELECT id, 2 * score AS score FROM c WHERE k = 2;
 CREATE VIEW first_doubled AS SELECT id FROM doubled ORDER BY score LIMIT 1;
@@ -99,3 +102,16 @@ INSERT INTO c VALUES (1, 1, 5), (1, 1, 5); TICK;
 DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5);
 DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5); DELETE FROM c VALUES (1, 1, 5);
 ASSERT VIEW squared IS VALUES (1), (1), (1), (1);
+
+TEST 'in a union with a join a deletion takes the copy that is not forgotten';
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+DELETE FROM c VALUES (1, 1, 5);
+ASSERT VIEW mixed IS VALUES (-1), (1);
+
+TEST 'the deletion of a forgotten row takes no pair of its later copies';
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
+DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5), (1, 1, 5);
+ASSERT VIEW brief_pairs IS VALUES (1), (1), (1), (1), (1);

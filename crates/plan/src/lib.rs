@@ -65,7 +65,7 @@ pub use revision::Revision;
 pub use stable_positions::{
     Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
 };
-pub use stamps::{Stamps, UnmatchedStamps, stamp_columns};
+pub use stamps::{Stamps, stamp_columns};
 pub use target::Target;
 pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
 pub use within_ttl::{Lookahead, OverWithinTtlStep};

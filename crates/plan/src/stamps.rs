@@ -6,7 +6,6 @@
 use crate::expr::Expr;
 use crate::{
     Action, Input, JoinScope, JoinStep, Plan, RetractionMatching, Stage, Step, StepId, Transform, stateless_inputs,
-    upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +24,8 @@ impl Stamps {
             let columns = match &step.action {
                 Action::Transform(stages) => stages.iter().try_fold(input.clone(), after_stage)?,
                 // the other parts may have values in the columns of times
-                Action::Union if inputs.any(|other| other.map_or(has_times, |other| other != input)) => return None,
-                Action::Union => input.clone(),
+                Action::Union if has_times && inputs.any(|other| other != Some(input)) => return None,
+                Action::Union => Vec::from_iter(inputs.flatten().flatten().copied().collect::<BTreeSet<_>>()),
                 Action::Join(join) if join.scope == JoinScope::Remembered => {
                     after_join(join, [0, 1].map(|side| stamps.of(step.inputs[side].from)))?
                 }
@@ -57,23 +56,10 @@ pub fn stamp_columns(steps: &[Step], id: StepId, kind: RetractionMatching) -> Ve
     traced.flat_map(|stamps| stamps.of(id).to_vec()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The stamps of changes whose matching is [deferred](RetractionMatching::Deferred).
-pub struct UnmatchedStamps {
-    /// The columns in which a retraction may differ from its row.
-    pub columns: Vec<usize>,
-    /// True if each change has a stamp of its own, which orders it within its epoch. False behind a join.
-    pub are_of_source: bool,
-}
-
 impl Plan {
-    /// The unmatched stamps in the output of step `id`.
-    pub fn unmatched_stamps(&self, id: StepId) -> UnmatchedStamps {
-        let defers =
-            |id: StepId| matches!(self.steps[id].action, Action::MatchRetractions(RetractionMatching::Deferred));
-        UnmatchedStamps {
-            columns: stamp_columns(&self.steps, id, RetractionMatching::Deferred),
-            are_of_source: upstream(&self.steps, id, stateless_inputs).any(defers),
-        }
+    /// The output columns of step `id` in which a retraction may differ from its row, as matching is [deferred](RetractionMatching::Deferred).
+    pub fn unmatched_stamps(&self, id: StepId) -> Vec<usize> {
+        stamp_columns(&self.steps, id, RetractionMatching::Deferred)
     }
 }
 

@@ -14,7 +14,6 @@ use highwater_core::batch::{Batch, batch_of, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::UnmatchedStamps;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -35,14 +34,14 @@ pub struct HeldRows {
 impl HeldRows {
     /// Makes the operator for rows with the columns of `schema`, with or without a weight. `keys` are the columns by which rows are routed.
     /// A retraction may differ from its row in the `stamps`.
-    pub fn new(schema: &SchemaRef, keys: Vec<usize>, stamps: &UnmatchedStamps, order: ChangeOrder) -> Result<Self> {
+    pub fn new(schema: &SchemaRef, keys: Vec<usize>, stamps: &[usize], order: ChangeOrder) -> Result<Self> {
         Ok(HeldRows {
             order,
             changelog: ChangelogState::new(with_weight(schema), keys),
             coder: StampedCoder::new(schema, &[], stamps)?,
             arrived: Vec::new(),
             rows: HashMap::default(),
-            sorted: (!stamps.columns.is_empty()).then(BTreeSet::new),
+            sorted: (!stamps.is_empty()).then(BTreeSet::new),
         })
     }
 
@@ -83,12 +82,12 @@ impl Operator for HeldRows {
         Ok(())
     }
 
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+    fn on_epoch(&mut self, epoch: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         if self.arrived.is_empty() {
             return Ok(());
         }
         let changes = self.order.arrange(&std::mem::take(&mut self.arrived), self.changelog.schema())?;
-        let changes = self.coder.match_retractions(changes, |first| {
+        let changes = self.coder.match_retractions(epoch, changes, |first| {
             let rows =
                 self.sorted.as_ref().map(|rows| rows.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)));
             rows.unwrap_or_default().map(|row| (&**row, self.rows[row]))

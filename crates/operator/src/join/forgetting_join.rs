@@ -22,7 +22,7 @@ use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep, UnmatchedStamps};
+use highwater_plan::{Expiry, ForgottenRows, JoinKind, JoinStep};
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -90,7 +90,7 @@ struct Pair {
 }
 
 impl Side {
-    fn new(input: &Schema, keys: &[usize], stamps: &UnmatchedStamps, ttl: Option<Micros>) -> Result<Self> {
+    fn new(input: &Schema, keys: &[usize], stamps: &[usize], ttl: Option<Micros>) -> Result<Self> {
         let counts = ["copies", "matched", "partners"].map(|name| Arc::new(Field::new(name, DataType::Int64, false)));
         let table: Fields = input.fields().iter().cloned().chain(counts).chain([forget_at_field()]).collect();
         Ok(Side {
@@ -213,7 +213,7 @@ impl ForgettingJoin {
     pub fn new(
         spec: Arc<JoinStep>,
         inputs: [&Schema; 2],
-        stamps: [UnmatchedStamps; 3],
+        stamps: [Vec<usize>; 3],
         ttls: [Option<Micros>; 2],
         orders: [ChangeOrder; 2],
         schema: &Schema,
@@ -422,7 +422,7 @@ impl MultiInputOperator for ForgettingJoin {
         self.now = now;
     }
 
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+    fn on_epoch(&mut self, epoch: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         if self.next_due <= self.now {
             self.sweep();
         }
@@ -434,7 +434,8 @@ impl MultiInputOperator for ForgettingJoin {
             }
             let own = &self.sides[side];
             let stored_from = |first: &[u8]| own.rows_from(first).map(|(row, entry)| (&**row, entry.copies));
-            let parts = own.coder.match_retractions(self.orders[side].arrange(&arrived, &own.changes)?, stored_from)?;
+            let parts = self.orders[side].arrange(&arrived, &own.changes)?;
+            let parts = own.coder.match_retractions(epoch, parts, stored_from)?;
             let restored = self.restored_rows(side, parts.get(1))?;
             parts.iter().try_for_each(|changes| self.join_changes(side, changes, &restored))?;
         }

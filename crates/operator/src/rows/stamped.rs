@@ -7,12 +7,13 @@ use super::{Bytes, FastMap};
 use crate::forgetting::ChangeOrder;
 use arrow::array::{AsArray, Decimal128Array, Int64Array};
 use arrow::compute::concat_batches;
-use arrow::datatypes::{Decimal128Type, Schema};
+use arrow::datatypes::{Decimal128Type, Schema, SchemaRef};
 use highwater_core::batch::changes::{consolidated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows, with_types};
+use highwater_core::batch::{Batch, batch_of, from_arrow, with_types};
 use highwater_core::error::Result;
-use highwater_plan::{Position, UnmatchedStamps};
+use highwater_core::time::Epoch;
+use highwater_plan::Position;
 use std::collections::VecDeque;
 use std::ops::Neg;
 use std::sync::Arc;
@@ -25,13 +26,11 @@ pub struct StampedCoder {
     pub values: Option<Coder>,
     /// The columns of a stamp that are positions.
     positions: Vec<usize>,
-    are_of_source: bool,
 }
 
 impl StampedCoder {
     /// A coder for the columns of `schema`: the `keys`, the other values, and the `stamps`, whose last one gives the arrival order.
-    pub fn new(schema: &Schema, keys: &[usize], stamps: &UnmatchedStamps) -> Result<Self> {
-        let (are_of_source, stamps) = (stamps.are_of_source, &stamps.columns);
+    pub fn new(schema: &Schema, keys: &[usize], stamps: &[usize]) -> Result<Self> {
         let is_position = |column: &usize| schema.field(*column).data_type() == Position::field().data_type();
         let others = (0..schema.fields().len()).filter(|column| !keys.contains(column) && !stamps.contains(column));
         let values: Vec<usize> = keys.iter().copied().chain(others).collect();
@@ -39,80 +38,48 @@ impl StampedCoder {
             rows: Coder::new(schema, values.iter().chain(stamps.iter().rev()).copied().collect())?,
             values: (!stamps.is_empty()).then(|| Coder::new(schema, values)).transpose()?,
             positions: stamps.iter().copied().filter(is_position).collect(),
-            are_of_source,
         })
     }
 
-    /// Gives each retraction in the [arranged](ChangeOrder::arrange) `parts` of an epoch the stamp of its row: its own if that is stored, or
+    /// Gives each retraction in the [arranged](ChangeOrder::arrange) `parts` of `epoch` the stamp of its row: its own if that is stored, or
     /// else that of the oldest row with its values. `stored_from` gives the stored rows from an encoded one on, in order and with their copies.
     /// The trailing retractions become a third part.
     pub fn match_retractions<'a, Rows: Iterator<Item = (&'a [u8], i64)>>(
         &self,
+        epoch: Epoch,
         parts: Vec<Batch>,
         stored_from: impl Fn(&[u8]) -> Rows,
     ) -> Result<Vec<Batch>> {
         let (Some(values), Some(schema)) = (&self.values, parts.first().map(Batch::schema)) else {
             return Ok(parts);
         };
-        let changes = with_unit_weights(concat_batches(&schema, &parts).map_err(from_arrow)?)?;
-        let mut is_trailing = Vec::from_iter((0..changes.num_rows()).map(|row| self.is_marked(&changes, row)));
-        let changes = self.toggle_marks(&changes, &is_trailing)?;
-        let (encoded, values, mut weights) =
-            (self.rows.encode(&changes)?, values.encode(&changes)?, weights(&changes).to_vec());
-        let mut rows: Vec<&[u8]> = (0..changes.num_rows()).map(|row| encoded.row(row)).collect();
-        let mut taken = FastMap::<&[u8], i64>::default();
-        let mut take_stored = |row: &[u8]| {
-            let Some((stored, copies)) = stored_from(row).next().filter(|(stored, _)| *stored == row) else {
-                return false;
-            };
-            let taken = taken.entry(stored).or_default();
-            *taken += 1;
-            *taken <= copies
-        };
-        let (mut open, exact): (Vec<usize>, _) =
-            (0..rows.len()).partition(|index| weights[*index] > 0 || !take_stored(rows[*index]));
-        // among equal rows only the number of marks counts, so they go to the retractions that may need an addition
-        let mut spare_marks = FastMap::<&[u8], Vec<usize>>::default();
-        for index in exact.into_iter().filter(|index| is_trailing[*index]) {
-            spare_marks.entry(values.row(index)).or_default().push(index);
+        let batch = with_unit_weights(concat_batches(&schema, &parts).map_err(from_arrow)?)?;
+        let marks = Vec::from_iter((0..batch.num_rows()).map(|row| self.is_marked(&batch, row)));
+        let batch = self.toggle_marks(&batch, &marks)?;
+        let (rows, values) = (self.rows.encode(&batch)?, values.encode(&batch)?);
+        let mut changes = Vec::from_iter(weights(&batch).iter().enumerate().map(|(index, &weight)| Change {
+            values: values.row(index),
+            row: rows.row(index),
+            arrival: self.arrival(&batch, index, epoch),
+            weight,
+            is_trailing: marks[index],
+        }));
+        changes.sort_by_key(|change| change.values);
+        for equal in changes.chunk_by_mut(|one, other| one.values == other.values) {
+            match_equal_rows(equal, &stored_from);
         }
-        for &index in open.iter().filter(|index| weights[**index] < 0) {
-            if !is_trailing[index]
-                && let Some(marked) = spare_marks.get_mut(values.row(index)).and_then(Vec::pop)
-            {
-                is_trailing.swap(index, marked);
-            }
-        }
-        // the halves of an update share a stamp; behind a join all retractions but the trailing ones come first
-        open.sort_by_key(|&index| {
-            let stamped = (self.are_of_source || weights[index] > 0).then_some(rows[index]);
-            (values.row(index), is_trailing[index], stamped, weights[index])
-        });
-        let untaken = |(row, copies): (&'a [u8], i64)| (taken.get(row).copied().unwrap_or(0)..copies).map(move |_| row);
-        for equal in open.chunk_by(|one, other| values.row(*one) == values.row(*other)) {
-            let (prefix, mut added) = (values.row(equal[0]), VecDeque::new());
-            let mut stored = stored_from(prefix).take_while(|(row, _)| row.starts_with(prefix)).flat_map(untaken);
-            let mut balance = Balance::default();
-            equal.iter().for_each(|index| balance.add(weights[*index]));
-            for &index in equal {
-                if weights[index] > 0 {
-                    added.push_back(index);
-                } else if let Some(oldest) = stored.next() {
-                    rows[index] = oldest;
-                    is_trailing[index] |= !balance.take_leading();
-                } else if let Some(oldest) = added.pop_front() {
-                    (weights[oldest], weights[index]) = (0, 0);
-                }
-            }
-        }
-        let mut columns = self.rows.decode_in_schema_order(rows)?;
-        columns.push(Arc::new(Int64Array::from(weights)));
-        let matched = batch_of(Arc::clone(&schema), with_types(&columns, &schema)?, changes.num_rows())?;
-        let (trailing, others): (Vec<u32>, _) =
-            (0..matched.num_rows() as u32).partition(|row| is_trailing[*row as usize]);
-        let mut parts = ChangeOrder::RetractionsFirst.arrange(&[take_rows(&matched, others)?], &schema)?;
-        parts.push(consolidated(&[take_rows(&matched, trailing)?], &schema)?);
+        let others = self.batch(changes.iter().filter(|change| !change.is_trailing), &schema)?;
+        let trailing = self.batch(changes.iter().filter(|change| change.is_trailing), &schema)?;
+        let mut parts = ChangeOrder::RetractionsFirst.arrange(&[others], &schema)?;
+        parts.push(consolidated(&[trailing], &schema)?);
         Ok(parts)
+    }
+
+    fn batch<'a>(&self, changes: impl Iterator<Item = &'a Change<'a>>, schema: &SchemaRef) -> Result<Batch> {
+        let (rows, weights): (Vec<&[u8]>, Vec<i64>) = changes.map(|change| (change.row, change.weight)).unzip();
+        let mut columns = self.rows.decode_in_schema_order(rows.iter().copied())?;
+        columns.push(Arc::new(Int64Array::from(weights)));
+        batch_of(Arc::clone(schema), with_types(&columns, schema)?, rows.len())
     }
 
     /// Marks the trailing retractions in `parts`, which are what remains of the ordered `changes` of an epoch, with unit weights.
@@ -135,10 +102,21 @@ impl StampedCoder {
         parts.iter().map(marked).collect()
     }
 
+    /// The positions in the stamp of `row`, without the NULLs of outer joins and unions.
+    fn positions_at(&self, changes: &Batch, row: usize) -> impl Iterator<Item = Position> {
+        let columns = self.positions.iter().map(|column| changes.column(*column));
+        columns.filter(move |column| column.is_valid(row)).map(move |column| Position::at(column, row))
+    }
+
+    /// The place of change `row` within `epoch`. A joined pair is added with the later of its rows, and retracted with the earlier one.
+    fn arrival(&self, changes: &Batch, row: usize, epoch: Epoch) -> Position {
+        let (positions, start) = (self.positions_at(changes, row), Position::new(epoch, 0, 0));
+        let position = if weights(changes)[row] > 0 { positions.max() } else { positions.min() };
+        position.map_or(start, |position| position.max(start))
+    }
+
     fn is_marked(&self, changes: &Batch, row: usize) -> bool {
-        let mut columns =
-            self.positions.iter().map(|column| changes.column(*column)).filter(|column| column.is_valid(row));
-        weights(changes)[row] < 0 && columns.any(|column| column.as_primitive::<Decimal128Type>().value(row) < 0)
+        weights(changes)[row] < 0 && self.positions_at(changes, row).any(|position| position < Position::UNKNOWN)
     }
 
     /// Negates the positions of the `chosen` rows.
@@ -152,6 +130,54 @@ impl StampedCoder {
             columns[column] = Arc::new(toggled.with_data_type(columns[column].data_type().clone()));
         }
         batch_of(changes.schema(), columns, changes.num_rows())
+    }
+}
+
+/// The addition or retraction of one encoded row.
+struct Change<'a> {
+    /// The prefix of `row` before its stamp.
+    values: &'a [u8],
+    row: &'a [u8],
+    arrival: Position,
+    /// Zero once it has cancelled out with another change.
+    weight: i64,
+    is_trailing: bool,
+}
+
+/// Pairs each retraction among `changes`, which have equal values, with a stored row or else with an earlier addition.
+fn match_equal_rows<'a, 'stored: 'a, Rows: Iterator<Item = (&'stored [u8], i64)>>(
+    changes: &mut [Change<'a>],
+    stored_from: impl Fn(&[u8]) -> Rows,
+) {
+    let values = changes[0].values;
+    let copies_of = |row: &[u8]| stored_from(row).next().filter(|stored| stored.0 == row).map_or(0, |stored| stored.1);
+    let mut taken = FastMap::<&[u8], i64>::default();
+    let (exact, mut open): (Vec<_>, Vec<_>) = changes.iter_mut().partition(|change| {
+        change.weight < 0
+            && *taken.entry(change.row).and_modify(|count| *count += 1).or_insert(1) <= copies_of(change.row)
+    });
+    // only the number of marks counts, so they go to the retractions that may need an addition
+    let unmarked = open.iter_mut().filter(|change| change.weight < 0 && !change.is_trailing);
+    for (from, to) in exact.into_iter().filter(|change| change.is_trailing).rev().zip(unmarked) {
+        (from.is_trailing, to.is_trailing) = (false, true);
+    }
+    // the halves of an update share a stamp
+    open.sort_by_key(|change| (change.is_trailing, change.arrival, change.weight, change.row));
+    let mut balance = Balance::default();
+    open.iter().for_each(|change| balance.add(change.weight));
+    let mut stored = stored_from(values)
+        .take_while(|(row, _)| row.starts_with(values))
+        .flat_map(|(row, copies)| (taken.get(row).copied().unwrap_or(0)..copies).map(move |_| row));
+    let mut added = VecDeque::new();
+    for change in open {
+        if change.weight > 0 {
+            added.push_back(change);
+        } else if let Some(oldest) = stored.next() {
+            change.row = oldest;
+            change.is_trailing |= !balance.take_leading();
+        } else if let Some(oldest) = added.pop_front() {
+            (oldest.weight, change.weight) = (0, 0);
+        }
     }
 }
 

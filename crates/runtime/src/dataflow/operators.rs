@@ -126,7 +126,7 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     // the planner defers matching only where all other retractions are of older rows
-    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).columns.is_empty() {
+    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).is_empty() {
         ChangeOrder::RetractionsFirst
     } else {
         ChangeOrder::Net

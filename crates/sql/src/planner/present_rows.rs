@@ -9,7 +9,7 @@ use super::stream::Stream;
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
 use highwater_plan::{
-    Action, Emit, Expiry, Input, JoinScope, Position, RetractionMatching, Revision, Stamps, Step, StepId, Ttl,
+    Action, Expiry, Input, JoinScope, Position, RetractionMatching, Revision, Stamps, Step, StepId, Ttl,
     retracts_only_older_rows, stamp_columns, stateless_inputs, unbounded_source, upstream,
 };
 use std::collections::BTreeSet;
@@ -118,14 +118,9 @@ fn matches_retractions(step: &Step) -> bool {
 }
 
 /// True if the changes of `input` can be put in order by their `stamps`, and reach the worker that has their rows. The halves of an update
-/// share a stamp, so no other part of a union may add and retract a row in one epoch. Nor may one be a join, whose stamps give no order.
+/// share a stamp, so no other part of a union may add and retract a row in one epoch.
 fn can_be_matched(steps: &[Step], input: &Input, stamps: &[usize]) -> bool {
-    let comes_from =
-        |wanted: fn(&Step) -> bool| upstream(steps, input.from, stateless_inputs).any(|id| wanted(&steps[id]));
-    let is_mixed = comes_from(matches_at_source)
-        && comes_from(|step| step.emit == Emit::Updating && matches!(step.action, Action::Join(_)));
-    !is_mixed
-        && has_position(&steps[input.from].schema, stamps)
+    has_position(&steps[input.from].schema, stamps)
         && stamps.iter().all(|stamp| !input.route.key().contains(stamp))
         && retracts_only_older_rows(steps, input.from)
 }
