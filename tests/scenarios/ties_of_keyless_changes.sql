@@ -4,7 +4,8 @@ SET 'dialect' = 'flink';
 SET 'table.exec.state.ttl' = '8 min';
 CREATE TABLE c (id INT, k INT, score INT)
 WITH ('connector' = 'kafka', 'topic' = 'c', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'debezium-json');
-CREATE TABLE names (k INT, name STRING) WITH ('connector' = 'datagen');
+CREATE TABLE names (k INT, name STRING)
+WITH ('connector' = 'kafka', 'topic' = 'names', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'debezium-json');
 CREATE VIEW best AS SELECT id FROM c QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
 CREATE VIEW named AS SELECT id, name FROM c LEFT JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
 CREATE VIEW paired AS SELECT id, name FROM c JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
@@ -115,3 +116,13 @@ INSERT INTO c VALUES (1, 1, 5); TICK;
 ADVANCE TIME BY INTERVAL '12' MINUTE; TICK;
 DELETE FROM c VALUES (1, 1, 5); INSERT INTO c VALUES (1, 1, 5), (1, 1, 5);
 ASSERT VIEW brief_pairs IS VALUES (1), (1), (1), (1), (1);
+
+TEST 'a new copy counts the partners anew for the older ones, too';
+INSERT INTO names VALUES (1, 'a'); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO names VALUES (1, 'b'); TICK;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+DELETE FROM names VALUES (1, 'b');
+ASSERT VIEW known IS EMPTY;

@@ -124,20 +124,19 @@ impl Side {
         self.rows.range::<[u8], _>((Bound::Included(first), Bound::Unbounded))
     }
 
-    /// Renews the rows that differ from `changes` in their stamps alone, as copies of one row would be.
-    fn renew_equal_rows(&mut self, changes: &Batch, due: Micros) -> Result<()> {
-        let Some(values) = &self.coder.values else { return Ok(()) };
-        let values = values.encode(changes)?;
-        for prefix in (0..changes.num_rows()).map(|row| values.row(row)) {
-            let rows = self.rows.range_mut::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-            for (row, entry) in rows.take_while(|(row, entry)| row.starts_with(prefix) && entry.due != due) {
-                entry.due = due;
-                if let Some(unsaved) = &mut self.unsaved {
-                    unsaved.insert(Arc::clone(row));
-                }
+    /// Gives the expiry time and the partner count of `newest` to all rows with these `values`. They differ only in their stamps, and so
+    /// count as copies of one row.
+    fn update_equal_rows(&mut self, values: &[u8], newest: Entry) {
+        let shared = (newest.due, newest.partners);
+        let rows = self.rows.range_mut::<[u8], _>((Bound::Included(values), Bound::Unbounded));
+        for (row, entry) in
+            rows.take_while(|(row, entry)| row.starts_with(values) && (entry.due, entry.partners) != shared)
+        {
+            (entry.due, entry.partners) = shared;
+            if let Some(unsaved) = &mut self.unsaved {
+                unsaved.insert(Arc::clone(row));
             }
         }
-        Ok(())
     }
 
     fn put(&mut self, row: Row, entry: Entry) {
@@ -292,7 +291,7 @@ impl ForgettingJoin {
         let (own, kind) = (&mut self.sides[side], self.spec.kind);
         let due = Expiry::forget_at(self.now, own.ttl);
         self.next_due = self.next_due.min(due);
-        own.renew_equal_rows(changes, due)?;
+        let values = own.coder.values.as_ref().map(|coder| coder.encode(changes)).transpose()?;
         for change in (0..rows.len()).filter(|change| applied[*change] != 0) {
             if applied[change] < 0 && own.get(&rows[change]).copies == 0 {
                 // a forgotten row is taken to have had the partners that it has now
@@ -303,6 +302,9 @@ impl ForgettingJoin {
             }
             let before = own.get(&rows[change]);
             let entry = before.with_copies(applied[change], partners[change], due, kind);
+            if let Some(values) = &values {
+                own.update_equal_rows(values.row(change), entry);
+            }
             let has_lost_partners = entry.matched < before.matched && partners[change] == 0;
             if has_lost_partners && kind.pads(side) && guesses_results(&rows[change]) {
                 // the matching rows have expired, so the null-padded row is retracted instead, as in Flink
