@@ -10,6 +10,7 @@ CREATE VIEW best AS SELECT id FROM c QUALIFY row_number() OVER (PARTITION BY k O
 CREATE VIEW named AS SELECT id, name FROM c LEFT JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
 CREATE VIEW paired AS SELECT id, name FROM c JOIN names USING (k) QUALIFY row_number() OVER (PARTITION BY name ORDER BY score) = 1;
 CREATE VIEW known AS SELECT id FROM c WHERE k IN (SELECT k FROM names) QUALIFY row_number() OVER (PARTITION BY k ORDER BY score) = 1;
+CREATE VIEW nameless AS SELECT id FROM c WHERE NOT EXISTS (SELECT * FROM names WHERE names.k = c.k) ORDER BY score LIMIT 9;
 CREATE VIEW rivals AS SELECT * FROM (
   SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '1 h') */ a.id FROM c AS a JOIN c AS b USING (k) WHERE a.score > b.score) ORDER BY id LIMIT 1;
 CREATE VIEW squared AS SELECT * FROM (
@@ -126,3 +127,13 @@ INSERT INTO names VALUES (1, 'b'); TICK;
 INSERT INTO c VALUES (1, 1, 5); TICK;
 DELETE FROM names VALUES (1, 'b');
 ASSERT VIEW known IS EMPTY;
+
+TEST 'a row whose partner is forgotten is retracted as an unmatched one';
+INSERT INTO names VALUES (1, 'a'), (3, 'a'); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5), (3, 3, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+DELETE FROM c VALUES (1, 1, 5), (3, 3, 5); INSERT INTO c VALUES (3, 3, 5);
+ASSERT VIEW known IS VALUES (1), (3);
+ASSERT VIEW nameless IS VALUES (3);

@@ -305,10 +305,10 @@ impl ForgettingJoin {
             if let Some(values) = &values {
                 own.update_equal_rows(values.row(change), entry);
             }
-            let has_lost_partners = entry.matched < before.matched && partners[change] == 0;
-            if has_lost_partners && kind.pads(side) && guesses_results(&rows[change]) {
-                // the matching rows have expired, so the null-padded row is retracted instead, as in Flink
-                own.alone.push((Arc::clone(&rows[change]), false, entry.matched - before.matched));
+            let has_lost_partners = entry.matched < before.matched && partners[change] == 0 && !kind.is_multiset();
+            if has_lost_partners && (kind == JoinKind::Semi || guesses_results(&rows[change])) {
+                // the matching rows have expired, so the row is retracted as an unmatched one, as in Flink
+                own.put(Arc::clone(&rows[change]), Entry { matched: entry.matched, ..before });
             }
             let has_uncounted_partners = applied[change] < 0 && before.partners <= 0 && partners[change] > 0;
             if has_uncounted_partners && forgotten_rows.counts_below_zero(kind) {
