@@ -17,6 +17,7 @@ INSERT INTO keys SELECT DISTINCT k FROM events;
 CREATE TABLE kept (k INT, n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
 CREATE TABLE some_kept (k INT) WITH ('connector' = 'file', 'path' = 'some_kept/', 'format' = 'json');
 INSERT INTO some_kept SELECT k FROM brief UNION SELECT k + n FROM kept WHERE n > 0;
+CREATE VIEW with_pairs AS SELECT n FROM lasting UNION ALL SELECT brief.n FROM brief JOIN lasting USING (k) ORDER BY n LIMIT 9;
 
 TEST 'rows count beyond the shorter time, and not beyond the longer one';
 INSERT INTO lasting VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00'), (1, 2, TIMESTAMP '2026-01-01 10:10:00'), (8, 9, TIMESTAMP '2026-01-01 10:30:00');
@@ -48,3 +49,11 @@ INSERT INTO kept VALUES (0, 1, TIMESTAMP '2026-01-01 10:00:30'), (0, 2, TIMESTAM
 ASSERT TABLE some_kept IS VALUES (1), (2), (2);
 INSERT INTO brief VALUES (1, 0, TIMESTAMP '2026-01-01 12:00:00'), (2, 0, TIMESTAMP '2026-01-01 12:00:00');
 ASSERT TABLE some_kept IS VALUES (1), (2), (2), (1);
+
+TEST 'the results of a join leave a union when their rows expire';
+INSERT INTO brief VALUES (1, 1, TIMESTAMP '2026-01-01 10:00:00');
+INSERT INTO lasting VALUES (1, 2, TIMESTAMP '2026-01-01 10:00:00');
+ASSERT VIEW with_pairs IS VALUES (1), (2);
+INSERT INTO brief VALUES (8, 3, TIMESTAMP '2026-01-01 10:05:00');
+INSERT INTO lasting VALUES (9, 4, TIMESTAMP '2026-01-01 10:05:00');
+ASSERT VIEW with_pairs IS VALUES (2), (4);

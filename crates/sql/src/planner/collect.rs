@@ -21,7 +21,8 @@ use highwater_core::time::Micros;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{
     Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, OutputColumn, PresentEpochs, ReduceStep,
-    Reduction, Route, StepId, TopStep, is_fully_recomputed, is_in_recursion,
+    Reduction, Route, StepId, TopStep, is_fully_recomputed, is_in_recursion, stateless_inputs, unbounded_source,
+    upstream,
 };
 use std::sync::Arc;
 
@@ -188,7 +189,10 @@ impl Planner<'_> {
 
     /// Refuses to keep all rows of step `id` if they have no end, unless the settings allow it. `what` names the step that would.
     pub(super) fn refuse_unbounded(&self, id: StepId, what: &str) -> Result<()> {
-        let unbounded = highwater_plan::unbounded_source(&self.steps, id);
+        // the inputs of collections have been checked already
+        let unbounded = upstream(&self.steps, id, stateless_inputs)
+            .filter(|part| stateless_inputs(&self.steps[*part]).is_empty() && !is_fully_recomputed(&self.steps, *part))
+            .find_map(|part| unbounded_source(&self.steps, part));
         let Some(source) = unbounded.filter(|_| !self.settings.unbounded_state) else { return Ok(()) };
         let table = match &self.steps[source].action {
             _ if let Some(reason) = self.missing_ttl_in_union(id) => format!(": {reason}"),

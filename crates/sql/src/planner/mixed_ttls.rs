@@ -117,7 +117,9 @@ impl Planner<'_> {
         let fields: Fields = schema.fields().iter().chain(hidden).cloned().collect();
         let without_ttl =
             streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
-        let mut never_expiring = streams.iter().filter(|stream| self.inherited_retention(stream).is_none());
+        let mut never_expiring = streams
+            .iter()
+            .filter(|stream| self.inherited_retention(stream).is_none() && !self.retracts_expired_rows(stream.base));
         let table_without_ttl = never_expiring.find_map(|stream| self.table_with_watermark(stream.base));
         let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
         self.parts_without_ttl.insert(union.base, without_ttl);
