@@ -100,7 +100,12 @@ impl ExpiringRows {
             parts.entry(time.div_euclid(size)).or_default().push(row as u32);
         }
         for (part, rows) in parts {
-            self.held.entry(part).or_default().push(take_rows(changes, rows)?);
+            let batches = self.held.entry(part).or_default();
+            batches.push(take_rows(changes, rows)?);
+            // only retractions remove the rows that never expire
+            if part >= Ttl::NEVER / size {
+                merge_last_batches(batches)?;
+            }
         }
         Ok(())
     }
@@ -135,6 +140,18 @@ impl ExpiringRows {
     pub fn bytes(&self) -> usize {
         bytes_of(self.held.values().flatten())
     }
+}
+
+/// Consolidates the last `batches` of changes until each is less than half as long as the one before it.
+fn merge_last_batches(batches: &mut Vec<Batch>) -> Result<()> {
+    while let Some(last @ [older, newer]) = batches.last_chunk()
+        && older.num_rows() <= 2 * newer.num_rows()
+    {
+        let merged = consolidated(last, &older.schema())?;
+        batches.truncate(batches.len() - 2);
+        batches.push(merged);
+    }
+    Ok(())
 }
 
 /// Splits `rows` into those whose column `time` is at least `keep` behind the watermark `mark`, and the others.
@@ -228,5 +245,29 @@ impl Operator for CollectionInput {
 
     fn state_bytes(&self) -> usize {
         self.changelog.bytes() + self.expiring.as_ref().map_or(0, ExpiringRows::bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::array::{ArrayRef, Int64Array, TimestampMicrosecondArray};
+    use highwater_core::batch::WEIGHT;
+    use std::sync::Arc;
+
+    #[test]
+    fn retracted_rows_without_a_time_to_live_are_freed() {
+        let change = |id: i64, weight: i64| {
+            let time: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![Ttl::NEVER]));
+            let [id, weight] = [id, weight].map(|value| Arc::new(Int64Array::from(vec![value])) as ArrayRef);
+            Batch::try_from_iter([("time", time), ("id", id), (WEIGHT, weight)]).unwrap()
+        };
+        let mut rows = ExpiringRows::new(Ttl { time: 0, keep: 1000, admit: 1000 });
+        rows.admit(change(0, 1)).unwrap();
+        for id in 0..100 {
+            rows.admit(change(id + 1, 1)).unwrap();
+            rows.admit(change(id, -1)).unwrap();
+        }
+        assert_eq!(rows.rows(), [change(100, 1)]);
     }
 }
