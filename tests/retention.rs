@@ -328,6 +328,13 @@ fn a_part_of_a_union_that_leaves_a_step_unbounded_is_warned_of() {
 }
 
 #[test]
+fn a_part_of_a_union_that_a_hint_keeps_is_unbounded() {
+    let view = "CREATE MATERIALIZED VIEW u AS SELECT k FROM a UNION ALL SELECT /*+ STATE_TTL('b' = 'off') */ k FROM b";
+    let error = plan(&format!("SET 'state_ttl' = '1 h'; {} {view};", tables(""))).err().unwrap();
+    assert!(error.to_string().contains("has to keep all rows of table 'b'"), "{error}");
+}
+
+#[test]
 fn sums_drop_keys_whose_rows_are_all_retracted() {
     let plan = plan(&format!("{} SELECT k, count(*), sum(v) FROM c GROUP BY k;", tables(""))).unwrap();
     check_freed(&plan, plan.steps.iter().position(|step| matches!(step.action, Action::Aggregate(_))).unwrap(), true);

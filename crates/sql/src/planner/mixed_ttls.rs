@@ -115,8 +115,11 @@ impl Planner<'_> {
         }
         let width = schema.fields().len();
         let fields: Fields = schema.fields().iter().chain(hidden).cloned().collect();
-        let without_ttl =
-            streams.iter().filter(|stream| stream.retention.is_none()).map(|stream| stream.base).collect();
+        let without_ttl = streams
+            .iter()
+            .filter(|stream| self.inherited_retention(stream).is_none())
+            .map(|stream| stream.base)
+            .collect();
         let mut never_expiring = streams
             .iter()
             .filter(|stream| self.inherited_retention(stream).is_none() && !self.retracts_expired_rows(stream.base));
