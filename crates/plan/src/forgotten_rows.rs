@@ -24,7 +24,17 @@ impl ForgottenRows {
     /// True if a row's match count goes below zero, as in Flink, when a partner is retracted that had expired before the row came. An update
     /// of that partner then retracts no null-padded row, which the sink may never have had.
     pub fn counts_below_zero(self, kind: JoinKind) -> bool {
-        self == ForgottenRows::RetractedWithAllPairs && !kind.is_multiset()
+        match self {
+            // in Flink an aggregate before a mark join drops such retractions
+            ForgottenRows::RetractedWithAllPairs => kind != JoinKind::Mark,
+            ForgottenRows::Retracted => kind == JoinKind::Semi,
+            ForgottenRows::Ignored | ForgottenRows::RetractedUnlessRestored => false,
+        }
+    }
+
+    /// True if no change of a row whose partners have expired retracts its result as a matched row, not even a no-op update.
+    pub fn keeps_matched_results(self, kind: JoinKind) -> bool {
+        kind == JoinKind::Semi || (kind == JoinKind::Mark && self != ForgottenRows::Ignored)
     }
 }
 

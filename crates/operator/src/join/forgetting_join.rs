@@ -306,7 +306,7 @@ impl ForgettingJoin {
                 own.update_equal_rows(values.row(change), entry);
             }
             let has_lost_partners = entry.matched < before.matched && partners[change] == 0 && !kind.is_multiset();
-            if has_lost_partners && (kind == JoinKind::Semi || guesses_results(&rows[change])) {
+            if has_lost_partners && (forgotten_rows.keeps_matched_results(kind) || guesses_results(&rows[change])) {
                 // the matching rows have expired, so the row is retracted as an unmatched one, as in Flink
                 own.put(Arc::clone(&rows[change]), Entry { matched: entry.matched, ..before });
             }
@@ -325,9 +325,7 @@ impl ForgettingJoin {
     fn match_pairs(&mut self, side: usize, rows: &[Row], applied: &[i64], mut pairs: Vec<Pair>) -> Result<Vec<Pair>> {
         let (kind, other) = (self.spec.kind, 1 - side);
         let counts_partners = kind.gives_unmatched(other) || gives_matched(kind, other);
-        if counts_partners
-            && matches!(self.forgotten_rows, ForgottenRows::Retracted | ForgottenRows::RetractedUnlessRestored)
-        {
+        if counts_partners && !self.forgotten_rows.counts_below_zero(kind) {
             // a row without partners came after the retracted one was forgotten
             let is_forgotten = |change: usize| applied[change] < 0 && self.sides[side].get(&rows[change]).copies == 0;
             pairs.retain(|pair| !is_forgotten(pair.change) || self.sides[other].get(&pair.partner).partners > 0);
