@@ -1,4 +1,4 @@
--- Rows change after their partners are forgotten. The tables end as they do in Flink.
+-- Rows change after they or their partners are forgotten. The tables end as they do in Flink.
 
 SET 'dialect' = 'flink';
 SET 'table.exec.state.ttl' = '10 min';
@@ -13,6 +13,7 @@ INSERT INTO found SELECT id FROM a WHERE id = 9 OR EXISTS (SELECT * FROM b WHERE
 CREATE TABLE missing (id INT) WITH ('connector' = 'print');
 INSERT INTO missing SELECT id FROM a WHERE id = 9 OR NOT EXISTS (SELECT * FROM b WHERE b.n = a.id);
 CREATE VIEW counted AS SELECT id, count(*) AS n FROM a WHERE id IN (SELECT id FROM b) GROUP BY id;
+CREATE VIEW sums AS SELECT id / 10 AS ten, sum(n) AS n FROM b GROUP BY id / 10;
 
 TEST 'no null-padded row is retracted that was never emitted';
 INSERT INTO a VALUES (1);
@@ -42,3 +43,11 @@ INSERT INTO a VALUES (1);
 ASSERT TABLE missing IS VALUES (1);
 INSERT INTO b VALUES (1, 1);
 ASSERT TABLE missing IS EMPTY;
+
+TEST 'a sum begins anew when the update of a forgotten row empties its group';
+INSERT INTO b VALUES (1, 30);
+ADVANCE TIME BY INTERVAL '30' MINUTE;
+INSERT INTO b VALUES (2, 1); TICK;
+INSERT INTO b VALUES (1, 2);
+-- the forgotten result is never retracted
+ASSERT VIEW sums IS VALUES (0, 30), (0, 2);

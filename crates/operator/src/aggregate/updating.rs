@@ -8,14 +8,15 @@
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::windowed::{Bounds, Feed, output_columns, push_sliced};
-use crate::forgetting::ChangeOrder;
+use crate::forgetting::{ChangeOrder, with_sign};
+use crate::rows::FastMap;
 use crate::rows::segments::Segments;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, Scalar, UInt32Array};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{concat, concat_batches, take};
 use arrow::datatypes::{Decimal128Type, Int64Type, SchemaRef};
 use arrow::row::{RowConverter, SortField};
-use highwater_core::batch::changes::{negated, weights, with_unit_weights};
+use highwater_core::batch::changes::{consolidated, negated, weights, with_unit_weights};
 use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows, with_types};
 use highwater_core::batch::{WEIGHT, with_weight};
 use highwater_core::error::Result;
@@ -24,6 +25,7 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::expr::{Accumulators, Groups};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Aggregation, OutputColumn};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Name of the table in a delta.
@@ -112,26 +114,34 @@ impl UpdatingAggregate {
         }
     }
 
-    /// Cancels the retractions in the open epoch that keys without rows cannot apply, so that the update of a forgotten row inserts it.
-    fn cancel_retractions_of_forgotten(&mut self) -> Result<()> {
+    /// Cancels the open epoch's retractions for each key that they leave without rows, and returns the numbers of these keys. They
+    /// begin anew, as some of the retracted rows may have been forgotten.
+    fn cancel_retractions_of_emptied(&mut self) -> Result<HashSet<usize>> {
         let arrived = std::mem::take(&mut self.arrived);
         let retracts = arrived.iter().any(|changes| weights(changes).iter().any(|weight| *weight < 0));
-        let Some(order) = self.forgets.filter(|_| retracts) else { return Ok(()) };
-        let mut of_forgotten = Vec::new();
-        for changes in &arrived {
-            let mut numbers = Vec::new();
-            self.keys.intern(&self.spec.evaluate_keys(changes)?, changes.num_rows(), &mut numbers)?;
-            let is_known = |number: &usize| *number < self.states.numbers();
-            let known: Vec<usize> = numbers.iter().copied().filter(is_known).collect();
-            let states = self.states.get(known.iter().copied())?;
-            let results = if known.is_empty() { Vec::new() } else { self.results_of(&states, known.len())? };
-            let mut have_rows = self.have_rows(&results, known.len()).into_iter();
-            let rows = (0..).zip(&numbers).filter(|(_, number)| !is_known(number) || have_rows.next() == Some(false));
-            of_forgotten.push(take_rows(changes, rows.map(|(row, _)| row).collect())?);
+        let (Some(order), Some(count), true) = (self.forgets, self.spec.present, retracts) else {
+            return Ok(HashSet::new());
+        };
+        let changes = match order {
+            ChangeOrder::Net => consolidated(&arrived, &self.spec.input)?,
+            ChangeOrder::RetractionsFirst => concat_batches(&self.spec.input, &arrived).map_err(from_arrow)?,
+        };
+        let (retractions, mut numbers) = (with_sign(&changes, -1)?, Vec::new());
+        self.keys.intern(&self.spec.evaluate_keys(&retractions)?, retractions.num_rows(), &mut numbers)?;
+        let mut remaining = FastMap::<usize, i64>::default();
+        for (number, weight) in numbers.iter().zip(weights(&retractions)) {
+            *remaining.entry(*number).or_default() += weight;
         }
-        let first = order.arrange(&of_forgotten, &self.spec.input)?.swap_remove(0);
-        let retractions = (0..).zip(weights(&first)).filter(|(_, weight)| **weight < 0).map(|(row, _)| row);
-        self.changes.update(&with_unit_weights(negated(&take_rows(&first, retractions.collect())?)?)?)
+        let known = Vec::from_iter(remaining.keys().copied().filter(|number| *number < self.states.numbers()));
+        if !known.is_empty() {
+            let results = self.results_of(&self.states.get(known.iter().copied())?, known.len())?;
+            for (number, rows) in known.iter().zip(results[count].as_primitive::<Int64Type>()) {
+                *remaining.entry(*number).or_default() += rows.unwrap_or(0);
+            }
+        }
+        let (rows, emptied): (Vec<u32>, _) = (0..).zip(numbers).filter(|(_, number)| remaining[number] <= 0).unzip();
+        self.changes.update(&with_unit_weights(negated(&take_rows(&retractions, rows)?)?)?)?;
+        Ok(emptied)
     }
 
     /// `states`, but those of no rows where a key is not `present`.
@@ -216,7 +226,7 @@ impl Operator for UpdatingAggregate {
         if self.changes.is_empty() {
             return Ok(());
         }
-        self.cancel_retractions_of_forgotten()?;
+        let emptied = self.cancel_retractions_of_emptied()?;
         let Drained { rows, keys, values: fresh } = self.changes.drain_states()?;
         let mut numbers = Vec::new();
         self.keys.intern(&keys, rows, &mut numbers)?;
@@ -232,7 +242,10 @@ impl Operator for UpdatingAggregate {
 
         let mut accumulators = Accumulators::new(&self.spec.calls)?;
         if known > 0 {
-            accumulators.merge(&before, &(0..known).collect::<Vec<_>>(), known)?;
+            let continues = numbers[..known].iter().map(|number| !emptied.contains(number));
+            let kept =
+                if emptied.is_empty() { &before } else { &self.reset_absent(&before, &Vec::from_iter(continues))? };
+            accumulators.merge(kept, &(0..known).collect::<Vec<_>>(), known)?;
         }
         accumulators.merge(&fresh, &groups, rows)?;
         let after = accumulators.states()?;
