@@ -7,9 +7,9 @@ use super::together::{accounts, are_copied, copy, define, run_a_while, run_until
 use nix::sys::signal::Signal;
 use std::path::Path;
 
-const ROWS: u32 = 24_000;
+const ROWS: u32 = 60_000;
 
-/// Table `big` on some 1,500 pages, with its copy. Every thousandth row has a value that is stored apart.
+/// Table `big` on some 3,750 pages, with its copy. Every thousandth row has a value that is stored apart.
 fn big_table(name: &str) -> String {
     let columns = "(id int PRIMARY KEY, x bigint, note text)";
     let large = "(SELECT string_agg(md5(n || '.' || m), '') FROM generate_series(1, 200) m)";
