@@ -137,3 +137,12 @@ INSERT INTO c VALUES (1, 1, 5); TICK;
 DELETE FROM c VALUES (1, 1, 5), (3, 3, 5); INSERT INTO c VALUES (3, 3, 5);
 ASSERT VIEW known IS VALUES (1), (3);
 ASSERT VIEW nameless IS VALUES (3);
+
+TEST 'an update of a partner that is no longer counted retracts no older copy';
+INSERT INTO names VALUES (1, 'a'); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+ADVANCE TIME BY INTERVAL '6' MINUTE;
+INSERT INTO c VALUES (1, 1, 5); TICK;
+DELETE FROM names VALUES (1, 'a'); INSERT INTO names VALUES (1, 'b');
+ASSERT VIEW known IS VALUES (1);

@@ -201,7 +201,12 @@ impl Entry {
     fn with_partners(self, weight: i64, kind: JoinKind, forgotten_rows: ForgottenRows) -> Entry {
         let least = if forgotten_rows.counts_below_zero(kind) { i64::MIN } else { 0 };
         let partners = (self.partners + weight).max(least);
-        let matched = if kind.is_multiset() || partners <= 0 { partners.clamp(0, self.copies) } else { self.copies };
+        let matched = match (self.partners, partners) {
+            _ if kind.is_multiset() => partners.min(self.copies),
+            (_, 1..) => self.copies,
+            (1.., _) => 0,
+            _ => self.matched,
+        };
         Entry { matched, partners, ..self }
     }
 }
