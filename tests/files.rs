@@ -510,6 +510,30 @@ fn a_directory_gets_parts_and_loses_those_of_an_earlier_run() {
     write(&path, 1, 2, &append, &batches[1..2], || {}).unwrap();
     write(&path, 0, 1, &append, &batches[2..3], || {}).unwrap();
     assert_eq!(names(Path::new(&path)).0, ["part-0-0.jsonl", "part-0-2.jsonl", "part-1-1.jsonl"]);
+    // a reader would take a new part for the deleted one of its name
+    names(Path::new(&path)).0.iter().for_each(|name| fs::remove_file(format!("{path}{name}")).unwrap());
+    let held_by_another_program = fs::File::open(&path).unwrap();
+    held_by_another_program.lock().unwrap();
+    write(&path, 0, 1, &append, &batches[..1], || {}).unwrap();
+    let keeps_attributes = rustix::fs::setxattr(&path, "user.probe", b"", rustix::fs::XattrFlags::empty()).is_ok();
+    assert_eq!(names(Path::new(&path)).0, [if keeps_attributes { "part-0-3.jsonl" } else { "part-0-0.jsonl" }]);
+    // the same for two writers that overlap
+    let mut seen = Vec::new();
+    let mut take_parts = || {
+        for name in names(Path::new(&path)).0 {
+            fs::remove_file(format!("{path}{name}")).unwrap();
+            seen.push(name);
+        }
+    };
+    let table = table("word s, n i", &[("connector", "file"), ("path", &path), append[0], append[1]]);
+    let sink = Builtin::default().sink(&table, &SinkInput::new(Arc::clone(&table.schema), false)).unwrap();
+    take_parts();
+    for mut shard in [(); 2].map(|()| sink.open(0, 1, &context()).unwrap()) {
+        shard.write(batches[0].clone()).unwrap();
+        shard.finish().unwrap();
+        take_parts();
+    }
+    assert_eq!((seen.len(), BTreeSet::from_iter(&seen).len()), (3, if keeps_attributes { 3 } else { 1 }));
     let error = write(&path, 0, 1, &[&append[..], &replace[1..]].concat(), &[], || {}).unwrap_err();
     assert!(error.to_string().contains("would remove the parts that it keeps"), "{error}");
     let error = write(&format!("{path}one.jsonl"), 0, 1, &append, &[], || {}).unwrap_err();

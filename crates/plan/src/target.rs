@@ -2,7 +2,8 @@
 
 use highwater_connector::Table;
 use highwater_connector::passwords::mask_passwords;
-use std::path::{PathBuf, absolute};
+use highwater_core::access;
+use std::path::{Path, absolute};
 
 /// The options whose values, joined by dots, name a target.
 const NAME_OPTIONS: [&str; 7] =
@@ -49,18 +50,16 @@ impl Target {
 
     /// True if `name` is its name, or another spelling of its path.
     pub fn has_name(&self, name: &str) -> bool {
+        let resolve = |path: &str| access::resolve(Path::new(path)).or_else(|_| absolute(path)).ok();
         self.name == name || (self.is_path && resolve(name).is_some_and(|path| Some(path) == resolve(&self.name)))
     }
 
     /// A text that is equal for all spellings of this target. None if it has no name.
     pub fn identity(&self) -> Option<String> {
-        let path = resolve(&self.name).filter(|_| self.is_path).map(|path| path.display().to_string());
+        let path = std::fs::canonicalize(&self.name).or_else(|_| absolute(&self.name));
+        let path = path.ok().filter(|_| self.is_path).map(|path| path.display().to_string());
         (!self.name.is_empty()).then(|| format!("{} {}", self.address, path.as_ref().unwrap_or(&self.name)))
     }
-}
-
-fn resolve(path: &str) -> Option<PathBuf> {
-    std::fs::canonicalize(path).or_else(|_| absolute(path)).ok()
 }
 
 /// The `shop` of `postgres://host/shop?sslmode=require`.

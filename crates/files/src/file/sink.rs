@@ -13,6 +13,7 @@
 mod append;
 pub(super) mod objects;
 mod publish;
+mod used_numbers;
 
 use super::backlog::Backlog;
 use super::partition::Partition;
@@ -40,6 +41,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::NamedTempFile;
+use used_numbers::{PartNumbers, UsedNumbers};
 
 /// Number of bytes that are passed to the operating system at once.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -290,7 +292,7 @@ impl Sink for FileSink {
             clock: Arc::clone(&context.clock),
             shard,
             shards,
-            first_number: 0,
+            appended: None,
             part_counts: HashMap::new(),
             open: HashMap::new(),
             backlog: Backlog::default(),
@@ -310,8 +312,9 @@ impl Sink for FileSink {
             false => {
                 fs::create_dir_all(&self.path).map_err(|error| unwritable(&self.path, error))?;
                 if self.appends {
-                    opened.first_number = self.next_part_number()?;
-                    if opened.first_number > 0 {
+                    let first = self.next_part_number()?;
+                    opened.appended = Some(PartNumbers::new(UsedNumbers::new(&self.path, shard), first));
+                    if first > 0 {
                         log_appending(shard, &place(&self.path));
                     }
                 } else if let Some(old) = opened.old_parts()?.first() {
@@ -382,8 +385,8 @@ struct FileShard {
     clock: Arc<dyn Clock>,
     shard: usize,
     shards: usize,
-    /// The number of the first part in each directory.
-    first_number: u64,
+    /// Set with `sink.append`.
+    appended: Option<PartNumbers>,
     /// Number of parts begun in each directory below the path. Without partitions there is one directory, called "".
     part_counts: HashMap<String, u64>,
     /// The open part of each directory.
@@ -403,7 +406,7 @@ impl FileShard {
     /// Begins the next part of `directory`.
     fn begin(&mut self, directory: &str) -> Result<()> {
         let count = self.part_counts.entry(directory.to_owned()).or_default();
-        let number = self.first_number.saturating_add(*count);
+        let number = self.appended.as_mut().map_or(*count, |numbers| numbers.take(*count));
         let path = match self.sink.single() {
             true => self.sink.path.clone(),
             false => {

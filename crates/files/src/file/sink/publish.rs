@@ -21,6 +21,7 @@
 //! together then.
 
 use super::append::{log_appending, rename_to_free_name};
+use super::used_numbers::UsedNumbers;
 use super::{FileSink, directory, find_parts, make_durable, place, unwritable};
 use crate::file::backlog::Backlog;
 use crate::file::handle::Identity;
@@ -413,6 +414,10 @@ impl FilePublisher {
         let mut open: Vec<String> = self.open_files.keys().cloned().collect();
         open.sort();
         open.iter().try_for_each(|directory| self.close(directory))?;
+        if self.sink.appends && !self.complete.is_empty() {
+            let own = self.offset.saturating_add(epoch);
+            self.offset = UsedNumbers::new(&self.root, self.shard.shard).take(|next| next.max(own)) - epoch;
+        }
         // After the first marker, the existing files are those of this run.
         let replace = self.sink.overwrite && self.published.is_none() && !self.adoption_path().exists();
         let marker = Marker {
