@@ -220,8 +220,8 @@ impl Decider<'_> {
         if is_asked || follows_new_changelog || serves_only_new || is_orphaned {
             let supplies = self.suppliers.of_inputs(id)?;
             // the rows of its other inputs may exist nowhere else
-            let loses_other_rows =
-                back_to_state(self.plan, id).any(|before| supplies.0.get(&before).and_then(Supply::missing).is_some());
+            let loses_other_rows = back_to_state(self.plan, id)
+                .any(|before| supplies.by_step.get(&before).and_then(Supply::missing).is_some());
             match supplies.gone() {
                 Some(gone) if is_asked => self.refuse_recomputing(id, gone),
                 Some(_) if !is_orphaned || (loses_other_rows && !self.options.from_now) => {}
@@ -341,7 +341,7 @@ impl Decider<'_> {
         let is_appended = !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating;
         if is_appended && self.options.from_now {
             // no backfill from operator state either: the target may already have those rows
-            let supplies = Supplies([(id, Supply::gone("it gets only the rows to come".to_owned()))].into());
+            let supplies = Supplies::none(id, "it gets only the rows to come");
             self.fill(id, &supplies, "gets its past");
             return Ok(());
         }
@@ -391,7 +391,7 @@ impl Decider<'_> {
         let is_allowed = self.options.from_now
             || (self.options.drop_state && !self.outputs_of(id).any(|output| self.is_new(output)));
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
-        if !is_allowed && !supplies.0.keys().any(is_reported) {
+        if !is_allowed && !supplies.by_step.keys().any(is_reported) {
             let name = &self.plan.steps[id].name;
             let error =
                 Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
@@ -399,7 +399,7 @@ impl Decider<'_> {
                 _ if self.suppliers.is_held(&supplies) => {
                     "--recompute fills them in for all queries; --from-now starts it with the values that state has"
                 }
-                true => "--accept-gap gives it the rows that are left; --from-now starts it without any",
+                true => "--accept-gap gives it the rows that are left; --from-now only those that state has",
                 false => "--from-now starts it without them",
             }));
         }
@@ -439,7 +439,7 @@ impl Decider<'_> {
         let is_outdated = |(from, supply): (&StepId, &Supply)| {
             backfill.outdated.contains_key(from) && !matches!(supply, Supply::Repeated)
         };
-        if supplies.gone().is_some() || supplies.0.iter().any(is_outdated) {
+        if supplies.gone().is_some() || supplies.by_step.iter().any(is_outdated) {
             // its keys are those that it gets from here on
             backfill.outdated.insert(id, KnownKeys { keys: false, keys_of_state: true });
         }
@@ -448,7 +448,7 @@ impl Decider<'_> {
         }
         self.filled.insert(id);
         backfill.takers.insert(id);
-        for (from, supply) in &supplies.0 {
+        for (from, supply) in &supplies.by_step {
             let completes = matches!(supply, Supply::StateAndSnapshot(_) | Supply::StateAndInput);
             self.completed.extend(completes.then_some(*from));
             if completes || matches!(supply, Supply::State | Supply::PartOfState(_)) {

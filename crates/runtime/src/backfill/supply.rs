@@ -80,6 +80,11 @@ impl Supply {
         }
     }
 
+    /// True if rows of the past begin at the step.
+    fn is_origin(&self) -> bool {
+        !matches!(self, Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Gone(_))
+    }
+
     /// True if the step needs what its inputs give.
     pub(super) fn reads_inputs(&self) -> bool {
         matches!(self, Supply::Passed | Supply::StateAndInput | Supply::Repeated)
@@ -87,22 +92,38 @@ impl Supply {
 }
 
 /// All steps that have a part in the past of one step, each with its part.
-pub(super) struct Supplies(pub BTreeMap<StepId, Supply>);
+#[derive(Default)]
+pub(super) struct Supplies {
+    pub by_step: BTreeMap<StepId, Supply>,
+    /// A step that gives a temporal join only the newest version of each row, although older rows are joined.
+    newest_versions: Option<StepId>,
+    /// That as a gap, unless the user has accepted it.
+    gap: Option<Gone>,
+}
 
 impl Supplies {
+    /// The supplies of step `id`, which is to get no past for `reason`.
+    pub(super) fn none(id: StepId, reason: &str) -> Supplies {
+        Supplies { by_step: [(id, Supply::gone(reason.to_owned()))].into(), ..Supplies::default() }
+    }
+
     /// The first part of the past that is gone.
     pub(super) fn gone(&self) -> Option<&Gone> {
-        self.0.values().find_map(Supply::missing)
+        self.by_step.values().find_map(Supply::missing).or(self.gap.as_ref())
     }
 
     /// True if a source gives only some of its earlier rows.
     pub(super) fn has_loss(&self) -> bool {
-        self.0.values().any(|supply| matches!(supply, Supply::Reread { loss: Some(_), .. }))
+        self.newest_versions.is_some()
+            || self.by_step.values().any(|supply| matches!(supply, Supply::Reread { loss: Some(_), .. }))
     }
 
     /// The places from which rows come, in words.
     pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
         let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
+            (Supply::State | Supply::Passed, step) if self.newest_versions == Some(*id) => {
+                Some(format!("only the newest versions in step \"{}\"", step.name))
+            }
             (Supply::State | Supply::StateAndInput | Supply::PartOfState(_), step) => {
                 Some(format!("the state of step \"{}\"", step.name))
             }
@@ -120,7 +141,7 @@ impl Supplies {
             }
             _ => None,
         };
-        self.0.iter().filter_map(origin).collect()
+        self.by_step.iter().filter_map(origin).collect()
     }
 }
 
@@ -156,7 +177,37 @@ impl Suppliers<'_> {
                 }
             }
         }
-        Ok(Supplies(supplies))
+        let readers = supplies.iter().filter(|(_, supply)| supply.reads_inputs()).map(|(reader, _)| *reader);
+        let lacking = readers.chain([id]).find_map(|reader| self.table_without_versions(reader, &supplies));
+        let gap = lacking.filter(|_| !self.options.accept_gap).map(|(_, table)| Gone {
+            reason: format!("table \"{table}\" has only the newest version of each row"),
+            is_gap: true,
+        });
+        Ok(Supplies { newest_versions: lacking.map(|(newest, _)| newest), gap, by_step: supplies })
+    }
+
+    /// If `reader` is a temporal join with a database's table, and either side has a past: the step with the newest rows of that table, and
+    /// its name. Neither the state nor a snapshot has the versions that earlier rows met.
+    fn table_without_versions(&self, reader: StepId, supplies: &BTreeMap<StepId, Supply>) -> Option<(StepId, &str)> {
+        let steps = &self.plan.steps;
+        let is_temporal =
+            matches!(&steps[reader].action, Action::Join(join) if matches!(join.scope, JoinScope::AsOf(_)));
+        let gives_rows = |id: StepId| supplies.get(&id).is_some_and(Supply::is_origin);
+        if !is_temporal || !upstream(steps, reader, |step| &step.inputs).any(gives_rows) {
+            return None;
+        }
+        upstream(steps, steps[reader].inputs[1].from, stateless_inputs).find_map(|id| {
+            let SourceStep { table, source, .. } = source_of(self.plan, id)?;
+            source.log().map(|_| (id, table.as_str()))
+        })
+    }
+
+    /// True if a temporal join reads all versions of the upserts in `table`.
+    fn is_versioned(&self, table: &str) -> bool {
+        self.plan.steps.iter().enumerate().any(|(id, step)| {
+            matches!(step.action, Action::Upsert { every: true, .. })
+                && source_of(self.plan, id).is_some_and(|source| source.table == table)
+        })
     }
 
     /// The columns that step `reader` reads of step `from`, and that the state of that lacks.
@@ -201,7 +252,7 @@ impl Suppliers<'_> {
 
     /// True if `supplies` lack columns of a table whose rows a query holds as they are.
     pub(super) fn is_held(&self, supplies: &Supplies) -> bool {
-        supplies.0.iter().any(|(id, supply)| self.held.contains(id) && matches!(supply, Supply::PartOfState(_)))
+        supplies.by_step.iter().any(|(id, supply)| self.held.contains(id) && matches!(supply, Supply::PartOfState(_)))
     }
 
     /// The columns that the state of step `id` lacks.
@@ -250,7 +301,7 @@ impl Suppliers<'_> {
     fn or_kept_rows(&mut self, id: StepId, supply: Supply) -> Result<Supply> {
         let Some(&state) = self.kept_by.get(&id) else { return Ok(supply) };
         let mut all = self.of_inputs(id)?;
-        all.0.insert(id, supply.clone());
+        all.by_step.insert(id, supply.clone());
         Ok(if all.gone().is_some() || all.has_loss() { Supply::KeptBy(state) } else { supply })
     }
 
@@ -340,8 +391,8 @@ impl Suppliers<'_> {
             }
             Err(error) => return Err(error),
         };
-        // the newest row of each key is all that upserts need
-        let loses_rows = source.gives() != Gives::Upserts && source.is_compacted(&starts, self.context)?;
+        let needs_all_rows = source.gives() != Gives::Upserts || self.is_versioned(table);
+        let loses_rows = needs_all_rows && source.is_compacted(&starts, self.context)?;
         // a split of another name has taken the place of the one that was read
         let (same, replaced): (Vec<_>, Vec<_>) =
             read.into_iter().zip(starts).partition(|(split, start)| split.start.id() == start.id());
