@@ -61,9 +61,9 @@ impl Expr {
                 return from_datafusion(error);
             }
             let first = first_failure(batch, |rows| evaluation(rows).map(drop));
-            if let Some(error) =
-                first.as_ref().and_then(|(row, _)| failure_without_weight(&self.0, &batch.slice(*row, 1)))
-            {
+            let as_written =
+                |row: Batch| failure_without_weight(&self.0, &row).or_else(|| failure_without_guards(&self.0, &row));
+            if let Some(error) = first.as_ref().and_then(|(row, _)| as_written(batch.slice(*row, 1))) {
                 return error;
             }
             let Some((values, error)) = first.and_then(|(row, error)| Some((self.values_in(batch, row)?, error)))
@@ -135,6 +135,24 @@ fn failure_without_weight(part: &Physical, row: &Batch) -> Option<Error> {
         false => Expr(Arc::clone(operand)).evaluate(row).err(),
     };
     reads_weight(part).then(|| part.children().into_iter().find_map(failure)).flatten()
+}
+
+/// The planner wraps a value that is computed ahead of its filter in `CASE WHEN … OR NOT true or failing(…)`. If `expr` has such wrappers:
+/// its error for `row` without them.
+fn failure_without_guards(expr: &Physical, row: &Batch) -> Option<Error> {
+    let unwrap = |part: Physical| {
+        let guarded = part.downcast_ref::<CaseExpr>().filter(|case| case.else_expr().is_none());
+        Ok(match guarded.map(CaseExpr::when_then_expr) {
+            Some([(condition, value)]) if tests_for_failure(condition) => Transformed::yes(Arc::clone(value)),
+            _ => Transformed::no(part),
+        })
+    };
+    let plain = deep::with_stack(expr, || Arc::clone(expr).transform_up(unwrap)).ok()?;
+    plain.transformed.then(|| Expr(plain.data).evaluate(row).err()).flatten()
+}
+
+fn tests_for_failure(condition: &Physical) -> bool {
+    Expr(Arc::clone(condition)).find_call(|call| (call.name() == TRUE_OR_FAILING).then_some(())).is_some()
 }
 
 /// True for an operation that may fail by itself.

@@ -96,7 +96,7 @@ const STEPS: [Series; 23] = [
     },
     Series {
         name: "step_late_rows",
-        about: "Rows that came after their window had closed",
+        about: "Rows that came too late for a window or another step that goes by event time",
         of: &[Role::Inner],
         read: Read::Count(|cells| &cells.late_rows),
     },
