@@ -331,9 +331,10 @@ impl Plan {
                 JoinScope::InWindows(_) => format!("by watermark of {}", self.watermark_tables(id).join(", ")),
                 JoinScope::AsOf(_) => {
                     let tables = self.watermark_tables(id).join(", ");
-                    match join.sides[1].keys.is_empty() {
-                        true => format!("by watermark of {tables}, and the newest row before it"),
-                        false => format!("by watermark of {tables}, and of each key the newest row before it"),
+                    match (self.version_history(&self.steps[id]), join.sides[1].keys.is_empty()) {
+                        (0, true) => format!("by watermark of {tables}, and the newest row before it"),
+                        (0, false) => format!("by watermark of {tables}, and of each key the newest row before it"),
+                        _ => format!("by watermark of {tables}, and all versions before it"),
                     }
                 }
                 JoinScope::Interval(bounds) => {

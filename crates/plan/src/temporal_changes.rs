@@ -3,7 +3,11 @@
 //! Such a join is a left join without a condition, and passes the weights on. The last column of its first input is the *due time*: a copy
 //! of the event time, which the join raises for the old row of an update so that it is emitted together with the new one.
 
-use crate::{Action, Emit, JoinScope, Plan, Step, StepId, unique_key, upstream};
+use crate::{
+    Action, Emit, Expiry, JoinKind, JoinScope, Plan, Reduction, RetractionMatching, Stage, Step, StepId, Transform,
+    unique_key, upstream,
+};
+use highwater_core::time::Micros;
 
 impl Step {
     /// True for a temporal join whose first input retracts rows.
@@ -34,5 +38,77 @@ impl Plan {
             return None;
         }
         unique_key(&self.steps, self.steps[id].inputs[0].from)
+    }
+
+    /// How far behind the watermark the temporal `join` keeps versions that are replaced or deleted. That is 0 unless a change can bring
+    /// out an old row that the join has not seen. Then it is the time to live of the versions, or `Micros::MAX` without one.
+    pub fn version_history(&self, join: &Step) -> Micros {
+        match (self.step_hiding_rows_from(join), join.expiry) {
+            (None, _) => 0,
+            (Some(_), Some(Expiry::Rows(ttl) | Expiry::Forget([_, Some(ttl)]))) => ttl,
+            (Some(_), _) => Micros::MAX,
+        }
+    }
+
+    /// A warning for each temporal join whose [history](Plan::version_history) grows for ever.
+    pub fn unbounded_histories(&self) -> Vec<String> {
+        let warning = |join: &Step| {
+            let hiding = self.step_hiding_rows_from(join).filter(|_| self.version_history(join) == Micros::MAX)?;
+            let tables = self.sources_of(join.inputs[1].from);
+            self.sources().find(|(id, table)| tables.contains(id) && !table.source.bounded())?;
+            Some(format!(
+                "step \"{}\" keeps all versions for ever, because a later change may let an old row pass step \"{}\". Put the temporal join \
+                 first, or give its table a time to live",
+                join.name, self.steps[hiding].name
+            ))
+        };
+        self.steps.iter().filter_map(warning).collect()
+    }
+
+    /// If `join` is a temporal join of changes, a step before it that may hold a row back until some later change.
+    fn step_hiding_rows_from(&self, join: &Step) -> Option<StepId> {
+        if !join.joins_changes_with_versions() {
+            return None;
+        }
+        let mut before = upstream(&self.steps, join.inputs[0].from, |step| match step.emit {
+            _ if step.joins_changes_with_versions() => &step.inputs[..1],
+            Emit::Updating => &step.inputs,
+            _ => &[],
+        });
+        before.find(|id| self.hides_rows(&self.steps[*id]))
+    }
+
+    fn hides_rows(&self, step: &Step) -> bool {
+        let changes =
+            step.inputs.iter().map(|input| &self.steps[input.from]).find(|input| input.emit == Emit::Updating);
+        match (&step.action, changes) {
+            // an old row moves up when one before it goes, or down into the rows behind an OFFSET
+            (Action::Top(top) | Action::TopWithinTtl(top, _), _) => changes.is_some() || top.skip > 0,
+            (Action::Reduce(spec), _) if let Reduction::First { skip, .. } = spec.reduction => {
+                changes.is_some() || skip > 0
+            }
+            (Action::Transform(stages), Some(input)) => stages.iter().enumerate().any(|(n, stage)| {
+                let is_filter_or_unnest = matches!(stage.transform, Transform::Filter(_) | Transform::Unnest { .. });
+                is_filter_or_unnest && !unpacks_matches(stage, n, input)
+            }),
+            (Action::Lookup(spec), Some(_)) => spec.kind != JoinKind::Left,
+            (Action::Join(spec), Some(_)) => spec.kind != JoinKind::Left,
+            _ => false,
+        }
+    }
+}
+
+/// True if `stage`, number `n` of the step behind `input`, only completes a join: it unnests the results of a lookup, or drops the rows
+/// for which a temporal join has found no version.
+fn unpacks_matches(stage: &Stage, n: usize, input: &Step) -> bool {
+    match (n, &stage.transform, &input.action) {
+        (0, Transform::Unnest { .. }, Action::MatchRetractions(RetractionMatching::Lookups)) => true,
+        // the first stage has unpacked the version, whose time is the last column
+        (1, Transform::Filter(keep), Action::KeptResults(spec)) if spec.keeps_versions() => {
+            let mut read = Vec::new();
+            keep.collect_columns(&mut read);
+            read == [stage.schema.fields().len() - 1]
+        }
+        _ => false,
     }
 }

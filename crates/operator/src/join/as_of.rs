@@ -12,16 +12,18 @@
 //! input has tombstones; otherwise the one with the greatest columns, but never a retracted one if there is another.
 //!
 //! If the first input is a changelog, its weights are passed on and none of its rows is dropped. A late one is joined with the versions
-//! that are left, and is counted if it finds none.
+//! that are left, and is counted if it finds none. Under a [history](highwater_plan::Plan::version_history) versions are dropped only at a
+//! *horizon* behind the watermark, and only rows before that are late.
 //!
 //! Under a time to live a version is valid for so long at most.
 //!
-//! State: the waiting rows, and for each key the version that is valid at the watermark and all later ones. A delta has the rows that came
-//! since the last delta and still wait, and all versions of each key that changed.
+//! State: the waiting rows, and for each key the version that is valid at the horizon and all later ones.
 
 mod changing_rows;
+mod deltas;
 mod versions;
 
+pub use deltas::{DELETED_AT, VERSIONS, WAITING};
 pub use versions::NEVER;
 
 use super::window_join::SLICES;
@@ -29,32 +31,24 @@ use crate::aggregate::panes::event_times;
 use crate::rows::FastMap;
 use crate::rows::partitions::Partitions;
 use crate::rows::waiting::{Waiting, pending_rows};
-use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray, UInt32Array, new_null_array};
+use arrow::array::{ArrayRef, AsArray, UInt32Array, new_null_array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{concat_batches, take};
-use arrow::datatypes::{Field, Fields, Int64Type, Schema, SchemaRef};
+use arrow::datatypes::{Int64Type, SchemaRef};
 use changing_rows::ChangingRows;
+use deltas::{Unsaved, with_deleted_at};
 use highwater_core::batch::changes::{self, consolidated};
 use highwater_core::batch::coder::{Coder, EncodedRows};
 use highwater_core::batch::keys::nulls_in;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, event_time_type, from_arrow, take_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::Result;
-use highwater_core::state::{Delta, Table};
+use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{AsOf, JoinKind, JoinStep};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use versions::{Key, Version, Versions};
-
-/// Names of the tables in a delta: waiting rows, versions of keys, and keys without versions.
-pub const WAITING: &str = "waiting";
-/// See [`WAITING`].
-pub const VERSIONS: &str = "versions";
-const DELETED: &str = "gone";
-
-/// Name of the last column of [`VERSIONS`] in a join that reads tombstones.
-pub const DELETED_AT: &str = "__deleted_at";
 
 /// The temporal join operator (`FOR SYSTEM_TIME AS OF`).
 pub struct TemporalJoin {
@@ -71,6 +65,9 @@ pub struct TemporalJoin {
     /// Rows of the second input in the open epoch.
     pending: Vec<Batch>,
     versions: Versions,
+    reads_tombstones: bool,
+    /// How far the horizon is behind the watermark.
+    history: Micros,
     /// The columns of [`VERSIONS`].
     stored_versions: SchemaRef,
     /// Rows whose time the watermark has passed, ready to be emitted.
@@ -82,12 +79,6 @@ pub struct TemporalJoin {
     /// Changes since the last delta; None if the pipeline takes no deltas.
     unsaved: Option<Unsaved>,
     late_rows: u64,
-}
-
-#[derive(Default)]
-struct Unsaved {
-    rows: Vec<Batch>,
-    keys: BTreeSet<Key>,
 }
 
 impl TemporalJoin {
@@ -102,6 +93,8 @@ impl TemporalJoin {
         Ok(TemporalJoin {
             keys: Coder::new(&right, spec.sides[1].keys.clone())?,
             versions: Versions::new(&right)?,
+            reads_tombstones: false,
+            history: 0,
             stored_versions: Arc::clone(&right),
             inputs: [left, right],
             spec,
@@ -126,16 +119,21 @@ impl TemporalJoin {
 
     /// Enables tombstones in the versioned input, whose changes must arrive in order for each key.
     pub fn with_tombstones(self) -> Self {
-        let deleted_at = Arc::new(Field::new(DELETED_AT, event_time_type(), false));
-        let fields: Fields = self.inputs[1].fields().iter().cloned().chain([deleted_at]).collect();
-        TemporalJoin { stored_versions: Arc::new(Schema::new(fields)), ..self }
+        TemporalJoin { reads_tombstones: true, stored_versions: with_deleted_at(&self.inputs[1]), ..self }
     }
 
     /// Treats the first input as a changelog, whose last columns are a due time and the weight. The old row of an update stays until the
-    /// new one with the same `unique_key` is emitted.
-    pub fn with_changing_rows(self, unique_key: Option<&[usize]>) -> Result<Self> {
+    /// new one with the same `unique_key` is emitted. Versions are kept for `history` microseconds behind the watermark.
+    pub fn with_changing_rows(self, unique_key: Option<&[usize]>, history: Micros) -> Result<Self> {
         let changing = ChangingRows::new(&self.inputs[0], &self.spec.sides[0].keys, self.as_of.times[0], unique_key)?;
-        Ok(TemporalJoin { changing: Some(changing), ..self })
+        // also without a history, so that a changed query can restore the state of one that had it
+        let stored_versions = with_deleted_at(&self.inputs[1]);
+        Ok(TemporalJoin { changing: Some(changing), history, stored_versions, ..self })
+    }
+
+    /// The earliest time whose versions are all kept at the watermark `mark`.
+    fn horizon(&self, mark: Watermark) -> Micros {
+        mark.micros().saturating_sub(self.history)
     }
 
     /// The column by which rows of the first input wait.
@@ -143,12 +141,12 @@ impl TemporalJoin {
         self.changing.as_ref().map_or(self.as_of.times[0], ChangingRows::due_column)
     }
 
-    /// Buffers the epoch's probe-side changes until they are due. Counts as late the insertions behind `earlier_mark` that find no version.
+    /// Buffers the epoch's probe-side changes until they are due. Counts as late the insertions behind the horizon that find no version.
     fn admit_changes(&mut self, earlier_mark: Watermark) -> Result<()> {
         let Some(changing) = self.changing.as_ref().filter(|_| !self.waiting.arrived.is_empty()) else { return Ok(()) };
         let changes =
             concat_batches(&self.inputs[0], &std::mem::take(&mut self.waiting.arrived)).map_err(from_arrow)?;
-        let late = changing.late_additions(&changes, earlier_mark)?;
+        let late = changing.late_additions(&changes, self.horizon(earlier_mark))?;
         let (times, keys) = (event_times(late.column(self.as_of.times[0]))?, self.keys_of(&late, 0)?);
         let lacks_version = |(row, time): &(u32, &Micros)| {
             keys.get(*row).is_some_and(|key| self.versions.at(key, **time, self.as_of.before).is_none())
@@ -161,10 +159,6 @@ impl TemporalJoin {
         Ok(())
     }
 
-    fn reads_tombstones(&self) -> bool {
-        self.stored_versions.fields().len() > self.inputs[1].fields().len()
-    }
-
     /// The keys of `rows`, which are of input `side`.
     fn keys_of(&self, rows: &Batch, side: usize) -> Result<Keys> {
         let columns = self.spec.sides[side].keys.iter().map(|column| Arc::clone(rows.column(*column)));
@@ -175,7 +169,7 @@ impl TemporalJoin {
     fn apply_versions(&mut self) -> Result<()> {
         let Some(first) = self.pending.first() else { return Ok(()) };
         let rows = concat_batches(&first.schema(), &std::mem::take(&mut self.pending)).map_err(from_arrow)?;
-        if !self.reads_tombstones() || !changes::weights(&rows).contains(&0) {
+        if !self.reads_tombstones || !changes::weights(&rows).contains(&0) {
             return self.apply_round(&rows);
         }
         let rounds = rounds_by_tombstones(&self.keys_of(&rows, 1)?.rows, changes::weights(&rows));
@@ -197,13 +191,15 @@ impl TemporalJoin {
                 continue;
             }
             let key: Key = key.into();
-            let existed = i64::from(self.versions.has_row(&key));
-            if let Some(earliest) = of_key.iter().find(|row| weight(**row) > 0).filter(|_| self.reads_tombstones()) {
-                self.versions.supersede(&key, times[*earliest as usize])?;
+            let current = self.versions.start_of_current(&key);
+            let existed = i64::from(current.is_some());
+            let earliest = of_key.iter().find(|row| weight(**row) > 0).map(|row| times[*row as usize]);
+            if let Some(earliest) = earliest.filter(|_| self.as_of.changes) {
+                self.versions.supersede(&key, earliest)?;
             }
             for same in of_key.chunk_by(|&a, &b| times[a as usize] == times[b as usize]) {
                 let time = times[same[0] as usize];
-                let newest = match self.reads_tombstones() {
+                let newest = match self.reads_tombstones {
                     // the changes of such a table come in their order
                     true => same.iter().copied().filter(|row| weight(*row) > 0).max(),
                     false => self.versions.newest_of(&key, time, same, weight, columns)?,
@@ -221,7 +217,11 @@ impl TemporalJoin {
                 self.versions.delete(&key, self.mark.micros().min(NEVER - 1));
             }
             if let Some(unsaved) = &mut self.unsaved {
-                unsaved.keys.insert(key);
+                let only_grows = self.history > 0 && self.versions.has_row(&key);
+                match current.zip(earliest).filter(|(current, earliest)| only_grows && current <= earliest) {
+                    Some((_, earliest)) => _ = unsaved.appended.entry(key).or_insert(earliest),
+                    None => _ = unsaved.keys.insert(key),
+                }
             }
         }
         let selected = take_rows(rows, selected)?;
@@ -291,42 +291,10 @@ impl TemporalJoin {
     /// Removes versions that no later row can match.
     fn settle(&mut self) -> Result<()> {
         self.settled = true;
-        self.versions.remove_deleted(self.mark.micros())?;
-        self.versions.expire(self.mark.micros())?;
-        self.versions.forget(self.mark.micros(), self.as_of.before)
-    }
-
-    fn route(&self, side: usize) -> Vec<usize> {
-        self.spec.route(side).key().to_vec()
-    }
-
-    /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.
-    fn delta_of<'a>(&self, waiting: &[Batch], keys: impl Iterator<Item = &'a Key>) -> Result<Delta> {
-        let (mut deleted, mut kept) = (Vec::new(), Vec::new());
-        for key in keys {
-            match self.versions.of(key) {
-                Some(versions) => kept.extend_from_slice(versions),
-                None => deleted.push(key),
-            }
-        }
-        let mut delta = Delta::new();
-        if !deleted.is_empty() {
-            let schema = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
-            let rows =
-                batch_of(Arc::clone(&schema), self.keys.decode(deleted.iter().map(|key| &***key))?, deleted.len())?;
-            delta.push(Table::new(DELETED, rows, (0..schema.fields().len()).collect()));
-        }
-        if !kept.is_empty() {
-            let mut columns = self.versions.rows.get(kept.iter().map(|version| version.number as usize))?;
-            if self.reads_tombstones() {
-                let times = kept.iter().map(|version| version.deleted_at);
-                columns.push(Arc::new(TimestampMicrosecondArray::from_iter_values(times)));
-            }
-            let rows = batch_of(Arc::clone(&self.stored_versions), columns, kept.len())?;
-            delta.push(Table::new(VERSIONS, rows, self.route(1)));
-        }
-        delta.extend(Table::of_batches(WAITING, &self.inputs[0], waiting, self.route(0))?);
-        Ok(delta)
+        let horizon = self.horizon(self.mark);
+        self.versions.remove_deleted(horizon)?;
+        self.versions.expire(horizon)?;
+        self.versions.forget(horizon, self.as_of.before)
     }
 }
 
@@ -398,51 +366,11 @@ impl MultiInputOperator for TemporalJoin {
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
-        let waiting = pending_rows(&unsaved.rows, self.mark.micros(), self.due_column())?;
-        self.delta_of(&waiting, unsaved.keys.iter())
+        self.take_delta()
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
-        let deleted = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
-        let mut versions = Vec::new();
-        for table in saved {
-            match table.name.as_str() {
-                DELETED => {
-                    let rows = table.into_rows(DELETED, &deleted)?;
-                    let keys = Keys::new(&self.keys, rows.columns())?;
-                    for row in 0..rows.num_rows() as u32 {
-                        keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
-                    }
-                }
-                VERSIONS => versions.push(table.into_rows(VERSIONS, &self.stored_versions)?),
-                _ => self.waiting.arrived.push(table.into_rows(WAITING, &self.inputs[0])?),
-            }
-        }
-        // a delta has all versions of a key that it names: they replace the key's earlier ones
-        let mut encoded = Vec::with_capacity(versions.len());
-        for rows in versions {
-            let keys = self.keys_of(&rows, 1)?;
-            for row in 0..rows.num_rows() as u32 {
-                keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
-            }
-            encoded.push((rows, keys));
-        }
-        for (rows, keys) in encoded {
-            let times = event_times(rows.column(self.as_of.times[1]))?;
-            let (columns, deletions) = rows.columns().split_at(self.inputs[1].fields().len());
-            let deletions = deletions.first().map(event_times).transpose()?;
-            let mut numbers = Vec::with_capacity(rows.num_rows());
-            for (row, time) in (0..).zip(times.iter()) {
-                let key: Key = keys.get(row).unwrap_or_default().into();
-                numbers.push(self.versions.number(&key, *time));
-                if let Some(deletions) = &deletions {
-                    self.versions.restore_deletion(&key, *time, deletions[row as usize]);
-                }
-            }
-            self.versions.rows.put(numbers, columns.to_vec())?;
-        }
-        Ok(())
+        self.apply_delta(saved)
     }
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
@@ -453,14 +381,13 @@ impl MultiInputOperator for TemporalJoin {
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let waiting = std::mem::take(&mut self.waiting).into_batches();
-        let keys: BTreeSet<Key> = self.versions.keys.keys().cloned().collect();
-        self.delta_of(&waiting, keys.iter())
+        self.take_snapshot()
     }
 
     fn state_bytes(&self) -> usize {
         self.waiting.bytes()
             + self.versions.rows.bytes()
+            + self.versions.rows.numbers() * size_of::<Version>()
             + self.versions.keys.capacity() * size_of::<(Key, Vec<Version>)>()
     }
 }

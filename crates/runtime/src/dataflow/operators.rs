@@ -265,7 +265,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                     let mut join =
                         TemporalJoin::new(spec, as_of, of_inputs, edge_schema(plan, id))?.with_ttl(step.row_ttl());
                     if step.joins_changes_with_versions() {
-                        join = join.with_changing_rows(plan.key_of_updates(id).as_deref())?;
+                        join =
+                            join.with_changing_rows(plan.key_of_updates(id).as_deref(), plan.version_history(step))?;
                     }
                     Box::new(if plan.ends_versions_at_tombstones(step) { join.with_tombstones() } else { join })
                 }

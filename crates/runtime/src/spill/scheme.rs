@@ -53,8 +53,8 @@ pub enum Timer {
     /// The times at which the panes of an aggregate expire, whose rows count for so many microseconds.
     Panes(Micros),
     /// The time of each waiting row of a temporal join, and under a time to live that at which each version expires. `times` has the
-    /// column with that time in each input.
-    Versions { times: [usize; 2], ttl: Option<Micros> },
+    /// column with that time in each input. Versions stay for `history` longer.
+    Versions { times: [usize; 2], ttl: Option<Micros>, history: Micros },
     /// The time at which each row of an interval join can find no more match, and then the time at which it expires.
     Interval(TimeBounds, JoinKind),
     /// The times of the waiting rows and of the timers of a keyed function, which are in the column after the key.
@@ -194,10 +194,10 @@ impl Scheme {
             Access::Keyed { timer: Some(Timer::Versions { times, .. }) } if table.name == as_of::WAITING => {
                 timers(times[0], 0)
             }
-            Access::Keyed { timer: Some(Timer::Versions { times, ttl }) } if table.name == as_of::VERSIONS => {
-                let mut due = ttl.map_or(Ok(Vec::new()), |ttl| timers(times[1], ttl))?;
+            Access::Keyed { timer: Some(Timer::Versions { times, ttl, history }) } if table.name == as_of::VERSIONS => {
+                let mut due = ttl.map_or(Ok(Vec::new()), |ttl| timers(times[1], ttl.saturating_add(history)))?;
                 if let Ok(ends) = table.rows.schema_ref().index_of(as_of::DELETED_AT) {
-                    due.extend(timers(ends, 0)?.into_iter().filter(|(_, end)| *end != as_of::NEVER));
+                    due.extend(timers(ends, history)?.into_iter().filter(|(_, end)| *end != as_of::NEVER));
                 }
                 due.retain(|(_, time)| *time > mark.micros());
                 Ok(due)
@@ -240,7 +240,9 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
             JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
             JoinScope::AsOf(AsOf { times, .. }) => {
                 let times = [plan.due_column(step)?, times[1]];
-                Access::Keyed { timer: Some(Timer::Versions { times, ttl: step.row_ttl() }) }
+                Access::Keyed {
+                    timer: Some(Timer::Versions { times, ttl: step.row_ttl(), history: plan.version_history(step) }),
+                }
             }
             JoinScope::Interval(bounds) => Access::Keyed { timer: Some(Timer::Interval(bounds, spec.kind)) },
             JoinScope::Always if is_append_join(plan, step, spec) => Access::Join,

@@ -42,6 +42,22 @@ pub(crate) struct StateTtl {
     pub retention: Retention,
 }
 
+impl StateTtl {
+    /// The hint that `plan` is, if it is one.
+    pub fn of(plan: &LogicalPlan) -> Option<&StateTtl> {
+        match plan {
+            LogicalPlan::Extension(extension) => extension.node.as_any().downcast_ref(),
+            _ => None,
+        }
+    }
+
+    /// The same hint over another `input`.
+    pub fn over(&self, input: LogicalPlan) -> LogicalPlan {
+        let node = Arc::new(StateTtl { input: Arc::new(input), retention: self.retention });
+        LogicalPlan::Extension(Extension { node })
+    }
+}
+
 impl UserDefinedLogicalNodeCore for StateTtl {
     fn name(&self) -> &str {
         "StateTtl"

@@ -2,84 +2,160 @@
 //!
 //! An update may make a row pass a filter long after its version is gone, so the join has to see the row from its start. Expressions that
 //! the filter has guarded are NULL where they fail for a row that it excludes. No filter is moved past an external function, which
-//! must not be called for such a row.
+//! must not be called for such a row. Behind a filter that stays, the join [keeps a history](highwater_plan::Plan::version_history).
 
 use super::external::external;
 use super::rank::bound;
 use super::temporal::{equal, in_scope_of, is_column_at, key_of, temporal};
+use super::{Planner, bare};
 use crate::names::fallible::{can_fail, lenient, lenient_condition};
+use crate::names::hints::StateTtl;
 use crate::names::temporal::{Newest, TemporalJoin};
-use datafusion_common::{DFSchema, Result};
-use datafusion_expr::logical_plan::{Extension, Filter, LogicalPlan, LogicalPlanBuilder, Projection};
+use arrow::datatypes::{DataType, Field};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, DFSchema, Result};
+use datafusion_expr::logical_plan::{Extension, Filter, LogicalPlan, LogicalPlanBuilder, Projection, Union};
 use datafusion_expr::utils::{conjunction, split_conjunction};
 use datafusion_expr::{Case, Expr, ident, lit, not, when};
 use highwater_functions::volatile::has_part;
+use highwater_plan::expr::tree::Tree;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The name of the column that carries the lifted condition through a projection.
-const PASSES: &str = "__passes_filters";
+const PASSES: &str = "passes earlier filters";
+
+/// Limit of the plan nodes of a shared view that is copied. Stacked views could double them with each level.
+const COPIED_NODES_MAX: usize = 128;
 
 /// A plan without some filters, and their condition. The plan may have a further column for that.
 type Lifted = (LogicalPlan, Option<Expr>);
 
-/// `join` without the filters on its left side, of which `keep` is the last. None if it stays as it is.
-pub(super) fn lift_from_left(join: &TemporalJoin, keep: Option<&Expr>) -> Result<Option<(TemporalJoin, Option<Expr>)>> {
-    let (pairs, mut rest) = equal(join);
-    if pairs.iter().map(|([key, _], _)| key).chain(keep).any(calls_external) {
-        return Ok(None);
+impl Planner<'_> {
+    /// `join` without the filters on its left side, of which `keep` is the last. None if it stays as it is.
+    pub(super) fn lift_from_left(
+        &self,
+        join: &TemporalJoin,
+        keep: Option<&Expr>,
+    ) -> Result<Option<(TemporalJoin, Option<Expr>)>> {
+        let (pairs, mut rest) = equal(join);
+        if pairs.iter().map(|([key, _], _)| key).chain(keep).any(calls_external) {
+            return Ok(None);
+        }
+        let (left, passes) = self.lift(&join.left)?;
+        let passes = conjunction(passes.into_iter().chain(keep.cloned()));
+        if passes.is_none() && pairs.iter().all(|([key, _], _)| guard_of(key).is_none()) {
+            return Ok(None);
+        }
+        let mut equalities = Vec::new();
+        for ([key, of_table], _) in &pairs {
+            let (guard, key) = guard_of(key).map_or((None, key), |(guard, key)| (Some(guard), key));
+            rest.extend(guard.cloned());
+            let key = match conjunction(passes.iter().chain(guard).cloned()) {
+                Some(is_needed) => guarded(key.clone(), &is_needed, left.schema())?,
+                None => key.clone(),
+            };
+            equalities.push(key.eq(of_table.clone()));
+        }
+        // the other conditions may rely on the filters, too
+        let guard = passes.clone().filter(|_| !rest.is_empty());
+        let condition = conjunction(equalities.into_iter().chain(guard).chain(rest));
+        Ok(Some((join.with_left(left, condition)?, passes)))
     }
-    let (left, passes) = lift(&join.left)?;
-    let passes = conjunction(passes.into_iter().chain(keep.cloned()));
-    if passes.is_none() && pairs.iter().all(|([key, _], _)| guard_of(key).is_none()) {
-        return Ok(None);
+
+    fn lift(&self, plan: &LogicalPlan) -> Result<Lifted> {
+        match plan {
+            // a copy would draw other values than the other readers get
+            _ if self.shares_random_values(plan) => Ok((plan.clone(), None)),
+            LogicalPlan::Filter(filter) if !filter.predicate.is_volatile() && !calls_external(&filter.predicate) => {
+                self.lift_filter(filter)
+            }
+            LogicalPlan::Projection(projection)
+                if !projection.expr.iter().any(calls_external)
+                    && let (input, Some(passes)) = self.lift(&projection.input)? =>
+            {
+                lift_through(projection, input, passes)
+            }
+            LogicalPlan::SubqueryAlias(alias) if let (input, Some(passes)) = self.lift(&alias.input)? => {
+                let inner = Arc::clone(input.schema());
+                let plan = LogicalPlanBuilder::from(input).alias(alias.alias.clone())?.build()?;
+                let passes = in_scope_of(passes, &inner, plan.schema())?;
+                Ok((plan, Some(passes)))
+            }
+            LogicalPlan::TableScan(scan)
+                if let Some(view) = self.copy_of_view(scan)
+                    && self.nodes_left_after(&view, COPIED_NODES_MAX).is_some()
+                    && let lifted @ (_, Some(_)) = self.lift(&view)? =>
+            {
+                Ok(lifted)
+            }
+            LogicalPlan::Union(union) => self.lift_union(union),
+            _ if let Some(hint) = StateTtl::of(plan) => {
+                let (input, passes) = self.lift(&hint.input)?;
+                Ok((hint.over(input), passes))
+            }
+            _ if let Some(join) = temporal(plan).filter(|join| join.newest != Newest::Lookup) => self.lift_join(join),
+            _ => Ok((plan.clone(), None)),
+        }
     }
-    let mut equalities = Vec::new();
-    for ([key, of_table], _) in &pairs {
-        let (guard, key) = guard_of(key).map_or((None, key), |(guard, key)| (Some(guard), key));
-        rest.extend(guard.cloned());
-        let key = match conjunction(passes.iter().chain(guard).cloned()) {
-            Some(is_needed) => guarded(key.clone(), &is_needed, left.schema())?,
-            None => key.clone(),
+
+    /// What is left of `nodes` after those of `plan` and of the views that it reads; None if these are more.
+    fn nodes_left_after(&self, plan: &LogicalPlan, nodes: usize) -> Option<usize> {
+        let nodes = nodes.checked_sub(1)?;
+        match plan {
+            LogicalPlan::TableScan(scan) if let Some(view) = self.copy_of_view(scan) => {
+                self.nodes_left_after(&view, nodes)
+            }
+            _ => plan.inputs().into_iter().try_fold(nodes, |nodes, input| self.nodes_left_after(input, nodes)),
+        }
+    }
+
+    fn lift_filter(&self, filter: &Filter) -> Result<Lifted> {
+        let parts = split_conjunction(&filter.predicate).into_iter().cloned();
+        // the bound of a ranking is lowered together with it
+        let (bounds, others): (Vec<Expr>, Vec<Expr>) = parts.partition(|part| bound(part, &filter.input).0.is_some());
+        let (plan, passes) = match conjunction(bounds) {
+            Some(bounds) => (LogicalPlan::Filter(Filter::try_new(bounds, Arc::clone(&filter.input))?), None),
+            None => self.lift(&filter.input)?,
         };
-        equalities.push(key.eq(of_table.clone()));
+        Ok((plan, conjunction(passes.into_iter().chain(others))))
     }
-    // the other conditions may rely on the filters, too
-    let guard = passes.clone().filter(|_| !rest.is_empty());
-    let condition = conjunction(equalities.into_iter().chain(guard).chain(rest));
-    Ok(Some((join.with_left(left, condition)?, passes)))
-}
 
-fn lift(plan: &LogicalPlan) -> Result<Lifted> {
-    match plan {
-        LogicalPlan::Filter(filter) if !filter.predicate.is_volatile() && !calls_external(&filter.predicate) => {
-            lift_filter(filter)
+    /// Each part of `union` gives the result of its own filters as a column.
+    fn lift_union(&self, union: &Union) -> Result<Lifted> {
+        let lifted = union.inputs.iter().map(|part| self.lift(part)).collect::<Result<Vec<_>>>()?;
+        if lifted.iter().all(|(_, passes)| passes.is_none()) {
+            return Ok((LogicalPlan::Union(union.clone()), None));
         }
-        LogicalPlan::Projection(projection)
-            if !projection.expr.iter().any(calls_external)
-                && let (input, Some(passes)) = lift(&projection.input)? =>
-        {
-            lift_through(projection, input, passes)
+        let mut inputs = Vec::new();
+        for (part, (plan, passes)) in union.inputs.iter().zip(lifted) {
+            let own = part.schema().columns().into_iter().map(Expr::Column);
+            let columns = own.chain([as_column(passes.unwrap_or(lit(true)))?]).collect();
+            inputs.push(Arc::new(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?)));
         }
-        LogicalPlan::SubqueryAlias(alias) if let (input, Some(passes)) = lift(&alias.input)? => {
-            let inner = Arc::clone(input.schema());
-            let plan = LogicalPlanBuilder::from(input).alias(alias.alias.clone())?.build()?;
-            let passes = in_scope_of(passes, &inner, plan.schema())?;
-            Ok((plan, Some(passes)))
-        }
-        _ if let Some(join) = temporal(plan).filter(|join| join.newest != Newest::Lookup) => lift_join(join),
-        _ => Ok((plan.clone(), None)),
+        let passes = Arc::new(Field::new(PASSES, DataType::Boolean, true));
+        let fields = union.schema.iter().chain([(None, &passes)]).enumerate().map(|(n, (qualifier, field))| {
+            let is_nullable = field.is_nullable() || inputs.iter().any(|part| part.schema().field(n).is_nullable());
+            (qualifier.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
+        });
+        let schema = Arc::new(DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?);
+        Ok((LogicalPlan::Union(Union { inputs, schema }), Some(ident(PASSES))))
     }
-}
 
-fn lift_filter(filter: &Filter) -> Result<Lifted> {
-    let parts = split_conjunction(&filter.predicate).into_iter().cloned();
-    // the bound of a ranking is lowered together with it
-    let (bounds, others): (Vec<Expr>, Vec<Expr>) = parts.partition(|part| bound(part, &filter.input).0.is_some());
-    let (plan, passes) = match conjunction(bounds) {
-        Some(bounds) => (LogicalPlan::Filter(Filter::try_new(bounds, Arc::clone(&filter.input))?), None),
-        None => lift(&filter.input)?,
-    };
-    Ok((plan, conjunction(passes.into_iter().chain(others))))
+    /// In a chain of joins, the conditions of an inner one are filters for the next.
+    fn lift_join(&self, join: &TemporalJoin) -> Result<Lifted> {
+        let (mut join, mut passes) = self.lift_from_left(join, None)?.unwrap_or_else(|| (join.clone(), None));
+        if !join.outer && !join.condition.as_ref().is_some_and(calls_external) {
+            let (mut pairs, mut rest) = equal(&join);
+            if let (Newest::At(_), Some(key)) = (&join.newest, key_of(&join.right)) {
+                let is_key = |value: &Expr| key.iter().any(|(_, place)| is_column_at(value, &join.right, *place));
+                rest.extend(pairs.extract_if(.., |([_, value], _)| !is_key(value)).map(|(_, equality)| equality));
+            }
+            join.condition = conjunction(pairs.into_iter().map(|(_, equality)| equality));
+            passes = conjunction(passes.into_iter().chain(rest));
+        }
+        Ok((LogicalPlan::Extension(Extension { node: Arc::new(join) }), passes))
+    }
 }
 
 /// `projection` over an `input` that also has the rows for which `passes` does not hold.
@@ -92,24 +168,38 @@ fn lift_through(projection: &Projection, input: LogicalPlan, passes: Expr) -> Re
             expr.clone()
         });
     }
-    // as in WHERE, a NULL decides an AND in WHEN
-    exprs.push(when(passes, lit(true)).otherwise(lit(false))?.alias(PASSES));
-    Ok((LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(input))?), Some(ident(PASSES))))
+    // no column where none is needed: the join then has the same state whether or not a view is shared
+    let over_results = over_results_of(projection, &passes);
+    if over_results.is_none() {
+        exprs.push(as_column(passes)?);
+    }
+    let plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(input))?);
+    Ok((plan, Some(over_results.unwrap_or_else(|| ident(PASSES)))))
 }
 
-/// In a chain of joins, the conditions of an inner one are filters for the next.
-fn lift_join(join: &TemporalJoin) -> Result<Lifted> {
-    let (mut join, mut passes) = lift_from_left(join, None)?.unwrap_or_else(|| (join.clone(), None));
-    if !join.outer && !join.condition.as_ref().is_some_and(calls_external) {
-        let (mut pairs, mut rest) = equal(&join);
-        if let (Newest::At(_), Some(key)) = (&join.newest, key_of(&join.right)) {
-            let is_key = |value: &Expr| key.iter().any(|(_, place)| is_column_at(value, &join.right, *place));
-            rest.extend(pairs.extract_if(.., |([_, value], _)| !is_key(value)).map(|(_, equality)| equality));
-        }
-        join.condition = conjunction(pairs.into_iter().map(|(_, equality)| equality));
-        passes = conjunction(passes.into_iter().chain(rest));
-    }
-    Ok((LogicalPlan::Extension(Extension { node: Arc::new(join) }), passes))
+/// `condition`, which is over the input of `projection`, with the names of its results. None if it reads a column that they lack.
+fn over_results_of(projection: &Projection, condition: &Expr) -> Option<Expr> {
+    let input = projection.input.schema();
+    let result = |column: &Column| {
+        let place = input.maybe_index_of_column(column)?;
+        let copy = projection
+            .expr
+            .iter()
+            .position(|expr| bare(expr).and_then(|of| input.maybe_index_of_column(of)) == Some(place))?;
+        Some((column.clone(), Column::from(projection.schema.qualified_field(copy))))
+    };
+    let names: HashMap<Column, Column> = condition.column_refs().into_iter().map(result).collect::<Option<_>>()?;
+    let renamed = condition.clone().transform_up(|part| match &part {
+        Expr::Column(column) => Ok(Transformed::yes(Expr::Column(names[column].clone()))),
+        _ => Ok(Transformed::no(part)),
+    });
+    renamed.ok().map(|renamed| renamed.data)
+}
+
+fn as_column(passes: Expr) -> Result<Expr> {
+    // as in WHERE, a NULL decides an AND in WHEN
+    let value = if passes.try_as_col().is_some() { passes } else { when(passes, lit(true)).otherwise(lit(false))? };
+    Ok(value.alias(PASSES))
 }
 
 /// The condition and the value of a `key` that the optimiser has made NULL for the rows which the rest of ON excludes.

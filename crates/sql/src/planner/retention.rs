@@ -156,12 +156,20 @@ impl Planner<'_> {
         }
     }
 
+    /// The retention that `hint` means in the pipeline's dialect.
+    pub(super) fn retention_by(&self, hint: &StateTtl) -> Retention {
+        let is_flinks = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
+        match hint.retention {
+            Retention::For(ttl) if is_flinks => Retention::Forget(ttl),
+            other => other,
+        }
+    }
+
     /// The rows of a relation with the retention that a STATE_TTL hint gives them.
     pub(super) fn hinted(&mut self, hint: &StateTtl, emit_final: bool) -> Result<Stream> {
-        let is_flinks = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
-        let mut stream = match hint.retention {
-            Retention::For(ttl) if is_flinks => {
-                return Ok(Stream { retention: Some(Retention::Forget(ttl)), ..self.lower(&hint.input, emit_final)? });
+        let mut stream = match self.retention_by(hint) {
+            retention @ Retention::Forget(_) => {
+                return Ok(Stream { retention: Some(retention), ..self.lower(&hint.input, emit_final)? });
             }
             Retention::For(_) => self.lower_with_retention(&hint.input, hint.retention, emit_final)?,
             _ => {

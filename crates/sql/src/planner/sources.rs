@@ -13,7 +13,8 @@ use crate::names::tables::{ColumnDef, TableDef, TableRead, ViewRead, WorkTable};
 use crate::text::settings::{self, Dialect};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::DFSchema;
-use datafusion_expr::logical_plan::{LogicalPlan, TableScan};
+use datafusion_expr::Expr as Logical;
+use datafusion_expr::logical_plan::{LogicalPlan, Projection, TableScan};
 use highwater_connector::bad::OnError;
 use highwater_connector::{
     self as connector, Gives, IDLE_TIMEOUT, MAX_FUTURE, Options, STATE_TTL, Source, WHEN_ALL_IDLE,
@@ -276,6 +277,22 @@ impl Planner<'_> {
         let width = shared.columns.len();
         let needed = (0..width).filter(|column| shared.columns[*column].is_some()).collect();
         self.lower_view(name, plan, &needed, width, emit_final)
+    }
+
+    /// A plan with the rows and columns of `scan`, if that reads a shared view which may be computed a second time.
+    pub(super) fn copy_of_view(&self, scan: &TableScan) -> Option<LogicalPlan> {
+        scan.source.downcast_ref::<ViewRead>().filter(|view| !view.0.keeps_values && scan.filters.is_empty())?;
+        let name = scan.table_name.table();
+        let reader = [false, true].into_iter().find_map(|mode| self.readers.get(&(name.to_owned(), mode)))?;
+        let plan = reader.plan.clone()?;
+        let (given, all) = (plan.schema().columns(), || (0..scan.projected_schema.fields().len()).collect());
+        let scanned = scan.projection.clone().unwrap_or_else(all).into_iter().zip(scan.projected_schema.iter());
+        let columns = scanned.map(|(column, (qualifier, field))| {
+            // the plan has only the columns that some query needs
+            let place = reader.columns[..column].iter().flatten().count();
+            Logical::Column(given[place].clone()).alias_qualified(qualifier.cloned(), field.name())
+        });
+        Projection::try_new(columns.collect(), Arc::new(plan)).ok().map(LogicalPlan::Projection)
     }
 
     pub(super) fn scan(&mut self, scan: &TableScan, emit_final: bool) -> Result<Stream> {

@@ -12,6 +12,7 @@ use super::windows::assign_windows;
 use super::{Planner, bare};
 use crate::names::fallible::{can_fail, lenient, nullable_operation};
 use crate::names::flink_casts;
+use crate::names::hints::StateTtl;
 use crate::names::operands::wrapped_operand;
 use crate::names::tables::TableRead;
 use crate::names::temporal::{Newest, TemporalJoin};
@@ -296,6 +297,10 @@ impl Planner<'_> {
                 Some(_) => self.without_ranking(&filter.input, emit_final),
                 None => self.lower(plan, emit_final),
             },
+            _ if let Some(hint) = StateTtl::of(plan).filter(|hint| is_deduplicated(&hint.input)) => {
+                let stream = self.versions(&hint.input, emit_final)?.with_single_ttl();
+                Ok(Stream { retention: Some(self.retention_by(hint)), ..stream })
+            }
             _ => self.lower(plan, emit_final),
         }
     }
@@ -411,6 +416,9 @@ pub(super) fn unfiltered(plan: &LogicalPlan) -> datafusion_common::Result<(Logic
             let plan = LogicalPlanBuilder::from(input).project(exprs)?.build()?;
             Ok((plan, (0..count).map(|number| Logical::Column(Column::from_name(name(number)))).collect()))
         }
+        _ if let Some(hint) = StateTtl::of(plan) => {
+            unfiltered(&hint.input).map(|(input, kept)| (hint.over(input), kept))
+        }
         _ => Ok((plan.clone(), Vec::new())),
     }
 }
@@ -510,7 +518,15 @@ pub(super) fn key_of(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>>
             let key = key_of(&projection.input)?;
             Some(key.into_iter().map(|(name, at)| (name, at.and_then(copies))).collect())
         }
-        _ => None,
+        _ => key_of(&StateTtl::of(plan)?.input),
+    }
+}
+
+/// True if `plan` only chooses columns of [the newest rows](newest_rows) of its keys.
+fn is_deduplicated(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) => plan.inputs().into_iter().all(is_deduplicated),
+        _ => newest_rows(plan).is_some(),
     }
 }
 

@@ -5,7 +5,6 @@
 //! make a row pass them.
 
 use super::Planner;
-use super::lifted_filters::lift_from_left;
 use super::over::each_once;
 use super::positions::Demand;
 use super::stream::{ProjectBuilder, Role, Stream};
@@ -20,8 +19,8 @@ use datafusion_functions::core::expr_fn::{get_field, r#struct};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, AsOf, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, KeptResultsStep, Route, Step, StepId,
-    Transform, stateless_inputs, unbounded_source, upstream,
+    Action, AsOf, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, KeptResultsStep, Route, unbounded_source,
+    upstream,
 };
 use std::sync::Arc;
 
@@ -42,7 +41,7 @@ impl Planner<'_> {
         if !self.demands.is_met(&Demand::Unfiltered(join.left.as_ref().clone())) {
             return Ok(None);
         }
-        let Some((lifted, passes)) = lift_from_left(join, keep).map_err(from_datafusion)? else { return Ok(None) };
+        let Some((lifted, passes)) = self.lift_from_left(join, keep).map_err(from_datafusion)? else { return Ok(None) };
         let mut stream = self.temporal(&lifted, None, emit_final)?;
         if let Some(passes) = &passes {
             self.filter(&mut stream, passes, lifted.schema())?;
@@ -94,7 +93,6 @@ impl Planner<'_> {
         let of_left = |side: usize, role: Role| if side == 0 { role } else { Role::None };
         let mut stream = self.join_step(&streams, spec, Some((inputs, Emit::Updating)), of_left);
         self.set_expiry(stream.base, &streams[1]);
-        self.warn_of_filters_before(stream.base);
         stream.hide(hidden);
         stream.place = place;
         stream.late = std::mem::take(&mut streams[0].late);
@@ -113,28 +111,6 @@ impl Planner<'_> {
             ));
         }
         Ok(stream)
-    }
-
-    /// Warns if a filter that could not be lifted hides changing rows from the join `id`.
-    fn warn_of_filters_before(&mut self, id: StepId) {
-        let mut before = upstream(&self.steps, id, |step| match step.action {
-            Action::Join(_) if step.joins_changes_with_versions() => &step.inputs[..1],
-            Action::KeptResults(_) | Action::Lookup(_) | Action::MatchRetractions(_) | Action::ProcessingTime => {
-                &step.inputs
-            }
-            _ => stateless_inputs(step),
-        });
-        if let Some(filter) = before.find(|id| filters_changes(&self.steps, *id)) {
-            let warning = format!(
-                "step \"{}\" filters changing rows before a temporal join: a row that an update lets pass may come too late for its \
-                 version. Write the condition in the WHERE of the join",
-                self.steps[filter].name
-            );
-            // chained temporal joins would each report the same filter
-            if !self.warnings.contains(&warning) {
-                self.warnings.push(warning);
-            }
-        }
     }
 
     /// Replaces the last `width` columns of `stream` by the values that the first present row with the same columns `chosen_by` had.
@@ -211,16 +187,4 @@ impl Planner<'_> {
         stream.columns.truncate(plans[0].schema().fields().len() + join.right.schema().fields().len());
         Ok(())
     }
-}
-
-/// True if step `id` filters a changelog, other than for having a version in the temporal join before it.
-fn filters_changes(steps: &[Step], id: StepId) -> bool {
-    let Step { action: Action::Transform(stages), emit: Emit::Updating, inputs, .. } = &steps[id] else { return false };
-    let follows_join = matches!(&steps[inputs[0].from].action, Action::KeptResults(spec) if spec.keeps_versions());
-    stages.iter().any(|stage| {
-        let Transform::Filter(keep) = &stage.transform else { return false };
-        let mut read = Vec::new();
-        keep.collect_columns(&mut read);
-        !(follows_join && read == [stage.schema.fields().len() - 1])
-    })
 }

@@ -89,6 +89,7 @@ impl Session<'_> {
                 None => {
                     let mut plan = steps.finish(&read.columns, &written, failed)?;
                     plan.warnings.extend(plan.ignored_retractions());
+                    plan.warnings.extend(plan.unbounded_histories());
                     plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
                     return Ok(plan);
                 }

@@ -127,11 +127,11 @@ impl ChangingRows {
         batch_of(Arc::clone(&self.schema), with_types(&columns, &self.schema)?, changes.num_rows())
     }
 
-    /// The rows that `changes` add behind the watermark `mark`. Updates that keep their join key and time are not among them: these keep
+    /// The rows that `changes` add with a time before `horizon`. Updates that keep their join key and time are not among them: these keep
     /// their version, too.
-    pub fn late_additions(&self, changes: &Batch, mark: Watermark) -> Result<Batch> {
+    pub fn late_additions(&self, changes: &Batch, horizon: Micros) -> Result<Batch> {
         let times = event_times(changes.column(self.time))?;
-        let late = (0..times.len() as u32).filter(|row| times[*row as usize] < mark.micros());
+        let late = (0..times.len() as u32).filter(|row| times[*row as usize] < horizon);
         let late = take_rows(changes, late.collect())?;
         let (lookups, weights) = (self.lookups.encode(&late)?, weights(&late));
         let (added, retracted): (Vec<u32>, Vec<u32>) =

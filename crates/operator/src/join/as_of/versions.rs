@@ -68,6 +68,17 @@ impl Versions {
         self.keys.get(key).map(Vec::as_slice)
     }
 
+    /// The versions of `key` that begin at `time` or later.
+    pub fn since(&self, key: &[u8], time: Micros) -> &[Version] {
+        let versions = self.of(key).unwrap_or_default();
+        &versions[versions.partition_point(|version| version.time < time)..]
+    }
+
+    /// The start of the last version of `key`, unless that is deleted.
+    pub fn start_of_current(&self, key: &[u8]) -> Option<Micros> {
+        self.of(key)?.last().filter(|last| last.deleted_at == NEVER).map(|last| last.time)
+    }
+
     /// The number of the version of `key` that is valid at `time`, or just before it if `before`.
     pub fn at(&self, key: &[u8], time: Micros, before: bool) -> Option<u32> {
         let versions = self.of(key)?;
@@ -153,7 +164,7 @@ impl Versions {
 
     /// True if `key` has a version that is not deleted.
     pub fn has_row(&self, key: &[u8]) -> bool {
-        self.of(key).and_then(<[Version]>::last).is_some_and(|last| last.deleted_at == NEVER)
+        self.start_of_current(key).is_some()
     }
 
     /// Ends all versions that `key` has so far at `time`, unless they end before.
