@@ -50,9 +50,9 @@ impl Coder {
         &self.columns
     }
 
-    /// The inverse permutation of [`Coder::columns`], for a coder of all columns: it puts decoded columns back in the order of the batch.
+    /// For a coder of all columns: the place of each column of a batch among the decoded ones. A join may have a column twice in its key.
     pub fn places(&self) -> Vec<usize> {
-        let mut places = vec![0; self.columns.len()];
+        let mut places = vec![0; self.columns.iter().max().map_or(0, |last| last + 1)];
         self.columns.iter().enumerate().for_each(|(place, column)| places[*column] = place);
         places
     }
