@@ -10,8 +10,6 @@ use std::thread::sleep;
 use std::time::Duration;
 use tracing::debug;
 
-/// Further shards share the attributes: ext4 has 4 KiB for all of a directory's.
-const ATTRIBUTES: usize = 32;
 /// Attempts to lock the directory, a millisecond apart. A frozen writer or `flock` may hold it for good.
 const LOCK_ATTEMPTS: usize = 20;
 
@@ -23,7 +21,8 @@ pub(super) struct UsedNumbers {
 
 impl UsedNumbers {
     pub fn new(root: &Path, shard: usize) -> Self {
-        UsedNumbers { root: root.to_owned(), attribute: format!("user.highwater.next-part.{}", shard % ATTRIBUTES) }
+        // a short name, as ext4 has 4 KiB for all attributes of a directory
+        UsedNumbers { root: root.to_owned(), attribute: format!("user.highwater.{shard}") }
     }
 
     fn next(&self) -> u64 {
