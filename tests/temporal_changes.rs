@@ -122,7 +122,9 @@ const WITH_RATES: &str = "AS o JOIN rates FOR SYSTEM_TIME AS OF o.ts AS r ON r.i
 #[test]
 fn a_hint_on_the_versioned_table_bounds_its_history() {
     let newest = "SELECT id, amount, ts FROM (SELECT *, row_number() OVER (PARTITION BY id ORDER BY ts DESC) AS n FROM events) WHERE n = 1";
-    for versions in ["SELECT * FROM rates", "SELECT * FROM rates WHERE amount > 0", newest] {
+    for versions in
+        ["SELECT * FROM rates", "SELECT * FROM rates WHERE amount > 0", newest, &format!("{newest} AND amount > 0")]
+    {
         let plan = plan_of(&format!(
             "{SHARED_VIEW} CREATE VIEW versions AS {versions}; SELECT /*+ STATE_TTL('r' = '1 s') */ r.amount FROM {} {};",
             LEFT_SIDES[4],

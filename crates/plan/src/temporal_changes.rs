@@ -55,11 +55,11 @@ impl Plan {
         let warning = |join: &Step| {
             let hiding = self.step_hiding_rows_from(join).filter(|_| self.version_history(join) == Micros::MAX)?;
             let tables = self.sources_of(join.inputs[1].from);
-            self.sources().find(|(id, table)| tables.contains(id) && !table.source.bounded())?;
+            let (_, versions) = self.sources().find(|(id, table)| tables.contains(id) && !table.source.bounded())?;
             Some(format!(
                 "step \"{}\" keeps all versions for ever, because a later change may let an old row pass step \"{}\". Put the temporal join \
-                 first, or give its table a time to live",
-                join.name, self.steps[hiding].name
+                 first, or give table '{}' the option 'state.ttl'",
+                join.name, self.steps[hiding].name, versions.table
             ))
         };
         self.steps.iter().filter_map(warning).collect()

@@ -121,7 +121,7 @@ impl Supplies {
     /// The places from which rows come, in words.
     pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
         let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
-            (Supply::State | Supply::Passed, step) if self.newest_versions == Some(*id) => {
+            (Supply::State | Supply::Passed, step) if self.newest_versions == Some(*id) && self.gap.is_none() => {
                 Some(format!("only the newest versions in step \"{}\"", step.name))
             }
             (Supply::State | Supply::StateAndInput | Supply::PartOfState(_), step) => {

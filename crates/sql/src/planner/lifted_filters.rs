@@ -5,7 +5,7 @@
 //! must not be called for such a row. Behind a filter that stays, the join [keeps a history](highwater_plan::Plan::version_history).
 
 use super::external::external;
-use super::rank::bound;
+use super::rank::split_bounds;
 use super::temporal::{equal, in_scope_of, is_column_at, key_of, temporal};
 use super::{Planner, bare};
 use crate::names::fallible::{can_fail, lenient, lenient_condition};
@@ -15,7 +15,7 @@ use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result};
 use datafusion_expr::logical_plan::{Extension, Filter, LogicalPlan, LogicalPlanBuilder, Projection, Union};
-use datafusion_expr::utils::{conjunction, split_conjunction};
+use datafusion_expr::utils::conjunction;
 use datafusion_expr::{Case, Expr, ident, lit, not, when};
 use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::Tree;
@@ -111,10 +111,8 @@ impl Planner<'_> {
     }
 
     fn lift_filter(&self, filter: &Filter) -> Result<Lifted> {
-        let parts = split_conjunction(&filter.predicate).into_iter().cloned();
-        // the bound of a ranking is lowered together with it
-        let (bounds, others): (Vec<Expr>, Vec<Expr>) = parts.partition(|part| bound(part, &filter.input).0.is_some());
-        let (plan, passes) = match conjunction(bounds) {
+        let (bounds, others) = split_bounds(filter);
+        let (plan, passes) = match bounds {
             Some(bounds) => (LogicalPlan::Filter(Filter::try_new(bounds, Arc::clone(&filter.input))?), None),
             None => self.lift(&filter.input)?,
         };

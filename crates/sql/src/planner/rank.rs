@@ -174,6 +174,13 @@ fn numbers(plan: &LogicalPlan, column: usize) -> bool {
     }
 }
 
+/// The conditions of `filter` that bound a row number, which are lowered together with their ranking, and the others.
+pub(super) fn split_bounds(filter: &Filter) -> (Option<Logical>, Vec<Logical>) {
+    let parts = split_conjunction(&filter.predicate).into_iter().cloned();
+    let (bounds, others): (Vec<_>, _) = parts.partition(|part| bound(part, &filter.input).0.is_some());
+    (conjunction(bounds), others)
+}
+
 /// Splits `keep`, a filter over `plan`: the largest row number that it lets pass, and the conditions that must still be checked.
 pub(super) fn bound(keep: &Logical, plan: &LogicalPlan) -> (Option<usize>, Option<Logical>) {
     let is_number = |expr: &Logical| {

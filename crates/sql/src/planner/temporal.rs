@@ -6,7 +6,7 @@
 
 use super::join::condition;
 use super::positions::{Carry, Demand};
-use super::rank::{bound, numbering, place_of};
+use super::rank::{bound, numbering, place_of, split_bounds};
 use super::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
@@ -391,7 +391,13 @@ pub(super) fn temporal(plan: &LogicalPlan) -> Option<&TemporalJoin> {
 /// they read.
 pub(super) fn unfiltered(plan: &LogicalPlan) -> datafusion_common::Result<(LogicalPlan, Vec<Logical>)> {
     match plan {
-        LogicalPlan::Filter(filter) if newest_rows(plan).is_none() => {
+        LogicalPlan::Filter(filter)
+            if key_of_first_rows(filter).is_some()
+                && let (Some(bounds), kept) = split_bounds(filter) =>
+        {
+            Ok((LogicalPlan::Filter(Filter::try_new(bounds, Arc::clone(&filter.input))?), kept))
+        }
+        LogicalPlan::Filter(filter) => {
             let (input, mut kept) = unfiltered(&filter.input)?;
             kept.extend(split_conjunction(&filter.predicate).into_iter().cloned());
             Ok((input, kept))
@@ -505,10 +511,7 @@ pub(super) fn key_of(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>>
             (!key.is_empty()).then_some(key)
         }
         LogicalPlan::SubqueryAlias(alias) => key_of(&alias.input),
-        LogicalPlan::Filter(filter) => match newest_rows(plan) {
-            Some(key) => Some(key),
-            None => key_of(&filter.input),
-        },
+        LogicalPlan::Filter(filter) => key_of_first_rows(filter).or_else(|| key_of(&filter.input)),
         LogicalPlan::Projection(projection) => {
             let input = projection.input.schema();
             let copies = |column: usize| {
@@ -541,6 +544,11 @@ fn newest_rows(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>> {
         },
         _ => None,
     }
+}
+
+/// As [`newest_rows`], for a `filter` that may have further conditions.
+fn key_of_first_rows(filter: &Filter) -> Option<Vec<(String, Option<usize>)>> {
+    ranked(&filter.input).filter(|_| bound(&filter.predicate, &filter.input).0 == Some(1))
 }
 
 fn ranked(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>> {
