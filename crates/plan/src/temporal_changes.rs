@@ -50,7 +50,7 @@ impl Plan {
         }
     }
 
-    /// A warning for each temporal join whose [history](Plan::version_history) grows for ever.
+    /// A warning for each temporal join with unbounded state: it [retains all versions](Plan::version_history) of an unbounded table.
     pub fn unbounded_histories(&self) -> Vec<String> {
         let warning = |join: &Step| {
             let hiding = self.step_hiding_rows_from(join).filter(|_| self.version_history(join) == Micros::MAX)?;
@@ -82,7 +82,7 @@ impl Plan {
         let changes =
             step.inputs.iter().map(|input| &self.steps[input.from]).find(|input| input.emit == Emit::Updating);
         match (&step.action, changes) {
-            // an old row moves up when one before it goes, or down into the rows behind an OFFSET
+            // an old row enters the top-N when a higher-ranked one is retracted, or when a new one pushes it past the OFFSET
             (Action::Top(top) | Action::TopWithinTtl(top, _), _) => changes.is_some() || top.skip > 0,
             (Action::Reduce(spec), _) if let Reduction::First { skip, .. } = spec.reduction => {
                 changes.is_some() || skip > 0

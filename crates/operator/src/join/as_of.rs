@@ -66,7 +66,7 @@ pub struct TemporalJoin {
     pending: Vec<Batch>,
     versions: Versions,
     reads_tombstones: bool,
-    /// How far the horizon is behind the watermark.
+    /// Retention of replaced and deleted versions, in microseconds behind the watermark.
     history: Micros,
     /// The columns of [`VERSIONS`].
     stored_versions: SchemaRef,

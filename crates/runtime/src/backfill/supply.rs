@@ -80,7 +80,7 @@ impl Supply {
         }
     }
 
-    /// True if rows of the past begin at the step.
+    /// True if the step itself replays rows, from state or from its source.
     fn is_origin(&self) -> bool {
         !matches!(self, Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Gone(_))
     }
@@ -97,7 +97,7 @@ pub(super) struct Supplies {
     pub by_step: BTreeMap<StepId, Supply>,
     /// A step that gives a temporal join only the newest version of each row, although older rows are joined.
     newest_versions: Option<StepId>,
-    /// That as a gap, unless the user has accepted it.
+    /// The missing versions as a reason to refuse the start. None under `--accept-gap`.
     gap: Option<Gone>,
 }
 

@@ -53,7 +53,7 @@ pub enum Timer {
     /// The times at which the panes of an aggregate expire, whose rows count for so many microseconds.
     Panes(Micros),
     /// The time of each waiting row of a temporal join, and under a time to live that at which each version expires. `times` has the
-    /// column with that time in each input. Versions stay for `history` longer.
+    /// column with that time in each input. The cleanup timers of versions are delayed by `history`.
     Versions { times: [usize; 2], ttl: Option<Micros>, history: Micros },
     /// The time at which each row of an interval join can find no more match, and then the time at which it expires.
     Interval(TimeBounds, JoinKind),

@@ -43,7 +43,7 @@ pub(crate) struct StateTtl {
 }
 
 impl StateTtl {
-    /// The hint that `plan` is, if it is one.
+    /// Downcasts `plan` to this extension node.
     pub fn of(plan: &LogicalPlan) -> Option<&StateTtl> {
         match plan {
             LogicalPlan::Extension(extension) => extension.node.as_any().downcast_ref(),

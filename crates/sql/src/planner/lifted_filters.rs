@@ -99,7 +99,7 @@ impl Planner<'_> {
         }
     }
 
-    /// What is left of `nodes` after those of `plan` and of the views that it reads; None if these are more.
+    /// Subtracts the size of `plan`, with its views inlined, from the budget `nodes`. None if it exceeds the budget.
     fn nodes_left_after(&self, plan: &LogicalPlan, nodes: usize) -> Option<usize> {
         let nodes = nodes.checked_sub(1)?;
         match plan {
@@ -175,7 +175,7 @@ fn lift_through(projection: &Projection, input: LogicalPlan, passes: Expr) -> Re
     Ok((plan, Some(over_results.unwrap_or_else(|| ident(PASSES)))))
 }
 
-/// `condition`, which is over the input of `projection`, with the names of its results. None if it reads a column that they lack.
+/// Rewrites `condition` from the input schema of `projection` to its output schema. None if it reads a column that is projected away.
 fn over_results_of(projection: &Projection, condition: &Expr) -> Option<Expr> {
     let input = projection.input.schema();
     let result = |column: &Column| {

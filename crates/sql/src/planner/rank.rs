@@ -174,7 +174,7 @@ fn numbers(plan: &LogicalPlan, column: usize) -> bool {
     }
 }
 
-/// The conditions of `filter` that bound a row number, which are lowered together with their ranking, and the others.
+/// Splits the conjuncts of `filter` into the top-N limit, such as `n <= 3`, and the residual predicates.
 pub(super) fn split_bounds(filter: &Filter) -> (Option<Logical>, Vec<Logical>) {
     let parts = split_conjunction(&filter.predicate).into_iter().cloned();
     let (bounds, others): (Vec<_>, _) = parts.partition(|part| bound(part, &filter.input).0.is_some());

@@ -279,7 +279,7 @@ impl Planner<'_> {
         self.lower_view(name, plan, &needed, width, emit_final)
     }
 
-    /// A plan with the rows and columns of `scan`, if that reads a shared view which may be computed a second time.
+    /// Inlines the shared view that `scan` reads, projected to the scanned columns. None for a table or a non-deterministic view.
     pub(super) fn copy_of_view(&self, scan: &TableScan) -> Option<LogicalPlan> {
         scan.source.downcast_ref::<ViewRead>().filter(|view| !view.0.keeps_values && scan.filters.is_empty())?;
         let name = scan.table_name.table();

@@ -55,7 +55,7 @@ impl UsedNumbers {
     }
 }
 
-/// Numbers the parts of a shard that appends without checkpoints.
+/// Allocates part numbers for one shard of an appending sink without checkpoints, skipping those that other writers have taken.
 pub(super) struct PartNumbers {
     used: UsedNumbers,
     /// Added to the count of parts in each directory of a partition.

@@ -1,7 +1,7 @@
-//! Saves and restores the state of a temporal join.
+//! Incremental checkpoints of a temporal join.
 //!
-//! A delta has the rows that came since the last one and still wait, and all versions of each key that changed. Under a history those grow
-//! with time, so of a key that only got newer versions it has just these.
+//! A delta holds the newly buffered probe rows, and the full version list of each changed key. If the join retains old versions, these
+//! lists grow with time, so a key that was only appended to writes just its new versions.
 
 use super::versions::{Key, Version};
 use super::{Keys, TemporalJoin};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub const WAITING: &str = "waiting";
 /// The table with all versions of some keys. They replace the earlier ones.
 pub const VERSIONS: &str = "versions";
-/// The table of versions that are added to those of their keys.
+/// The table of new versions, which a restore appends to the lists of their keys.
 const APPENDED: &str = "appended versions";
 /// The table of keys without versions.
 const DELETED: &str = "gone";
@@ -32,9 +32,9 @@ pub const DELETED_AT: &str = "__deleted_at";
 #[derive(Default)]
 pub(super) struct Unsaved {
     pub rows: Vec<Batch>,
-    /// The keys whose versions are all saved again.
+    /// Dirty keys: the next delta rewrites their whole version lists.
     pub keys: BTreeSet<Key>,
-    /// The keys that got versions at the end, each with the time of the first.
+    /// Maps each key that was appended to, to the event time of its first unsaved version.
     pub appended: BTreeMap<Key, Micros>,
 }
 
@@ -77,7 +77,7 @@ impl TemporalJoin {
                 _ => self.waiting.arrived.push(table.into_rows(WAITING, &self.inputs[0])?),
             }
         }
-        // only now, as the versions of a key may be spread over several tables
+        // insert after all removals, as the versions of a key may be spread over several tables
         versions.iter().try_for_each(|rows| self.restore_versions(rows))
     }
 

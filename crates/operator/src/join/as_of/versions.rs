@@ -74,7 +74,7 @@ impl Versions {
         &versions[versions.partition_point(|version| version.time < time)..]
     }
 
-    /// The start of the last version of `key`, unless that is deleted.
+    /// The event time from which the latest version of `key` is valid. None if the key is absent or deleted.
     pub fn start_of_current(&self, key: &[u8]) -> Option<Micros> {
         self.of(key)?.last().filter(|last| last.deleted_at == NEVER).map(|last| last.time)
     }
