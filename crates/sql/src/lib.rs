@@ -56,7 +56,7 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Plan, type_name};
-use names::compile;
+use names::values::compile;
 use session::steps::nothing_written;
 use session::{Session, mirrors};
 use sqlparser::ast::Spanned;

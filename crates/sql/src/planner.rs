@@ -4,61 +4,24 @@
 //! it, and the place of each column of the query in its rows. So choosing and renaming columns costs nothing, neighbouring stages end up
 //! in one step, and windows are only assigned to rows when something other than a GROUP BY needs them.
 
-mod aggregate;
-mod arrival;
-mod changes;
+mod aggregates;
+mod analytic;
 mod collect;
-mod custom;
-pub(crate) mod dead_letters;
-mod distinct;
-mod earliest;
-mod emit;
-mod empty_result;
-mod expiring_windows;
-mod expression_errors;
-mod external;
-mod extremes;
-mod flink_windows;
-mod float_keys;
-mod frames;
-mod interval;
-mod join;
-mod keyed;
-mod late;
-mod lifted_filters;
-mod lookup;
-mod matching;
-mod mixed_ttls;
-mod ordered;
-mod over;
-mod over_time;
-mod positions;
-mod present;
-mod present_rows;
-mod rank;
-mod retention;
-mod single_row;
-mod sinks;
-mod sliding;
-mod sources;
-mod stable_positions;
-mod stages;
+mod extensions;
+mod joins;
+mod order;
+mod rows;
 mod stream;
-mod temporal;
-mod temporal_changes;
-mod union;
-mod values;
-mod view;
-mod volatile;
-mod window_constants;
+pub(crate) mod tables;
+mod ttl;
 mod windows;
 
-use crate::names::custom::CustomCall;
-use crate::names::hints::StateTtl;
-use crate::names::keyed::KeyedCall;
-use crate::names::match_recognize::MatchRows;
+use crate::names::from::custom::CustomCall;
+use crate::names::from::hints::StateTtl;
+use crate::names::from::keyed::KeyedCall;
+use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::windows::WindowAssign;
 use crate::names::tables::WorkTable;
-use crate::names::windows::WindowAssign;
 use crate::queries::SINGLE_ROW;
 use crate::queries::multiset::Multiset;
 use crate::text::OnConflict;
@@ -72,17 +35,19 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::Connectors;
 use highwater_plan::{Action, CollectionInputStep, Emit, Input, JoinScope, Plan, Settings, Step, StepId, Zone};
-use late::{PLACE, WindowOptions};
-use lookup::LookupTable;
-pub(crate) use lookup::collect_lookups;
-use positions::Carry;
-pub(crate) use positions::Demands;
+use joins::lookup::LookupTable;
+pub(crate) use joins::lookup::collect_lookups;
+use joins::temporal;
+use order::positions::Carry;
+pub(crate) use order::positions::Demands;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use stream::Stream;
+use tables::keyed;
 use windows::WindowTraits;
+use windows::late::{PLACE, WindowOptions};
 
 /// A query whose rows are written to a table.
 pub(crate) struct Query {
@@ -223,7 +188,7 @@ pub(crate) struct Planner<'a> {
     tables_of_first_rows: Vec<String>,
     /// The place in the text that the last error is about, if one closer than its statement is known.
     error_location: Option<Location>,
-    /// The dialect whose rules for windows apply: see [`flink_windows`].
+    /// The dialect whose rules for windows apply: see [`flink_windows`](windows::flink_windows).
     dialect: Dialect,
     /// The parts of the pipeline that need the positions of rows.
     pub demands: Demands,

@@ -14,10 +14,12 @@ pub(crate) use plan_passes::{
 pub(crate) use syntax_passes::refuse;
 
 use crate::names::catalog::Catalog;
-use crate::names::hints::HintFunction;
-use crate::names::match_recognize::MatchRecognize;
-use crate::names::windows::WindowFunctions;
-use crate::names::{error_texts, rephrase, temporal, value_passes};
+use crate::names::from::hints::HintFunction;
+use crate::names::from::match_recognize::MatchRecognize;
+use crate::names::from::temporal;
+use crate::names::from::windows::WindowFunctions;
+use crate::names::values::value_passes;
+use crate::names::{error_texts, rephrase};
 use crate::text::place::Text;
 use arrow::datatypes::Schema;
 use datafusion_common::{Column, DFSchema, DataFusionError, SchemaError};
@@ -31,8 +33,8 @@ use highwater_plan::expr::from_datafusion;
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
 use std::sync::Arc;
+use syntax_passes::repairs::{cast_labels, merged_names, row_wildcards};
 use syntax_passes::unnest::UnnestFunction;
-use syntax_passes::{cast_labels, merged_names, row_wildcards};
 
 /// The alias of a subquery whose second row the planner has to refuse.
 pub(crate) const SINGLE_ROW: &str = "__single_row";

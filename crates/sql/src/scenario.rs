@@ -21,7 +21,7 @@ mod rows;
 
 pub use rows::{ROWS_TABLE, plan_rows};
 
-use crate::names::windows::interval_micros;
+use crate::names::from::windows::interval_micros;
 use crate::session::Session;
 use crate::text::dialect::{DIALECT, normal};
 use crate::text::nesting::{parse_query, parser, with_stack};

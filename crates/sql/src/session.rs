@@ -12,8 +12,8 @@ pub(crate) mod tables;
 pub(crate) mod views;
 
 use crate::names::catalog::Catalog;
-use crate::names::hints;
-use crate::names::time_zone;
+use crate::names::from::hints;
+use crate::names::time::time_zone;
 use crate::queries::{Queries, new_catalog};
 use crate::text::configuration::{STATE_TTL, TIME_ZONE, is_utc};
 use crate::text::create_table::ColumnText;

@@ -4,10 +4,10 @@
 //! cannot: ORDER BY sorts the whole result, and LIMIT without ORDER BY takes the first rows in the order of their columns.
 
 use crate::describe::console::view_name;
-use crate::names::compile::refuse_volatile;
 use crate::names::errors::to_datafusion;
-use crate::names::hints::StateTtl;
+use crate::names::from::hints::StateTtl;
 use crate::names::tables::{ColumnDef, TableDef};
+use crate::names::values::compile::refuse_volatile;
 use crate::planner::Query;
 use crate::queries::{columns_of, project};
 use crate::session::Session;

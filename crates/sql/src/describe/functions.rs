@@ -216,7 +216,7 @@ fn first_sentence(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::windows::Function;
+    use crate::names::from::windows::Function;
     use highwater_plan::NoConnectors;
 
     #[test]

@@ -1,13 +1,13 @@
 //! The catalog: tables, views, functions and types by name, for DataFusion's planner.
 
-use super::arithmetic::Arithmetic;
-use super::custom::CustomFunctions;
 use super::errors::to_datafusion;
-use super::external_aggregates::ExternalAggregate;
-use super::flink::Precisions;
-use super::flink_casts;
-use super::keyed::KeyedPlanner;
+use super::from::custom::CustomFunctions;
+use super::from::keyed::KeyedPlanner;
 use super::tables::{TableDef, TableRead, ViewDef, ViewRead, WorkTable};
+use super::values::arithmetic::Arithmetic;
+use super::values::external_aggregates::ExternalAggregate;
+use super::values::flink::Precisions;
+use super::values::flink_casts;
 use crate::text::calls;
 use crate::text::reads::Reads;
 use crate::text::settings::Dialect;
@@ -264,7 +264,7 @@ impl Catalog {
         self.options.sql_parser.default_null_ordering = "nulls_min".into();
     }
 
-    /// Sets the [local time zone](super::time_zone), by a name that Arrow knows.
+    /// Sets the [local time zone](super::time::time_zone), by a name that Arrow knows.
     pub fn set_time_zone(&mut self, zone: String) {
         self.options.execution.time_zone = Some(zone);
     }

@@ -1,6 +1,6 @@
 //! Rephrases DataFusion's errors: with SQL names of types, and with advice.
 
-use super::windows::WINDOW_COLUMNS;
+use super::from::windows::WINDOW_COLUMNS;
 use crate::text::place::{Text, lower_first};
 use arrow::datatypes::DataType;
 use datafusion_common::{DataFusionError, SchemaError};

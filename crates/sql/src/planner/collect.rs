@@ -4,10 +4,10 @@
 //! they follow from the weights of changes alone. They stay ordinary aggregates, over sums of weights and of values that count negative
 //! when they are retracted.
 
-use super::aggregate::aggregate_name;
+use super::aggregates::aggregate::aggregate_name;
 use super::stream::{Place, ProjectBuilder, Role, Stream, called};
 use super::{Planner, unaliased};
-use crate::names::compile::{compile, compile_call};
+use crate::names::values::compile::{compile, compile_call};
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema};
 use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::expr::AggregateFunction;

@@ -1,8 +1,8 @@
 //! Rows that are being planned.
 
 use super::bare;
-use crate::names::compile::compile;
-use crate::names::hints::Retention;
+use crate::names::from::hints::Retention;
+use crate::names::values::compile::compile;
 use arrow::datatypes::{FieldRef, Fields, Schema, SchemaRef};
 use datafusion_common::{DFSchema, TableReference};
 use datafusion_expr::{Expr as Logical, ExprSchemable};
@@ -152,7 +152,7 @@ pub(super) enum Role {
     Time,
     /// A hidden time from which the row's time to live counts, as in a union of rows whose event times differ.
     Expiry,
-    /// In [a union of different TTLs](super::mixed_ttls): `event time + (own TTL - shortest TTL)`. `longest` is the maximum over its inputs.
+    /// In [a union of different TTLs](super::ttl::mixed_ttls): `event time + (own TTL - shortest TTL)`. `longest` is the maximum over its inputs.
     ShiftedExpiry {
         longest: Retention,
         /// True if an input without a TTL has dropped its event time, so that its unshifted time is unknown.

@@ -1,8 +1,13 @@
 //! Assigns rows to the windows of `TUMBLE` and related functions.
 
+pub(super) mod flink_windows;
+pub(super) mod late;
+
 use super::Planner;
 use super::stream::{Bound, Pending, PendingWindows, Place, Role, Stream};
-use crate::names::windows::{WINDOW_COLUMNS, WINDOWS_OF_A_ROW_MAX, WindowAssign, WindowKind, has_too_many_per_row};
+use crate::names::from::windows::{
+    WINDOW_COLUMNS, WINDOWS_OF_A_ROW_MAX, WindowAssign, WindowKind, has_too_many_per_row,
+};
 use arrow::datatypes::{Field, FieldRef, Schema};
 use datafusion_common::Column;
 use highwater_core::batch::event_time_type;

@@ -1,7 +1,7 @@
 //! The passes over a logical plan, in their order.
 //!
 //! The list has two halves. A view keeps its plan after the first, and the second runs over the whole query that reads it, with the
-//! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::value_passes).
+//! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::values::value_passes).
 
 mod aggregate_query;
 pub(crate) mod arrival;
@@ -30,9 +30,9 @@ mod subquery_exprs;
 mod volatile_calls;
 
 use crate::names::catalog::Catalog;
-use crate::names::{
-    by_type, clock, doubles, flink_casts, operands, processing_time, simplifier, temporal, time_zone, windows,
-};
+use crate::names::from::{temporal, windows};
+use crate::names::time::{clock, processing_time, time_zone};
+use crate::names::values::{by_type, doubles, flink_casts, operands, simplifier};
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
 use datafusion_expr::Expr;

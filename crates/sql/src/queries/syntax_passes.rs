@@ -1,38 +1,34 @@
 //! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
 
 mod aggregate_syntax;
-mod ambiguous_names;
-mod array_calls;
-pub(super) mod cast_labels;
-mod column_names;
 mod empty_groups;
 mod expressions;
 mod group_windows;
 mod matched_queries;
-pub(super) mod merged_names;
 mod named_windows;
 mod ordinals;
-mod outer_names;
 mod outer_using;
 pub(crate) mod refuse;
-mod relation_names;
+pub(super) mod repairs;
 mod row_lists;
-pub(super) mod row_wildcards;
-mod scopes;
 mod shift_defaults;
 pub(super) mod unnest;
-mod using_joins;
-mod wildcard_options;
 
 use crate::names::catalog::Catalog;
-use crate::names::{clock, error_texts, hints, temporal};
+use crate::names::error_texts;
+use crate::names::from::{hints, temporal};
+use crate::names::time::clock;
 use crate::text::place::Text;
 use datafusion_common::Result;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_plan::Revision;
 use outer_using::NestedNames;
+use repairs::using_joins::Scope;
+use repairs::{
+    ambiguous_names, array_calls, cast_labels, column_names, outer_names, relation_names, row_wildcards, using_joins,
+    wildcard_options,
+};
 use sqlparser::ast::{Expr, Query};
-use using_joins::Scope;
 
 /// The passes for every query. A form that a pass does not support stays as it is, and [`refuse`] names it afterwards.
 /// Returns the names that only planning can resolve.

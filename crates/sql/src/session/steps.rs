@@ -2,8 +2,8 @@
 
 use super::Session;
 use crate::names::tables::{TableDef, name_by_clock};
-use crate::names::{clock, processing_time, time_zone};
-use crate::planner::dead_letters::DeadLetters;
+use crate::names::time::{clock, processing_time, time_zone};
+use crate::planner::tables::dead_letters::DeadLetters;
 use crate::planner::{Demands, Needs, Planner, Query, Target, collect_lookups, collect_needs};
 use crate::queries::{columns_of, project};
 use crate::text::place::Text;

@@ -2,9 +2,9 @@
 
 use super::Session;
 use crate::names::errors::to_datafusion;
-use crate::names::flink::Precisions;
 use crate::names::tables::{ColumnDef, TableDef};
-use crate::names::{clock, time_zone};
+use crate::names::time::{clock, time_zone};
+use crate::names::values::flink::Precisions;
 use crate::text::create_table::{ColumnKind, CreateTable, WatermarkText};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;

@@ -3,9 +3,10 @@
 use super::Session;
 use super::casing::NameCasing;
 use super::inserts::printed;
-use crate::names::keyed::KeyedCall;
+use crate::names::from::keyed::KeyedCall;
+use crate::names::from::temporal;
 use crate::names::tables::ViewDef;
-use crate::names::{clock, temporal, time_zone};
+use crate::names::time::{clock, time_zone};
 use crate::planner::Query;
 use crate::queries::multiset::Multiset;
 use crate::queries::{arrival, columns_of, has_deferred_columns, project};

@@ -3,9 +3,9 @@
 //! Where rows have positions, the planner orders the calls by them. The results of a recursion have none, and neither has any
 //! row in the first revision. There event time stands in, or else the epoch of a row.
 
-use crate::names::clock;
+use crate::names::from::windows::WindowAssign;
 use crate::names::tables::{TableRead, ViewRead};
-use crate::names::windows::WindowAssign;
+use crate::names::time::clock;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};

@@ -3,7 +3,7 @@
 //! DataFusion turns `coalesce(a, b)` into `CASE WHEN a IS NOT NULL THEN a ELSE b END`, which has `a` twice. If `a` has such a call itself,
 //! the expression doubles with each level.
 
-use crate::names::simplifier::map_expressions;
+use crate::names::values::simplifier::map_expressions;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Result, internal_err};

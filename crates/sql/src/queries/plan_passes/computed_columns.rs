@@ -1,8 +1,8 @@
 //! Computes the columns of CREATE TABLE that can fail behind the filter that reads the table, rather than in its source for all rows.
 
 use crate::names::catalog::Catalog;
-use crate::names::fallible::can_fail;
 use crate::names::tables::{ColumnDef, TableDef, TableRead};
+use crate::names::values::fallible::can_fail;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result};
 use datafusion_expr::Expr;

@@ -5,8 +5,8 @@
 //! them fail, and their operands are often larger than their results.
 
 use super::guards::{equates_tables, reads_other_query};
-use crate::names::fallible::{can_fail, division, operation_can_fail};
-use crate::names::windows::{WINDOW_COLUMNS, WindowAssign};
+use crate::names::from::windows::{WINDOW_COLUMNS, WindowAssign};
+use crate::names::values::fallible::{can_fail, division, operation_can_fail};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, JoinType, Result, ScalarValue};
 use datafusion_expr::expr::{Exists, InSubquery};

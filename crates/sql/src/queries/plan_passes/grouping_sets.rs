@@ -1,7 +1,7 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
 //! not in the set. The grouping id is one more key.
 
-use crate::names::fallible::nullable;
+use crate::names::values::fallible::nullable;
 use crate::queries::columns_of;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::Transformed;

@@ -3,7 +3,7 @@
 //! Decorrelation turns a subquery into a join below its expression, which loses short-circuit evaluation. So the passes apply the guards to that join.
 
 use super::subquery_exprs::{has_subquery, subquery_of};
-use crate::names::fallible::can_fail;
+use crate::names::values::fallible::can_fail;
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_expr::expr::ScalarFunction;

@@ -5,10 +5,10 @@
 
 use super::guarded_subqueries::{Role, map_subqueries};
 use super::subquery_exprs::has_subquery;
-use crate::names::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
-use crate::names::simplifier::{changed, keep, kept_value, map_expressions};
-use crate::names::temporal::TemporalJoin;
-use crate::names::windows::WindowAssign;
+use crate::names::from::temporal::TemporalJoin;
+use crate::names::from::windows::WindowAssign;
+use crate::names::values::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
+use crate::names::values::simplifier::{changed, keep, kept_value, map_expressions};
 use crate::queries::SINGLE_ROW;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, JoinType, Result};

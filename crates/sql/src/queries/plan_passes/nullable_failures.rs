@@ -2,8 +2,8 @@
 //!
 //! DataFusion would take such a result for NOT NULL, and drop a `coalesce` around it.
 
-use crate::names::fallible::{nullable, nullable_operation, operation_can_fail};
-use crate::names::simplifier::changed;
+use crate::names::values::fallible::{nullable, nullable_operation, operation_can_fail};
+use crate::names::values::simplifier::changed;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::logical_plan::LogicalPlan;

@@ -3,7 +3,7 @@
 //! fields have the same names are cast by name, except in Flink's dialect.
 
 use crate::names::catalog::Catalog;
-use crate::names::simplifier::map_expressions;
+use crate::names::values::simplifier::map_expressions;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion_common::tree_node::Transformed;

@@ -7,8 +7,8 @@
 use super::aggregate_query::AggregateQuery;
 use super::deferred_columns::is_deferred;
 use super::subquery_exprs::{has_subquery, rows_of};
-use crate::names::fallible::{nullable, nullable_operation};
-use crate::names::simplifier::changed;
+use crate::names::values::fallible::{nullable, nullable_operation};
+use crate::names::values::simplifier::changed;
 use crate::text::settings::Dialect;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};

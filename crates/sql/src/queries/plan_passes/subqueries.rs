@@ -10,9 +10,9 @@
 use super::guarded_subqueries::{Role, map_subqueries, query_can_fail};
 use super::guards::{reads_only, reads_other_query};
 use super::subquery_exprs::subquery_of;
-use crate::names::fallible::without_failure;
-use crate::names::join_conditions::{is_correlated_with, move_above_join};
+use crate::names::from::join_conditions::{is_correlated_with, move_above_join};
 use crate::names::nodes::with_parts;
+use crate::names::values::fallible::without_failure;
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, internal_err, plan_err};

@@ -3,8 +3,8 @@
 //! DataFusion's optimiser would push `HAVING random() < 0.5` below the aggregate, and call the function twice for a BETWEEN. It does
 //! neither with a column that a volatile function has computed.
 
-use crate::names::compile::refuse_volatile;
 use crate::names::errors::to_datafusion;
+use crate::names::values::compile::refuse_volatile;
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};

@@ -3,7 +3,7 @@
 
 use super::{aggregate_syntax, shift_defaults};
 use crate::names::catalog::Catalog;
-use crate::names::flink;
+use crate::names::values::flink;
 use crate::text::calls::{call, hidden, named, unnamed};
 use crate::text::dialect::normal;
 use crate::text::nesting::joined;

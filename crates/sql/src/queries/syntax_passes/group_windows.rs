@@ -4,8 +4,8 @@
 //! The rows of FROM and WHERE become the argument of the window function of that name. GROUP BY uses the columns that it adds, and
 //! `TUMBLE_START(ts, size)` is one of them.
 
-use crate::names::clock;
-use crate::names::windows::Function as Kind;
+use crate::names::from::windows::Function as Kind;
+use crate::names::time::clock;
 use crate::text::calls::{function_call, unnamed};
 use crate::text::dialect::DIALECT;
 use crate::text::tokens::IN_GROUP_BY;

@@ -2,9 +2,9 @@
 //!
 //! DataFusion would take the left side's column, which is NULL for the rows that only the right side has.
 
-use super::ambiguous_names::{place_of_ambiguous_outer, place_of_unknown};
-use super::outer_names::add_aliases;
-use super::using_joins::{name_of, replace_columns, wildcard_without};
+use super::repairs::ambiguous_names::{place_of_ambiguous_outer, place_of_unknown};
+use super::repairs::outer_names::add_aliases;
+use super::repairs::using_joins::{name_of, replace_columns, wildcard_without};
 use crate::text::calls::named;
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;

@@ -1,9 +1,9 @@
 //! Refuses syntax that is not supported, before planning: by name, with its place and a reason.
 
-use super::wildcard_options::option_keyword;
+use super::repairs::wildcard_options::option_keyword;
 use super::{group_windows, ordinals, outer_using, row_lists};
 use crate::names::catalog::Catalog;
-use crate::names::temporal;
+use crate::names::from::temporal;
 use crate::text::calls;
 use crate::text::place::Text;
 use crate::text::walk::walk;
@@ -350,7 +350,7 @@ impl SupportCheck<'_> {
             }
             name if self.catalog.keyed.contains(name) => {
                 let error = Error::invalid(format!("{name}() is a keyed function, which takes a table"));
-                return ControlFlow::Break((error.help(crate::names::keyed::usage(name)), function.name.span()));
+                return ControlFlow::Break((error.help(crate::names::from::keyed::usage(name)), function.name.span()));
             }
             name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
             name => {

@@ -6,8 +6,8 @@
 use super::group_windows::all_rows;
 use crate::names::catalog::Catalog;
 use crate::names::errors::at;
-use crate::names::temporal;
-use crate::names::windows::{Function as Windows, relation};
+use crate::names::from::temporal;
+use crate::names::from::windows::{Function as Windows, relation};
 use crate::text::calls::{function_call, is_hidden, unnamed};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;

@@ -3,7 +3,7 @@
 //! The optimiser would prune other columns from each copy. A ranking breaks ties by all its columns, so the copies could then choose
 //! different rows, and an outer row would find no results.
 
-use crate::names::clock::reads_step_clock;
+use crate::names::time::clock::reads_step_clock;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchemaRef, Result};
 use datafusion_expr::Expr;

@@ -4,7 +4,7 @@
 
 use super::outer_columns::outer_columns;
 use super::refusals;
-use crate::names::row_key::{decode_value, encode_value, row_key};
+use crate::names::values::row_key::{decode_value, encode_value, row_key};
 use crate::queries::{columns_of, project};
 use datafusion_common::{Column, JoinType, Result};
 use datafusion_expr::logical_plan::{Join, LogicalPlan};

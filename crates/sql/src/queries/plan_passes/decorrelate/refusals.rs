@@ -2,7 +2,7 @@
 
 use super::outer_columns::{for_each_part, is_lateral, outer_columns};
 use crate::names::errors::to_datafusion;
-use crate::names::simplifier::map_expressions;
+use crate::names::values::simplifier::map_expressions;
 use crate::queries::plan_passes::aggregate_query::is_correlated;
 use crate::queries::plan_passes::optimizer::has_lost_column;
 use crate::queries::plan_passes::subquery_exprs::subquery_of;

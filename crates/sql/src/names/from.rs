@@ -1,0 +1,13 @@
+//! The items in FROM that DataFusion does not know: windows, patterns, temporal joins, table functions and hints.
+//!
+//! Each has a node of the logical plan, which the planner lowers.
+
+pub(crate) mod custom;
+pub(crate) mod hints;
+pub(crate) mod join_conditions;
+pub(crate) mod keyed;
+pub(crate) mod late;
+mod lookup_hint;
+pub(crate) mod match_recognize;
+pub(crate) mod temporal;
+pub(crate) mod windows;

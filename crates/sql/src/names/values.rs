@@ -1,0 +1,14 @@
+//! Expressions: the meaning of operators, casts and calls, the passes that rewrite them, and their compilation.
+
+pub(super) mod arithmetic;
+pub(crate) mod by_type;
+pub(crate) mod compile;
+pub(crate) mod doubles;
+pub(super) mod external_aggregates;
+pub(crate) mod fallible;
+pub(crate) mod flink;
+pub(crate) mod flink_casts;
+pub(crate) mod operands;
+pub(crate) mod row_key;
+pub(crate) mod simplifier;
+pub(crate) mod value_passes;

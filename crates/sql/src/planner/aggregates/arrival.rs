@@ -1,0 +1,158 @@
+//! Aggregates that need the positions of their rows: for `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` in Flink's dialect, or to
+//! give each group the position of its last row.
+
+use crate::planner::order::positions::Carry;
+use crate::planner::stream::{Place, PositionOf, Role, Stream};
+use crate::planner::{Planner, unaliased};
+use crate::queries::arrival::{ORDERED, has_no_order, with_order};
+use arrow::datatypes::{Field, Fields};
+use datafusion_common::{Column, DFSchema};
+use datafusion_expr::expr::{AggregateFunction, NullTreatment};
+use datafusion_expr::logical_plan::{Aggregate, EmptyRelation, LogicalPlan};
+use datafusion_expr::{Expr as Logical, ExprSchemable};
+use datafusion_functions_aggregate::expr_fn::{max, min};
+use highwater_core::error::Result;
+use highwater_functions::{Gathering, first_seen};
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Action, Emit, Position};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Lowers `aggregate` with the positions of its rows as the ORDER BY of the calls that need one. None if it has no such call.
+    pub(in crate::planner) fn aggregate_by_arrival(
+        &mut self,
+        aggregate: &Aggregate,
+        emit_final: bool,
+    ) -> Result<Option<Stream>> {
+        if !self.needs_order(aggregate) {
+            return Ok(None);
+        }
+        let (stream, ordered, _) = self.input_with_order(aggregate, Carry::All, emit_final)?;
+        self.aggregate(stream, &ordered, emit_final).map(Some)
+    }
+
+    fn needs_order(&self, aggregate: &Aggregate) -> bool {
+        let needs_order = |call: &Logical| has_no_order(call, ORDERED) || gathering_of(call).is_some();
+        self.follows_flink() && aggregate.aggr_expr.iter().any(needs_order)
+    }
+
+    /// The least that a reader must ask for to get positions with the `results` of `aggregate`. None if their windows order them, or if
+    /// there is only one.
+    pub(in crate::planner) fn least_carry_for_position(
+        &self,
+        aggregate: &Aggregate,
+        results: &Stream,
+    ) -> Option<Carry> {
+        if aggregate.group_expr.is_empty() || results.roles.iter().any(|role| matches!(role, Role::Window(..))) {
+            return None;
+        }
+        Some(match &self.steps[results.base].action {
+            Action::Aggregate(spec) if spec.present.is_none() => Carry::RowsAndWindows,
+            _ => Carry::All,
+        })
+    }
+
+    /// Lowers `aggregate` so that each result has the position of the last row of its group. That of a DISTINCT has the first one,
+    /// and so has one for `ON CONFLICT DO NOTHING`.
+    pub(in crate::planner) fn aggregate_with_position(
+        &mut self,
+        aggregate: &Aggregate,
+        wanted: Carry,
+        emit_final: bool,
+    ) -> Result<Stream> {
+        let carry = if self.needs_order(aggregate) { Carry::All } else { wanted };
+        let (stream, ordered, order) = self.input_with_order(aggregate, carry, emit_final)?;
+        let is_position =
+            |column: &Logical| column.get_type(ordered.input.schema()).is_ok_and(|kind| Position::is_type(&kind));
+        let Some(position) = order.into_iter().find(is_position) else {
+            return self.aggregate(stream, &ordered, emit_final);
+        };
+        let is_distinct = aggregate.aggr_expr.is_empty();
+        let never_changes = is_distinct && stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none();
+        let position = if is_distinct || self.window_options.keeps_first_rows_of.is_some() {
+            min(position)
+        } else {
+            max(position)
+        };
+        let calls = ordered.aggr_expr.into_iter().chain([position]).collect();
+        let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Default::default());
+        let last = last.and_then(|last| aggregate.schema.join(&last));
+        let extended = last.and_then(|schema| {
+            Aggregate::try_new_with_schema(ordered.input, ordered.group_expr, calls, Arc::new(schema))
+        });
+        let mut results = self.aggregate(stream, &extended.map_err(from_datafusion)?, emit_final)?;
+        if never_changes && results.emit == Emit::Updating {
+            results.emit = Emit::Append;
+            self.steps[results.base].emit = Emit::Append;
+        }
+        if let Some(Place::Row(row)) = results.columns.pop() {
+            results.roles[row] = Role::Position(PositionOf::Row);
+        }
+        Ok(results)
+    }
+
+    /// Lowers the input of `aggregate` with its positions as further columns. Also returns the aggregate over that, and these columns.
+    fn input_with_order(
+        &mut self,
+        aggregate: &Aggregate,
+        carry: Carry,
+        emit_final: bool,
+    ) -> Result<(Stream, Aggregate, Vec<Logical>)> {
+        let outer = self.window_options;
+        self.window_options.keeps_first_rows_of = outer.keeps_first_rows_of.filter(|_| !self.needs_order(aggregate));
+        let stream = self.carrying(carry, |planner| planner.lower(&aggregate.input, emit_final));
+        self.window_options = outer;
+        let mut stream = stream?;
+        let mut order = stream.positions();
+        if order.is_empty() {
+            // the rows of a custom operator have no positions
+            order.extend(stream.roles.iter().position(|role| *role == Role::Time));
+        }
+        // as columns of the query, positions pass all rewrites of the aggregate like any other argument
+        stream.keep_only(Carry::Nothing);
+        stream.columns.extend(order.iter().copied().map(Place::Row));
+        let field = |(n, row): (usize, &usize)| Field::clone(stream.rows.field(*row)).with_name(format!("arrival {n}"));
+        let added: Fields = order.iter().enumerate().map(field).collect();
+        let order: Vec<Logical> = added.iter().map(|field| Logical::Column(Column::from_name(field.name()))).collect();
+        let schema = DFSchema::from_unqualified_fields(added, Default::default());
+        let schema = schema.and_then(|added| aggregate.input.schema().join(&added)).map_err(from_datafusion)?;
+        let mut calls = aggregate.aggr_expr.clone();
+        if self.follows_flink() {
+            calls = calls.into_iter().map(|call| in_order(call, &order, &schema)).collect::<Result<_>>()?;
+        }
+        // the input stands for rows that are lowered already
+        let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(schema) });
+        let (keys, results) = (aggregate.group_expr.clone(), Arc::clone(&aggregate.schema));
+        let ordered = Aggregate::try_new_with_schema(Arc::new(input), keys, calls, results).map_err(from_datafusion)?;
+        Ok((stream, ordered, order))
+    }
+}
+
+/// `call` so that it takes its rows in `order`, if its result depends on one. `schema` has the columns of the rows.
+fn in_order(call: Logical, order: &[Logical], schema: &DFSchema) -> Result<Logical> {
+    let (Some(gathering), Logical::AggregateFunction(distinct)) = (gathering_of(&call), unaliased(&call)) else {
+        return with_order(call, order, ORDERED).map_err(from_datafusion);
+    };
+    let arguments = [&distinct.params.args[..1], order].concat();
+    let type_of = |expr: &Logical| expr.get_type(schema).map_err(from_datafusion);
+    let function = first_seen(gathering, arguments.iter().map(type_of).collect::<Result<_>>()?, type_of(&call)?)?;
+    let filter = distinct.params.filter.clone();
+    let ordered = AggregateFunction::new_udf(Arc::new(function.planned()), arguments, false, filter, Vec::new(), None);
+    Ok(Logical::AggregateFunction(ordered))
+}
+
+/// The form of the result, if `call` gathers distinct values and has no ORDER BY.
+fn gathering_of(call: &Logical) -> Option<Gathering> {
+    let Logical::AggregateFunction(AggregateFunction { func, params }) = unaliased(call) else { return None };
+    match (func.name(), params.args.as_slice()) {
+        _ if !params.distinct || !params.order_by.is_empty() => None,
+        ("string_agg", [_, separator]) => {
+            Some(Gathering::Text(unaliased(separator).as_literal()?.try_as_str()?.unwrap_or_default().to_owned()))
+        }
+        ("last_value", _) => Some(Gathering::Last),
+        ("array_agg", _) => {
+            Some(Gathering::Array { has_null: params.null_treatment != Some(NullTreatment::IgnoreNulls) })
+        }
+        _ => None,
+    }
+}

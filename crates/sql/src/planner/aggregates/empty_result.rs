@@ -1,0 +1,80 @@
+//! The result of an aggregate without GROUP BY while it has no rows: 0 for a count, NULL for most others.
+//!
+//! A reduction has no result for a key without rows. A count of changes has, so the reduction is joined to one.
+
+use crate::planner::stream::Stream;
+use crate::planner::{Planner, unaliased};
+use crate::text::settings::Dialect;
+use datafusion_common::{JoinType, Result as Planned};
+use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
+use datafusion_expr::{Expr as Logical, LogicalPlanBuilder, lit, when};
+use datafusion_functions_aggregate::expr_fn::count;
+use highwater_core::error::Result;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Action, Grouping, Revision, is_in_recursion};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Makes global aggregates upstream of a join, such as scalar subqueries, emit a row before their first input. Otherwise the join
+    /// would have no match until then, as it has in Flink.
+    pub(in crate::planner) fn begin_joined_aggregates_with_results(&mut self) {
+        if self.settings.revision() < Revision::Third || self.dialect == Dialect::Flink {
+            return;
+        }
+        let mut is_joined = vec![false; self.steps.len()];
+        for (id, step) in self.steps.iter_mut().enumerate().rev() {
+            let joins = is_joined[id] || matches!(step.action, Action::Join(_));
+            step.inputs.iter().for_each(|input| is_joined[input.from] |= joins);
+            step.begins_with_result = is_joined[id]
+                && !step.forgets()
+                && matches!(&step.action, Action::Aggregate(spec) if spec.keys.is_empty() && spec.grouping == Grouping::Updating);
+        }
+    }
+
+    /// True if `aggregate`, a reduction of `stream`, has a result without rows. In Flink it has none.
+    pub(in crate::planner) fn needs_empty_result(&self, stream: &Stream, aggregate: &Aggregate) -> bool {
+        aggregate.group_expr.is_empty()
+            && self.settings.revision() >= Revision::Third
+            && self.dialect != Dialect::Flink
+            && self.forgets_after(stream).is_none()
+            && !is_in_recursion(&self.steps, stream.base)
+    }
+
+    /// Adds the reduction of `stream` for `aggregate`, and the steps that keep its result present.
+    pub(in crate::planner) fn with_empty_result(
+        &mut self,
+        mut stream: Stream,
+        aggregate: &Aggregate,
+    ) -> Result<Stream> {
+        self.materialize(&mut stream)?;
+        stream.exclusive = false;
+        let reduced = self.group_aggregate(stream.clone(), aggregate)?;
+        let known = (LogicalPlan::Aggregate(aggregate.clone()), false, self.window_options);
+        self.lowered.insert(known.clone(), reduced);
+        let plan = joined_to_count(aggregate).map_err(from_datafusion)?;
+        let joined = self.lower_over(&mut stream, &aggregate.input, &plan);
+        self.lowered.remove(&known);
+        joined
+    }
+}
+
+fn joined_to_count(aggregate: &Aggregate) -> Planned<LogicalPlan> {
+    let mut results = Vec::new();
+    for (call, column) in aggregate.aggr_expr.iter().zip(aggregate.schema.columns()) {
+        let data_type = aggregate.schema.field(results.len()).data_type();
+        let value = Logical::Column(column.clone());
+        let of_no_rows = match unaliased(call) {
+            Logical::AggregateFunction(call) => Some(call.func.default_value(data_type)?),
+            _ => None,
+        };
+        results.push(match of_no_rows.filter(|value| !value.is_null()) {
+            Some(empty) => when(value.clone().is_null(), lit(empty)).otherwise(value)?.alias(column.name),
+            None => value,
+        });
+    }
+    LogicalPlanBuilder::new_from_arc(Arc::clone(&aggregate.input))
+        .aggregate(Vec::<Logical>::new(), [count(lit(1_i64)).alias("__rows")])?
+        .join_on(LogicalPlan::Aggregate(aggregate.clone()), JoinType::Left, [lit(true)])?
+        .project(results)?
+        .build()
+}

@@ -1,0 +1,7 @@
+//! Work on single rows: filters, projections and unions.
+
+mod expression_errors;
+mod float_keys;
+mod stages;
+mod union;
+mod volatile;

@@ -1,0 +1,10 @@
+//! Where rows enter and leave a plan: sources, sinks and materialized views, and the changelogs that they read or write.
+
+mod changes;
+pub(crate) mod dead_letters;
+mod emit;
+pub(super) mod keyed;
+mod sinks;
+mod sources;
+mod values;
+mod view;

@@ -1,0 +1,177 @@
+//! Writes tables.
+
+use super::keyed::keeps_first_rows;
+use crate::planner::stream::Stream;
+use crate::planner::{Planner, Target, connector_name};
+use crate::text::settings::Dialect;
+use arrow::datatypes::{Fields, Schema};
+use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId, unique_key};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Adds the sink of a table and the streams that go into it.
+    pub fn write(&mut self, target: Target) -> Result<()> {
+        let Target { table, serves, mut streams, on_conflict, .. } = target;
+        let mut stream = match streams.len() {
+            1 => streams.remove(0),
+            _ if streams.iter().all(|stream| keeps_first_rows(on_conflict.first().copied(), stream)) => {
+                self.union_with_retention(streams, Arc::clone(&table.schema))?
+            }
+            _ => self.union(streams, Arc::clone(&table.schema))?,
+        };
+        self.materialize(&mut stream)?;
+        if serves {
+            return self.serve(stream, &table);
+        }
+        let updating = stream.emit == Emit::Updating;
+        let columns: Fields = stream.rows.fields()[..stream.columns.len()].into();
+        let is_written = |key: &Vec<usize>| key.iter().all(|column| *column < columns.len());
+        let unique_key = unique_key(&self.steps, stream.base).filter(is_written).unwrap_or_default();
+        let input = SinkInput { schema: Arc::new(Schema::new(columns.clone())), updating, unique_key };
+        let sink = self.connectors.sink(&table, &input)?;
+        if on_conflict.iter().any(|other| *other != on_conflict[0]) {
+            return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")
+                .help("write the same clause in each: it applies to the rows of all of them"));
+        }
+        let sorted = self.order_rows_of_keys(&mut stream, &table, sink.as_ref(), on_conflict.first().copied())?;
+        self.project_to(&mut stream, &columns)?;
+        self.materialize(&mut stream)?;
+        let keyed = updating || matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
+        let settled = self.net_changes(&mut stream, sink.as_ref(), &table)?;
+        let route = match sink.single() {
+            true => Route::Single,
+            false if settled || sorted => Route::Forward,
+            false if keyed && !table.primary_key.is_empty() => Route::Key(table.primary_key.clone()),
+            false => Route::Forward,
+        };
+        let route = self.consolidate(&mut stream, route);
+        let connector = connector_name(&table).to_owned();
+        let delivery = self.delivery(&table, sink.as_ref())?;
+        if updating
+            && delivery == Delivery::AtLeastOnce
+            && sink.staging().is_some()
+            && self.settings.checkpoint_store.is_some()
+        {
+            self.warnings.push(format!(
+                "table '{}' gets changes at least once: a row that was written before a crash stays if the restart finds its change undone. Leave \
+                 the delivery option out, and only committed changes are written; a shorter 'checkpoint_interval' lets them come sooner",
+                table.name
+            ));
+        }
+        let sink = SinkStep {
+            table: table.name.clone(),
+            connector,
+            sink,
+            key: table.primary_key.clone(),
+            target: highwater_plan::Target::of(&table),
+            options: table
+                .options
+                .all()
+                .map(|(name, value)| (name.to_owned(), digest_of_option(name, &value.text)))
+                .collect(),
+            key_trusted: table.key_trusted,
+            delivery,
+            always_backfills: table.options.choice(&BACKFILL)? == "always",
+        };
+        if sink.replaces_by_key() && table.options.is_given(&BACKFILL) {
+            let wrong = table
+                .options
+                .wrong(&BACKFILL, "rows replace each other by their key here, so the table is always backfilled");
+            return Err(wrong.help("leave the option out"));
+        }
+        self.refuse_shared_files(&sink)?;
+        // in Flink the columns of a PRIMARY KEY are NOT NULL, whether or not they say so
+        let keys_are_required = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
+        let is_nullable = |column: usize| {
+            table.schema.field(column).is_nullable() && !(keys_are_required && table.primary_key.contains(&column))
+        };
+        let written = stream.rows.fields().iter().enumerate();
+        let written = written.map(|(column, row)| Arc::new(row.as_ref().clone().with_nullable(is_nullable(column))));
+        let written = Arc::new(Schema::new(written.collect::<Fields>()));
+        self.step(
+            format!("sink {}", table.name),
+            Action::Sink(sink),
+            vec![Input { from: stream.base, route }],
+            written,
+            stream.emit,
+        );
+        Ok(())
+    }
+
+    /// Refuses `sink` if an earlier exactly-once file sink has the same path: their commit markers would collide.
+    fn refuse_shared_files(&self, sink: &SinkStep) -> Result<()> {
+        let has_commit_markers = |sink: &SinkStep| sink.connector == "file" && sink.delivery == Delivery::ExactlyOnce;
+        let earlier = self.steps.iter().find_map(|step| match &step.action {
+            Action::Sink(other) if has_commit_markers(other) && other.target.has_name(&sink.target.name) => {
+                Some(&other.table)
+            }
+            _ => None,
+        });
+        match earlier.filter(|_| has_commit_markers(sink)) {
+            Some(other) => Err(Error::invalid(format!(
+                "table '{other}' has the same 'path', and with checkpoints only one table can write there"
+            ))
+            .help("let both INSERTs write one table, or give each table a path of its own")),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds a step that nets the changes of each epoch before they are emitted by `route`, if an insertion and a retraction may be of equal
+    /// rows: columns that told them apart may be gone. Returns the route to use after that step.
+    fn consolidate(&mut self, stream: &mut Stream, route: Route) -> Route {
+        if stream.emit != Emit::Updating || !self.may_cancel(stream.base) {
+            return route;
+        }
+        let by = match route {
+            Route::Forward => Route::Key((0..stream.rows.fields().len()).collect()),
+            given => given,
+        };
+        let input = Input { from: stream.base, route: by };
+        let rows = Arc::clone(&stream.rows);
+        stream.base = self.step("consolidate".into(), Action::Consolidate, vec![input], rows, stream.emit);
+        Route::Forward
+    }
+
+    /// True if step `id` may emit a row and its retraction in one epoch.
+    fn may_cancel(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        match &step.action {
+            Action::Union => true,
+            // the columns of GROUP BY, which tell its results apart, are still there
+            Action::Transform(_) if highwater_plan::keeps_keys(&self.steps, id) => false,
+            Action::Transform(_) => true,
+            _ => false,
+        }
+    }
+
+    /// The delivery guarantee of `sink`, which writes `table`.
+    fn delivery(&self, table: &connector::Table, sink: &dyn Sink) -> Result<Delivery> {
+        let options = &table.options;
+        let stored = self.settings.checkpoint_store.is_some();
+        match options.if_given(&DELIVERY, Options::choice)? {
+            Some("exactly-once") if sink.staging().is_none() => {
+                let wrong = options.wrong(&DELIVERY, "this connector writes rows as they come");
+                Err(wrong.help("write to a topic or to files, or leave the option out"))
+            }
+            Some("exactly-once") if let Some(staging) = sink.staging().filter(|staging| staging.repeats()) => {
+                let wrong = options.wrong(&DELIVERY, "this connector may write a record again after a restart");
+                Err(wrong.help(format!("leave the option out; with checkpoints {}", staging.how())))
+            }
+            Some("exactly-once") if !stored => {
+                let wrong =
+                    options.wrong(&DELIVERY, "exactly-once delivery needs checkpoints, and the pipeline has none");
+                Err(wrong.help("SET 'checkpoint_store' to a directory"))
+            }
+            Some("exactly-once") => Ok(Delivery::ExactlyOnce),
+            None if stored && sink.staging().is_some() => Ok(Delivery::ExactlyOnce),
+            _ if stored && sink.staging().is_some_and(|staging| staging.is_required()) => Ok(Delivery::ExactlyOnce),
+            _ => Ok(Delivery::AtLeastOnce),
+        }
+    }
+}
+
+fn digest_of_option(name: &str, value: &str) -> String {
+    blake3::hash(connector::passwords::mask_passwords(&format!("'{name}' = '{value}'")).as_bytes()).to_string()
+}

@@ -1,0 +1,37 @@
+//! Materialized views: their rows are kept in memory and served to clients.
+
+use crate::planner::Planner;
+use crate::planner::stream::Stream;
+use highwater_connector::Table;
+use highwater_core::error::Result;
+use highwater_plan::{Action, Emit, Input, Route, StepId, is_fully_recomputed};
+
+/// Advice for a view whose rows would grow without bound.
+const BOUNDS: &str = "aggregate by key: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
+                      long rows are kept, by event time; or allow it: SET 'unbounded_state' = 'true'";
+
+impl Planner<'_> {
+    /// Adds the step that serves `stream` as `view`. After a restart it gets its rows again if collections rebuild them; other rows are
+    /// kept for it by a CollectionInput step.
+    pub(super) fn serve(&mut self, mut stream: Stream, view: &Table) -> Result<()> {
+        if !is_fully_recomputed(&self.steps, stream.base) {
+            stream.base = self.keep_rows_of_view(&stream, &format!("view '{}'", view.name))?;
+        }
+        let input = Input { from: stream.base, route: Route::Single };
+        let name = format!("view {}", view.name);
+        self.step(name, Action::View(view.name.clone()), vec![input], stream.rows, Emit::Updating);
+        Ok(())
+    }
+
+    /// Adds the step that keeps the rows of a view. They are state, so Flink's time to live removes those that have not changed for so long.
+    fn keep_rows_of_view(&mut self, stream: &Stream, what: &str) -> Result<StepId> {
+        let all = Route::Key((0..stream.rows.fields().len()).collect());
+        if self.forgets_after(stream).is_some() {
+            return Ok(self.forgetting_input(stream, all));
+        }
+        if self.required_ttl(stream, what)?.is_none() {
+            self.refuse_unbounded(stream.base, what).map_err(|error| error.help(BOUNDS))?;
+        }
+        self.collection_input(stream, all, what, None)
+    }
+}
