@@ -5,6 +5,7 @@
 
 mod calls;
 mod captions;
+mod choices;
 mod collections;
 mod connectors;
 pub mod copies;
@@ -19,6 +20,7 @@ mod forgotten_rows;
 mod identity;
 mod join;
 mod keys;
+pub mod legacy;
 mod lineage;
 mod lookup_sources;
 mod matching;
@@ -27,7 +29,6 @@ mod over_time;
 mod panes;
 mod position;
 mod ranking;
-mod revision;
 mod stable_positions;
 mod stamps;
 mod target;
@@ -40,6 +41,7 @@ mod zone;
 
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
+pub use choices::Choices;
 pub use collections::{
     CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, bound_on_last_column, is_fully_recomputed,
     is_in_recursion, is_recomputed, is_volatile,
@@ -57,13 +59,13 @@ pub use join::{
 pub use keys::{
     KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin, unique_key,
 };
+pub use legacy::rules::{Old, Revision, Rules};
 pub use lineage::Lineage;
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
 pub use over_time::{KeptRows, OverTimeStep, Past};
 pub use panes::Span;
 pub use position::Position;
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
-pub use revision::Revision;
 pub use stable_positions::{
     Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
 };
@@ -97,6 +99,8 @@ pub struct Plan {
     pub settings: Settings,
     /// The steps in topological order: inputs come before the steps that read them.
     pub steps: Vec<Step>,
+    /// The planner's choices that the state of the steps depends on.
+    pub choices: Choices,
     /// Notes for EXPLAIN on how statements and options of other systems were translated. The fingerprint does not depend on them.
     pub notes: Vec<String>,
     /// Parts of the definition that are valid, but unlikely to do what is meant. `highwater check` prints them.
@@ -136,7 +140,7 @@ pub struct Settings {
     pub memory_limit: Option<u64>,
     /// State that each process keeps in memory before it spills to disk, in bytes. None: a quarter of the memory limit.
     pub state_memory: Option<u64>,
-    /// The revision of the planner that the definition asks for. None: the newest, unless stored state needs an earlier one.
+    /// The rules that the definition demands for all queries. None: see [`Plan::choices`].
     pub plan_revision: Option<Revision>,
     /// Flink's `table.exec.state.ttl`: see [`Expiry::Forget`]. None: state is kept.
     pub forget_after: Option<Duration>,
@@ -156,13 +160,6 @@ pub enum ExpressionErrors {
     /// Up to the first step with state, the row's record is a [bad](BadRecords) one of its table. After that the row itself is: see
     /// [`Plan::source_of_failing_rows`].
     BadRecord,
-}
-
-impl Settings {
-    /// The revision of the planner that makes the plan.
-    pub fn revision(&self) -> Revision {
-        self.plan_revision.unwrap_or_default()
-    }
 }
 
 /// Distance between two checkpoints.
@@ -241,6 +238,8 @@ pub struct Step {
     pub zone: Option<Zone>,
     /// For a global updating aggregate: true if it emits its result for empty input in the first epoch.
     pub begins_with_result: bool,
+    /// The rules of the query, table or view that the step was planned for.
+    pub rules: Rules,
     /// The innermost view or named subquery that the step is part of, for its [`Caption`].
     pub view: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! Sources that only supply rows to look up: the tables of `FOR SYSTEM_TIME AS OF PROCTIME()` that do not end, and others without event time.
 
-use crate::{Action, Input, Plan, PresentEpochs, Step, StepId, upstream};
+use crate::{Action, Input, Old, Plan, PresentEpochs, Step, StepId, upstream};
 use std::collections::BTreeSet;
 
 impl Plan {
@@ -28,7 +28,7 @@ impl Plan {
         let is_untimed = |id: &StepId| endless(id).is_some_and(|source| source.time.is_none());
         // In a union its rows never expire. Most steps would take them for late once all other tables have ended.
         let expires_others = step.retracts_expired_rows() || (step.row_ttl().is_some() && sources.iter().any(is_timed));
-        if expires_others && !self.settings.revision().is_first() && !sources.iter().all(is_untimed) {
+        if expires_others && !step.rules.has(Old::FewerTtls) && !sources.iter().all(is_untimed) {
             sources.retain(|source| !is_untimed(source));
         }
         let probing: BTreeSet<StepId> = upstream(&self.steps, id, |step| self.inputs_with_time(step)).collect();

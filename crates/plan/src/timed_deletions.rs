@@ -3,12 +3,12 @@
 //! A retraction repeats its row, so it cannot tell that. The step that keeps the newest rows of the table therefore adds a *tombstone*:
 //! the deleted row with the event time of its deletion, and a weight of 0. Only the projections up to the join read it.
 
-use crate::{Action, Plan, Revision, Step, StepId, copies, upstream};
+use crate::{Action, Old, Plan, Step, StepId, copies, upstream};
 
 impl Plan {
     /// The steps from the versions of `join` back to the newest rows of their table, if it is a temporal join that reads tombstones.
     fn path_of_tombstones(&self, join: &Step) -> Option<Vec<StepId>> {
-        if !join.is_temporal_join() || self.settings.revision() < Revision::Third {
+        if !join.is_temporal_join() || join.rules.has(Old::UntimedDeletions) {
             return None;
         }
         let path = upstream(&self.steps, join.inputs[1].from, |step| match step.action {

@@ -19,7 +19,7 @@ use crate::{Relation, Text};
 use highwater_core::bundle::{self, Recording};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
-use highwater_plan::Plan;
+use highwater_plan::{Choices, Plan, Settings};
 
 /// A pipeline as a graph.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +35,28 @@ pub struct Graph {
     pub sinks: Vec<Sink>,
     /// Names of sources, steps and sinks that could not be read. The steps and sinks that read them are not checked.
     pub broken: Vec<Fragment>,
+}
+
+impl Graph {
+    /// As [`settings_of`].
+    pub fn settings(
+        &self,
+        text: Text,
+        overrides: &[(String, String)],
+        connectors: &dyn Connectors,
+    ) -> Result<Settings> {
+        let as_override = |(name, value): &(Fragment, Fragment)| {
+            let setting = if name.text() == "name" { "pipeline.name" } else { name.text() };
+            (setting.to_owned(), value.text().to_owned())
+        };
+        let written: Vec<_> = self.settings.iter().map(as_override).collect();
+        crate::settings_of(Text { sql: "", ..text }, &[&written[..], overrides].concat(), connectors)
+    }
+
+    /// As [`plan_with`]. The places of its fragments refer to `text`.
+    pub fn plan(&self, text: Text, choices: &Choices, connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
+        lower::plan(self, text, &[], choices, connectors, Vec::new())
+    }
 }
 
 /// A named operator with its inputs.
@@ -101,17 +123,8 @@ pub fn is_named(text: Text) -> bool {
 }
 
 /// As [`settings_of`](crate::settings_of), for a graph.
-pub fn settings_of(
-    text: Text,
-    overrides: &[(String, String)],
-    connectors: &dyn Connectors,
-) -> Result<highwater_plan::Settings, Error> {
-    let as_override = |(name, value): &(Fragment, Fragment)| {
-        let setting = if name.text() == "name" { "pipeline.name" } else { name.text() };
-        (setting.to_owned(), value.text().to_owned())
-    };
-    let written: Vec<_> = read::graph(text, &mut Vec::new()).settings.iter().map(as_override).collect();
-    crate::settings_of(Text { sql: "", ..text }, &[&written[..], overrides].concat(), connectors)
+pub fn settings_of(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Settings, Error> {
+    read::graph(text, &mut Vec::new()).settings(text, overrides, connectors)
 }
 
 /// The pipeline that `text`, a YAML document, describes.
@@ -121,9 +134,19 @@ pub fn settings_of(
 /// # Errors
 /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for every problem, with its place and advice; and any error of a connector.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
+    plan_with(text, overrides, &Choices::default(), connectors)
+}
+
+/// As [`plan`], with the rules in the `choices` of an earlier plan.
+pub fn plan_with(
+    text: Text,
+    overrides: &[(String, String)],
+    choices: &Choices,
+    connectors: &dyn Connectors,
+) -> Result<Plan, Vec<Error>> {
     let mut wrong = Vec::new();
     let graph = read::graph(text, &mut wrong);
-    lower::plan(&graph, text, overrides, connectors, wrong)
+    lower::plan(&graph, text, overrides, choices, connectors, wrong)
 }
 
 /// The relations in the definition `text`: its sources, steps and sinks, each after its inputs.
@@ -138,7 +161,7 @@ pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation
 
 /// The plan of a graph that a program has built. `text` is the text to which the places of its fragments refer.
 pub fn lower(graph: &Graph, text: Text, connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
-    lower::plan(graph, text, &[], connectors, Vec::new())
+    graph.plan(text, &Choices::default(), connectors)
 }
 
 /// As [`files_of`](crate::files_of), for a graph.

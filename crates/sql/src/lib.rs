@@ -17,12 +17,13 @@
 //! [`relations`](mod@relations) and [`fragment`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of
 //! a running pipeline, `select` for one over tables that end.
 //!
-//! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to the same
+//! Planning is a function of the text, the overrides, the stored [`Choices`] and the connectors' answers: every process does it for itself and comes to the same
 //! plan. Every error has its location in the text, as `file:line:column`.
 
 mod describe;
 pub mod fragment;
 pub mod graph;
+mod legacy;
 mod names;
 mod planner;
 mod queries;
@@ -39,6 +40,7 @@ pub use describe::flink::other_in_flink;
 pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
+pub use legacy::api::{has_decimals, plan_with_doubles, sets_revision};
 pub use names::tables::table_of_source;
 pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
@@ -55,14 +57,13 @@ use datafusion_expr::ExprSchemable;
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Plan, type_name};
+use highwater_plan::{Choices, Plan, type_name};
 use names::values::compile;
 use session::steps::nothing_written;
 use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
-use sqlparser::tokenizer::{Location, Span, Token, Tokenizer};
+use sqlparser::tokenizer::{Location, Span, Token};
 use std::collections::BTreeMap;
-use text::dialect::DIALECT;
 use text::{Kind, include, nesting, statements};
 
 /// The plans of an SQL text.
@@ -81,7 +82,20 @@ pub struct Script {
 /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for all independent problems, each with its place and advice;
 /// and any error that a connector returns.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
-    let script = script(text, overrides, connectors)?;
+    plan_with(text, overrides, &Choices::default(), connectors)
+}
+
+/// As [`plan`], with the rules in the `choices` of an earlier plan.
+///
+/// # Errors
+/// As [`plan`].
+pub fn plan_with(
+    text: Text,
+    overrides: &[(String, String)],
+    choices: &Choices,
+    connectors: &dyn Connectors,
+) -> Result<Plan> {
+    let script = nesting::with_stack(|| planned(text, overrides, choices, connectors))?;
     script.plan.ok_or_else(|| nothing_written(text))
 }
 
@@ -104,56 +118,27 @@ pub fn settings_of(
     })
 }
 
-/// True if `text` has a number such as `0.9`: a DECIMAL, which was a DOUBLE in the first release.
-pub fn has_decimals(text: Text) -> bool {
-    let tokens = Tokenizer::new(&DIALECT, text.sql).tokenize().unwrap_or_default();
-    let decimal = |number: &str| number.contains('.') && !number.contains(['e', 'E']);
-    tokens.iter().any(|token| matches!(token, Token::Number(number, _) if decimal(number)))
-}
-
-/// True if `text` chooses its `plan_revision` itself.
-pub fn sets_revision(text: Text) -> bool {
-    let sets_revision =
-        |kind: &Kind| matches!(kind, Kind::Set { key, .. } if key.eq_ignore_ascii_case("plan_revision"));
-    nesting::with_stack(|| statements::parse(text).iter().any(|statement| sets_revision(&statement.kind)))
-}
-
-/// The pipeline that `text` describes if numbers such as `0.9` are DOUBLE, as they were in the first release. Its state has their type.
-///
-/// # Errors
-/// As [`plan`].
-pub fn plan_with_doubles(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
-    let script = nesting::with_stack(|| planned(text, overrides, connectors, false))?;
-    script.plan.ok_or_else(|| nothing_written(text))
-}
-
 /// Plans the pipeline that `text` describes, if it has one, and each of its EXPLAINs.
 ///
 /// # Errors
 /// As [`plan`], but a text without an INSERT is no error.
 pub fn script(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Script> {
-    nesting::with_stack(|| planned(text, overrides, connectors, true))
+    nesting::with_stack(|| planned(text, overrides, &Choices::default(), connectors))
 }
 
-/// With `exact_numbers`, a number with a point is a DECIMAL, else a DOUBLE.
 fn planned(
     text: Text,
     overrides: &[(String, String)],
+    choices: &Choices,
     connectors: &dyn Connectors,
-    exact_numbers: bool,
 ) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
     let statements = mirrors::expand(text, statements::parse(text), connectors);
     let mut session = Session::new(text, &statements, connectors);
-    session.catalog.read_numbers_exactly(exact_numbers);
+    session.choices.clone_from(choices);
     let mut wrong = session.set(&statements, overrides);
-    let revision = session.catalog.revision;
-    let statements = if revision.is_first() {
-        mirrors::expand(text, statements::parse_by(text, revision), connectors)
-    } else {
-        statements
-    };
+    let statements = session.prepare_old_rules(statements, connectors);
     let mut inserts = Vec::new();
     let mut explains = Vec::new();
     // Number of the next SELECT without an INSERT: each prints to a table of its own.
@@ -169,6 +154,7 @@ fn planned(
             });
             continue;
         }
+        session.catalog.set_rules(session.rules_of(&statement.kind, printed));
         session.check_lookup_hints(&statement.kind);
         let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
@@ -182,7 +168,9 @@ fn planned(
                 found.and_then(|()| session.create_table(*table, connectors))
             }
             Kind::CreateView(view) => {
-                let served = session.create_view(view, start).and_then(|served| session.serving_query(served, start));
+                let served = session
+                    .create_view_for_all_rules(view, start)
+                    .and_then(|served| session.serving_query(served, start));
                 served.map(|query| inserts.extend(query))
             }
             Kind::CreateFunction(function) => session.create_function(*function, connectors),

@@ -11,7 +11,7 @@ mod extensions;
 mod joins;
 mod order;
 mod rows;
-mod stream;
+pub(crate) mod stream;
 pub(crate) mod tables;
 mod ttl;
 mod windows;
@@ -34,7 +34,7 @@ use highwater_connector::{self as connector, CONNECTOR};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::Connectors;
-use highwater_plan::{Action, CollectionInputStep, Emit, Input, JoinScope, Plan, Settings, Step, StepId, Zone};
+use highwater_plan::{Action, CollectionInputStep, Emit, Input, JoinScope, Plan, Rules, Settings, Step, StepId, Zone};
 use joins::lookup::LookupTable;
 pub(crate) use joins::lookup::collect_lookups;
 use joins::temporal;
@@ -155,7 +155,9 @@ fn count_uses(plan: &LogicalPlan, uses: &mut HashMap<LogicalPlan, usize>) {
 pub(crate) struct Planner<'a> {
     settings: &'a Settings,
     connectors: &'a dyn Connectors,
-    steps: Vec<Step>,
+    pub steps: Vec<Step>,
+    /// The rules of the table, view or query that is being lowered. Parts with different rules share no steps.
+    pub rules: Rules,
     /// The readers of tables and shared views, by name and by whether aggregates emit only at the end of the input.
     readers: BTreeMap<(String, bool), Reader>,
     /// Tables that can only be looked up by key, not scanned.
@@ -163,9 +165,9 @@ pub(crate) struct Planner<'a> {
     /// Number of readers of each distinct part, in all queries.
     uses: HashMap<LogicalPlan, usize>,
     /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by their window options.
-    lowered: HashMap<(LogicalPlan, bool, WindowOptions), Stream>,
+    lowered: HashMap<(LogicalPlan, bool, WindowOptions, Rules), Stream>,
     /// The steps that keep rows for collections, by input step, retention and watermark lag.
-    collection_inputs: HashMap<(StepId, CollectionInputStep, Micros), StepId>,
+    collection_inputs: HashMap<(StepId, CollectionInputStep, Micros, Rules), StepId>,
     /// For unions whose parts have different times to live: the parts that have none.
     parts_without_ttl: HashMap<StepId, Vec<StepId>>,
     /// The unions of rows with a `state_ttl` and rows that have a watermark but never expire, each with the table of the latter.
@@ -223,6 +225,7 @@ impl<'a> Planner<'a> {
             settings,
             connectors,
             steps: Vec::new(),
+            rules: Rules::default(),
             readers: BTreeMap::new(),
             lookup_tables: BTreeMap::new(),
             uses: HashMap::new(),
@@ -340,7 +343,14 @@ impl<'a> Planner<'a> {
         self.begin_joined_aggregates_with_results();
         self.bound_present_rows();
         let warnings = [self.steps_beyond_state_ttl(), self.steps_beyond_ttl_of_union(), self.warnings].concat();
-        Plan { settings: self.settings.clone(), steps: self.steps, notes: Vec::new(), warnings, view_planner: None }
+        Plan {
+            settings: self.settings.clone(),
+            steps: self.steps,
+            choices: Default::default(),
+            notes: Vec::new(),
+            warnings,
+            view_planner: None,
+        }
     }
 
     pub(crate) fn step(
@@ -371,6 +381,7 @@ impl<'a> Planner<'a> {
             zone: None,
             expiry: None,
             begins_with_result: false,
+            rules: self.rules,
             view: None,
         });
         self.steps.len() - 1
@@ -382,7 +393,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Lag of event time after step `id`, compared with that of its sources: its rows may be so much older than their epoch's watermark.
-    fn watermark_lag(&self, id: StepId) -> Micros {
+    pub(crate) fn watermark_lag(&self, id: StepId) -> Micros {
         let delay = match &self.steps[id].action {
             Action::Join(join) if let JoinScope::Interval(bounds) = join.scope => bounds.delay(join.kind),
             _ => 0,
@@ -392,12 +403,12 @@ impl<'a> Planner<'a> {
 
     /// Lowers `plan`. A part that several others read becomes one step, which they share.
     fn lower_once(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let known = (plan.clone(), emit_final, self.window_options);
+        let known = (plan.clone(), emit_final, self.window_options, self.rules);
         if let Some(stream) = self.lowered.get(&known) {
             return Ok(stream.clone());
         }
         // appended rows do not depend on `emit_final`, and a second step would give them other random values
-        if let Some(stream) = self.lowered.get(&(plan.clone(), !emit_final, self.window_options))
+        if let Some(stream) = self.lowered.get(&(plan.clone(), !emit_final, self.window_options, self.rules))
             && stream.emit == Emit::Append
             && self.shares_random_values(plan)
         {

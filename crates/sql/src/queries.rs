@@ -4,7 +4,7 @@
 //! A query with errors is planned again without the first one, so that all are reported.
 
 mod failing_expr;
-mod plan_passes;
+pub(crate) mod plan_passes;
 mod syntax_passes;
 
 pub(crate) use crate::names::nodes::{columns_of, project};
@@ -28,8 +28,8 @@ use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::planner::{ContextProvider, RelationPlanner};
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use highwater_core::error::{Error, Result, nearest};
-use highwater_plan::Revision;
 use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Old, Rules};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
 use std::sync::Arc;
@@ -47,14 +47,14 @@ pub(crate) fn new_catalog() -> Catalog {
 }
 
 /// The planners of the items in FROM.
-fn relation_planners(revision: Revision) -> Vec<Arc<dyn RelationPlanner>> {
+fn relation_planners(rules: Rules) -> Vec<Arc<dyn RelationPlanner>> {
     let mut planners: Vec<Arc<dyn RelationPlanner>> = vec![
-        Arc::new(MatchRecognize { sorts_columns: revision >= Revision::Third }),
+        Arc::new(MatchRecognize { sorts_columns: !rules.has(Old::UnsortedPatternColumns) }),
         Arc::new(HintFunction),
         Arc::new(UnnestFunction),
         Arc::new(WindowFunctions),
     ];
-    if revision >= Revision::Third {
+    if !rules.has(Old::DataFusionKeys) {
         // first, to see the results of the others
         planners.insert(0, Arc::new(plan_passes::dependencies::CorrectDependencies));
     }
@@ -91,7 +91,7 @@ impl<'a> Queries<'a> {
     /// # Errors
     /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
-        if self.catalog.revision >= Revision::Third {
+        if !self.catalog.rules.has(Old::LooseBinding) {
             merged_names::check_merged_names(query, &|query| self.bind(&self.with_rewritten_syntax(query)))
                 .map_err(|error| self.located(error, query, start))?;
         }
@@ -184,13 +184,13 @@ impl<'a> Queries<'a> {
 
     /// As [`Queries::optimize`]. `emit_final` is true if aggregates emit only at the end of the input.
     pub fn optimize_for(&self, plan: LogicalPlan, emit_final: bool) -> datafusion_common::Result<LogicalPlan> {
-        plan_passes::optimize_plan(plan, self.catalog, emit_final)
+        plan_passes::optimize_plan(plan, self.catalog, self.catalog.rules, emit_final)
     }
 
     /// The columns that `plan` has once its types are coerced. Until then a UNION or a CASE has the type of its first part.
     pub fn result_schema(&self, plan: &LogicalPlan) -> Result<Schema> {
         let written = plan.schema().as_arrow();
-        if self.catalog.revision.is_first() {
+        if self.catalog.rules.has(Old::UncoercedViews) {
             return Ok(written.clone());
         }
         let coerced = plan_passes::coerce_types(plan.clone(), self.catalog.options()).map_err(from_datafusion)?;

@@ -20,7 +20,7 @@ use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Micros;
 use highwater_format::declared::DeclaredField;
 use highwater_plan::Connectors;
-use highwater_plan::Plan;
+use highwater_plan::{Choices, Plan};
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +90,7 @@ impl<'a> Relations<'a> {
         let mut dialect = self.session.catalog.dialect();
         settings::set(&mut self.session.settings, &mut dialect, setting, option)?;
         self.session.catalog.set_dialect(dialect);
-        self.session.catalog.follow(&self.session.settings);
+        self.session.follow_settings();
         Ok(())
     }
 
@@ -231,15 +231,24 @@ impl<'a> Relations<'a> {
     }
 
     /// Plans all inserts, with `overrides` as `--set key=value` gives them.
-    pub fn plan(mut self, overrides: &[(String, String)]) -> Result<Plan> {
+    pub fn plan(self, overrides: &[(String, String)]) -> Result<Plan> {
+        self.plan_with(overrides, &Choices::default())
+    }
+
+    /// As [`Relations::plan`], with the `choices` of an earlier plan. Like `overrides`, they apply after the queries are bound.
+    pub(crate) fn plan_with(mut self, overrides: &[(String, String)], choices: &Choices) -> Result<Plan> {
+        self.session.choices.clone_from(choices);
         let mut dialect = self.session.catalog.dialect();
         settings::set_all(&mut self.session.settings, &mut dialect, overrides)?;
-        self.session.catalog.follow(&self.session.settings);
+        self.session.follow_settings();
         if dialect != self.session.catalog.dialect() {
             return Err(Error::invalid("the dialect of an operator graph cannot be overridden")
                 .help("write `dialect: …` below `pipeline:` in the file"));
         }
-        with_stack(|| self.session.steps(&self.queries, self.connectors))
+        with_stack(|| {
+            self.session.extend_old_rules(&self.queries);
+            self.session.steps(&self.queries, self.connectors)
+        })
     }
 }
 

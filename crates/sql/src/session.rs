@@ -29,7 +29,7 @@ use highwater_connector::{self as connector, OptionText};
 use highwater_core::error::{Error, Result};
 use highwater_functions::python::Pool;
 use highwater_plan::Connectors;
-use highwater_plan::Settings;
+use highwater_plan::{Choices, ExpressionErrors, Old, Settings};
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +41,8 @@ pub(crate) struct Session<'a> {
     pub text: Text<'a>,
     pub catalog: Catalog,
     pub settings: Settings,
+    /// The rules of each query, table and view.
+    pub choices: Choices,
     /// Each table as its connector is given it. Reading and writing share one definition: it notes which options either has used, so that
     /// the rest can be reported as unused.
     pub definitions: BTreeMap<String, Rc<connector::Table>>,
@@ -107,6 +109,7 @@ impl<'a> Session<'a> {
             text,
             catalog,
             settings: Settings::default(),
+            choices: Choices::default(),
             definitions: BTreeMap::new(),
             inferred: BTreeMap::new(),
             views: Vec::new(),
@@ -147,19 +150,29 @@ impl<'a> Session<'a> {
             overrides.iter().cloned().partition(|(key, _)| key.eq_ignore_ascii_case(TIME_ZONE));
         wrong.extend(settings::set_all(&mut self.settings, &mut dialect, &overrides).err());
         self.catalog.set_dialect(dialect);
-        self.catalog.follow(&self.settings);
+        self.follow_settings();
         let zone = zones.last().map(|(_, zone)| OptionText::from(zone.as_str()));
         let zone = zone.or_else(|| given.clone().rfind(|(key, _)| *key == TIME_ZONE).map(|(_, zone)| zone.clone()));
         wrong.extend(zone.and_then(|zone| self.set_time_zone(zone).err()));
         let is_flinks = dialect == Dialect::Flink || texts.clone().any(|(key, _)| key.eq_ignore_ascii_case(STATE_TTL));
-        // the first revision takes Flink's time to live for `state_ttl`
         let is_bounded = texts.clone().any(|(key, _)| settings::bounds_state(key))
-            || (self.settings.revision().is_first() && self.settings.forget_after.is_some());
+            || (self.choices.oldest().has(Old::FlinkTtlByEventTime) && self.settings.forget_after.is_some());
         if is_flinks && !is_bounded {
             // as in Flink, where a join of unbounded tables keeps all rows by default
             self.settings.unbounded_state = true;
         }
         wrong
+    }
+
+    /// Plans the statements to come by the present settings.
+    pub fn follow_settings(&mut self) {
+        if let Some(rules) = self.choices.oldest().demanded_by(&self.settings) {
+            self.choices.rules = rules;
+            self.choices.queries.clear();
+            self.choices.relations.clear();
+        }
+        self.catalog.failures_are_null = self.settings.expression_errors == ExpressionErrors::Null;
+        self.catalog.set_rules(self.choices.rules);
     }
 
     fn set_time_zone(&mut self, zone: OptionText) -> Result<()> {
@@ -214,7 +227,7 @@ impl<'a> Session<'a> {
     }
 }
 
-fn query_of(statement: &Kind) -> Option<&sqlparser::ast::Query> {
+pub(crate) fn query_of(statement: &Kind) -> Option<&sqlparser::ast::Query> {
     match statement {
         Kind::CreateView(view) => Some(&view.query),
         Kind::CreateTable(table) => Some(table.query.as_ref()?),

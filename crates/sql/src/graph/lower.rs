@@ -12,7 +12,7 @@ use crate::relations::{Columns, Relations, Table};
 use crate::text::tokens::IN_GROUP_BY;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::Connectors;
-use highwater_plan::Plan;
+use highwater_plan::{Choices, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns that windows add.
@@ -23,10 +23,11 @@ pub(super) fn plan(
     graph: &Graph,
     text: Text,
     overrides: &[(String, String)],
+    choices: &Choices,
     connectors: &dyn Connectors,
     wrong: Vec<Error>,
 ) -> Result<Plan, Vec<Error>> {
-    relations(graph, text, connectors, wrong)?.plan(overrides).map_err(|error| vec![error])
+    relations(graph, text, connectors, wrong)?.plan_with(overrides, choices).map_err(|error| vec![error])
 }
 
 /// The tables, views and INSERTs of `graph`, or all errors in it, those in `wrong` included.

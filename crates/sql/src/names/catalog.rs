@@ -25,7 +25,7 @@ use highwater_core::error::{Error, nearest};
 use highwater_functions::{self as functions, FlinkCalls};
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::operator::CustomOperator;
-use highwater_plan::{ExpressionErrors, KeyedFunction, Revision, Settings};
+use highwater_plan::{KeyedFunction, Old, Rules};
 use sqlparser::ast::{DataType as SqlType, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,32 +34,36 @@ use std::sync::Arc;
 pub(crate) struct Catalog {
     pub tables: BTreeMap<String, Arc<TableDef>>,
     pub views: BTreeMap<String, Arc<ViewDef>>,
+    /// For views with old rules: the versions that queries with the current rules read instead.
+    pub current_views: BTreeMap<String, Arc<ViewDef>>,
     scalars: BTreeMap<String, Arc<ScalarUDF>>,
     aggregates: BTreeMap<String, Arc<AggregateUDF>>,
     windows: BTreeMap<String, Arc<WindowUDF>>,
     higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
-    /// `user_relation_planners`, then those that `planners_of` gives for the revision.
+    /// `user_relation_planners`, then those that `planners_of` gives for the rules.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
     /// Planners of user-defined table functions: keyed functions, and the embedding program's operators.
     user_relation_planners: Vec<Arc<dyn RelationPlanner>>,
     /// The names of the keyed functions.
     pub keyed: BTreeSet<String>,
-    planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
+    planners_of: fn(Rules) -> Vec<Arc<dyn RelationPlanner>>,
     /// Finds functions that only rewritten syntax calls.
     marks: fn(&str) -> Option<Arc<ScalarUDF>>,
     options: ConfigOptions,
     dialect: Dialect,
-    /// The revision of the planner.
-    pub revision: Revision,
+    /// The rules of the statement that is being planned.
+    pub rules: Rules,
     /// True if an operation that fails for a row is NULL.
     pub failures_are_null: bool,
     /// Functions of the embedding program, which no dialect replaces.
     own: BTreeSet<String>,
     /// DataFusion's functions. The planner knows them by their names, so a text cannot replace them.
     core: BTreeSet<String>,
-    /// The precision of the times in the columns of the table that is being declared; in the first revision, of all tables and views.
+    /// The precision of the times in the columns of the table that is being declared.
     pub precisions: Precisions,
+    /// Those of all tables and views together, for [`Old::PrecisionsByName`].
+    pub precisions_by_name: Precisions,
     /// The precision of the times in each table and view.
     pub precisions_of: BTreeMap<String, Precisions>,
     /// The tables with computed columns for which a bad record ends the run.
@@ -102,28 +106,23 @@ impl ExprPlanner for FieldOfRow {
 }
 
 impl Catalog {
-    /// Takes over those of `settings` by which queries are planned.
-    pub fn follow(&mut self, settings: &Settings) {
-        self.revision = settings.revision();
-        self.failures_are_null = settings.expression_errors == ExpressionErrors::Null;
+    /// Plans the statements to come by `rules`.
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+        self.options.sql_parser.parse_float_as_decimal = !rules.has(Old::DoubleLiterals);
         self.choose_relation_planners();
     }
 
     fn choose_relation_planners(&mut self) {
         self.relation_planners =
-            self.user_relation_planners.iter().cloned().chain((self.planners_of)(self.revision)).collect();
-    }
-
-    /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
-    pub fn read_numbers_exactly(&mut self, exactly: bool) {
-        self.options.sql_parser.parse_float_as_decimal = exactly;
+            self.user_relation_planners.iter().cloned().chain((self.planners_of)(self.rules)).collect();
     }
 
     /// A catalog with all functions and without tables.
     ///
     /// `planners_of` gives the planners of the items in FROM. `marks` finds the functions that only rewritten syntax calls.
     pub fn new(
-        planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
+        planners_of: fn(Rules) -> Vec<Arc<dyn RelationPlanner>>,
         marks: fn(&str) -> Option<Arc<ScalarUDF>>,
     ) -> Self {
         let mut options = ConfigOptions::default();
@@ -137,6 +136,7 @@ impl Catalog {
         let mut catalog = Catalog {
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
+            current_views: BTreeMap::new(),
             scalars: BTreeMap::new(),
             aggregates: BTreeMap::new(),
             windows: BTreeMap::new(),
@@ -155,18 +155,19 @@ impl Catalog {
                 Arc::new(datafusion_functions_aggregate::planner::AggregateFunctionPlanner),
                 Arc::new(datafusion_functions_window::planner::WindowFunctionPlanner),
             ],
-            relation_planners: planners_of(Revision::default()),
+            relation_planners: planners_of(Rules::default()),
             user_relation_planners: Vec::new(),
             keyed: BTreeSet::new(),
             planners_of,
             marks,
             options,
             dialect: Dialect::default(),
-            revision: Revision::default(),
+            rules: Rules::default(),
             failures_are_null: false,
             own: BTreeSet::new(),
             core: BTreeSet::new(),
             precisions: Precisions::default(),
+            precisions_by_name: Precisions::default(),
             precisions_of: BTreeMap::new(),
             failing_tables: BTreeSet::new(),
         };
@@ -234,17 +235,20 @@ impl Catalog {
         self.dialect
     }
 
-    /// True if casts of numbers and ROWs, and LIKE, have Flink's meaning. In the first revision they have that of the default dialect.
+    /// True if casts of numbers and ROWs, and LIKE, have Flink's meaning.
     pub fn casts_as_flink(&self) -> bool {
-        self.dialect == Dialect::Flink && !self.revision.is_first()
+        self.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect)
     }
 
     /// The precision of the times in the columns that `tree`, a query or an expression, can read.
     pub fn precisions_for(&self, tree: &impl Visit) -> Precisions {
+        if self.rules.has(Old::PrecisionsByName) {
+            return self.precisions_by_name.clone();
+        }
         let mut reads = Reads(BTreeMap::new());
         let _ = walk(tree, &mut reads);
         let mut precisions = self.precisions.clone();
-        precisions.looks_inside = !self.revision.is_first();
+        precisions.looks_inside = true;
         reads.0.keys().filter_map(|name| self.precisions_of.get(name)).for_each(|read| precisions.merge(read));
         precisions
     }
@@ -364,7 +368,8 @@ impl ContextProvider for Catalog {
         if let Some(table) = self.tables.get(name.table()) {
             return Ok(Arc::new(TableRead(Arc::clone(table))));
         }
-        match self.views.get(name.table()) {
+        let current = self.current_views.get(name.table()).filter(|_| !self.rules.is_old());
+        match current.or_else(|| self.views.get(name.table())) {
             Some(view) => Ok(Arc::new(ViewRead(Arc::clone(view)))),
             None => Err(to_datafusion(self.unknown_table(name.table()))),
         }
@@ -397,7 +402,11 @@ impl ContextProvider for Catalog {
         let written = || calls::hidden(name).and_then(functions::hidden);
         let function = self.scalars.get(name).cloned().or_else(written).or_else(|| (self.marks)(name))?;
         // the planner asks once for each call in the text
-        Some(if self.revision < Revision::Third { function } else { functions::volatile::for_new_call(function) })
+        Some(if self.rules.has(Old::RepeatedRandomCalls) {
+            function
+        } else {
+            functions::volatile::for_new_call(function)
+        })
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {

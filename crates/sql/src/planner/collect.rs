@@ -35,7 +35,7 @@ impl Planner<'_> {
 
     /// As `collection_edge`, but rows are kept as `input_spec` specifies, by a watermark that lags that of the sources by so many
     /// microseconds.
-    pub(super) fn collection_edge_with(
+    pub(crate) fn collection_edge_with(
         &mut self,
         stream: &Stream,
         keys: &[usize],
@@ -161,7 +161,7 @@ impl Planner<'_> {
                 self.watermark_lag(stream.base),
             ),
         };
-        let known = (stream.base, input_spec, behind);
+        let known = (stream.base, input_spec, behind, self.rules);
         if let Some(input_step) = self.collection_inputs.get(&known) {
             return Ok(*input_step);
         }

@@ -26,7 +26,7 @@ pub(crate) struct Stream {
     /// For each column of the rows: its meaning to event time.
     pub(super) roles: Vec<Role>,
     /// For each column of the query: its place.
-    pub(super) columns: Vec<Place>,
+    pub(crate) columns: Vec<Place>,
     /// Windows that no stage has assigned to the rows yet.
     pub(super) pending: Option<PendingWindows>,
     /// The index of the hidden column with the place that each row was read from, if the rows carry it.
@@ -58,7 +58,7 @@ pub(super) struct Branch {
 
 /// The place of a query's column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(crate) enum Place {
     /// The column of the rows with this index.
     Row(usize),
     /// A bound of the pending windows.
@@ -67,7 +67,7 @@ pub(super) enum Place {
 
 /// A column that a window function adds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bound {
+pub(crate) enum Bound {
     Start,
     End,
     Time,
@@ -135,7 +135,7 @@ impl PendingWindows {
 
 /// The origin of a position. Positions are compared in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PositionOf {
+pub(crate) enum PositionOf {
     Window,
     /// A step that holds rows until the watermark has passed them.
     EventTime,
@@ -146,7 +146,7 @@ pub(super) enum PositionOf {
 
 /// The meaning of a column to event time. Computed columns have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     None,
     /// Event time, which a watermark covers.
     Time,
@@ -399,7 +399,7 @@ impl Stream {
 
 /// Builds a Project stage.
 #[derive(Default)]
-pub(super) struct ProjectBuilder {
+pub(crate) struct ProjectBuilder {
     pub exprs: Vec<Expr>,
     pub fields: Vec<FieldRef>,
     pub roles: Vec<Role>,

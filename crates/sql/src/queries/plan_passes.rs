@@ -3,11 +3,11 @@
 //! The list has two halves. A view keeps its plan after the first, and the second runs over the whole query that reads it, with the
 //! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::values::value_passes).
 
-mod aggregate_query;
+pub(crate) mod aggregate_query;
 pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
-mod decorrelate;
+pub(crate) mod decorrelate;
 mod deferred_columns;
 pub(super) mod dependencies;
 pub(crate) mod external_calls;
@@ -29,6 +29,7 @@ mod subqueries;
 mod subquery_exprs;
 mod volatile_calls;
 
+use crate::legacy::subqueries::refuse_correlated_set_operations;
 use crate::names::catalog::Catalog;
 use crate::names::from::{temporal, windows};
 use crate::names::time::{clock, processing_time, time_zone};
@@ -39,7 +40,7 @@ use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
 use highwater_functions::volatile::has_expression;
-use highwater_plan::Revision;
+use highwater_plan::{Old, Rules};
 
 pub(super) use decorrelate::sees_left_side;
 pub(crate) use deferred_columns::has_deferred_columns;
@@ -48,8 +49,9 @@ pub(super) use optimizer::coerce_types;
 /// The first half: gives the plan from DataFusion's planner the meaning of the query. Types are as written, not yet coerced.
 pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
     let dialect = catalog.dialect();
+    let rules = catalog.rules;
     // Subqueries in ORDER BY get the columns that they read. First: the other passes look for these in the sort's input.
-    let plan = if catalog.revision < Revision::Third { plan } else { decorrelate::select_columns_of_sort_keys(plan)? };
+    let plan = rules.correct(Old::DataFusionSubqueries, plan, decorrelate::select_columns_of_sort_keys)?;
     // typeof(x) becomes a constant; a cast of a BITMAP or VARIANT to text becomes a call.
     let plan = by_type::rewrite_by_type(plan)?;
     // Flink's casts to integers and decimals become calls. Before any pass adds casts of its own.
@@ -60,13 +62,11 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     // Operations that are NULL where they fail become nullable. In this half, so that a view's columns say so.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
     // Scalar subqueries that may have no row become nullable, for the same reason.
-    let plan = if catalog.revision < Revision::Third {
-        plan
-    } else {
-        single_rows::make_missing_rows_nullable(plan, catalog.dialect())?
-    };
+    let plan = rules.correct(Old::DataFusionSubqueries, plan, |plan| {
+        single_rows::make_missing_rows_nullable(plan, catalog.dialect())
+    })?;
     // Outer references get the types of their columns. After the passes that change these, and before those that read them.
-    let is_correlated = catalog.revision >= Revision::Third && has_expression(&plan, Expr::contains_outer);
+    let is_correlated = !rules.has(Old::DataFusionSubqueries) && has_expression(&plan, Expr::contains_outer);
     let plan = if is_correlated { decorrelate::retype_outer_references(plan, catalog.options())? } else { plan };
     // A LATERAL query without FROM becomes a projection. Before the clock's passes, which give it the time of the row.
     let plan = if is_correlated { lateral_aggregates::inline_lateral_projections(plan)? } else { plan };
@@ -75,36 +75,37 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
     let plan = temporal::build_temporal_joins(plan)?;
     // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time where rows have no positions. Before the clock's passes, as that may be PROCTIME().
-    let plan =
-        if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, catalog.revision)? } else { plan };
+    let plan = if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, rules)? } else { plan };
     // `now() > ANY (…)` and the like compare with a scalar subquery, so that the next pass gives them the later time.
-    let plan = if catalog.revision < Revision::Third {
-        plan
-    } else {
-        quantified::rewrite_quantifiers(plan, clock::has_written_call)?
-    };
+    let plan = rules
+        .correct(Old::ClockOfLeftRow, plan, |plan| quantified::rewrite_quantifiers(plan, clock::has_written_call))?;
     // The hidden call from `replace_clock_calls` becomes a column that sources or steps add.
-    let shared = if catalog.revision < Revision::Third { Vec::new() } else { random_queries::repeated_names(&plan)? };
-    let plan = clock::read_clock(plan, &shared, catalog.revision)?;
+    let shared = if rules.has(Old::RepeatedRandomCalls) { Vec::new() } else { random_queries::repeated_names(&plan)? };
+    let plan = clock::read_clock(plan, &shared, rules)?;
     // Windows, OVER and patterns by that column read their tables with a watermark that follows the clock.
     let plan = processing_time::scan_tables_by_clock(plan)?;
     // Flink's windows go by local time, and its sessions are of all rows. Before `localize_results`, which converts other bounds.
-    if dialect != Dialect::Flink || catalog.revision.is_first() {
+    if dialect != Dialect::Flink || rules.has(Old::PartialFlinkDialect) {
         return Ok(plan);
     }
     windows::follow_flink(plan, &|assign| time_zone::has_local_windows(assign, catalog.options()))
 }
 
 /// The second half: brings the plan into the forms that the planner lowers to steps.
-pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> Result<LogicalPlan> {
-    let optimize = |plan| apply_second_half(plan, catalog, emit_final);
+pub(crate) fn optimize_plan(
+    plan: LogicalPlan,
+    catalog: &Catalog,
+    rules: Rules,
+    emit_final: bool,
+) -> Result<LogicalPlan> {
+    let optimize = |plan| apply_second_half(plan, catalog, rules, emit_final);
     // A CTE with random values and several references is optimised separately, so that it is evaluated once.
-    if catalog.revision < Revision::Third { optimize(plan) } else { random_queries::optimize_apart(plan, &optimize) }
+    if rules.has(Old::RepeatedRandomCalls) { optimize(plan) } else { random_queries::optimize_apart(plan, &optimize) }
 }
 
-fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> Result<LogicalPlan> {
+fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, rules: Rules, emit_final: bool) -> Result<LogicalPlan> {
     let options = catalog.options();
-    let settings = optimizer::OptimizerSettings::new(options, catalog.revision);
+    let settings = optimizer::OptimizerSettings::new(options, rules);
     // Implicit casts become explicit. First: the next passes read the types of operands.
     let plan = optimizer::coerce_types(plan, options)?;
     // These casts, and those to the sink's columns, become nullable if they are NULL where they fail.
@@ -120,17 +121,19 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // Constants that Arrow would compare or cast wrongly are wrapped. Before the rules evaluate them.
     let plan = operands::wrap_constants(plan, catalog.dialect())?;
     // Nested calls of `coalesce` get a function that the simplifier does not expand.
-    let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
+    let plan = rules.correct(Old::UncorrectedFunctions, plan, coalesce::keep_nested_calls)?;
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
     let has_correlation = has_expression(&plan, Expr::contains_outer);
+    let decorrelates = has_correlation && !rules.has(Old::DataFusionSubqueries);
     // Before the passes that move outer references.
-    if has_correlation {
-        decorrelate::refuse_unsupported(&plan, catalog.revision)?;
+    if decorrelates {
+        decorrelate::refuse_unsupported(&plan)?;
+    } else if has_correlation {
+        refuse_correlated_set_operations(&plan)?;
     }
     // A scalar subquery that may have several rows counts them. Before the passes that hide how many it has.
-    let plan = if catalog.revision < Revision::Third { plan } else { single_values::check_row_counts(plan)? };
-    let decorrelates = has_correlation && catalog.revision >= Revision::Third;
+    let plan = rules.correct(Old::DataFusionSubqueries, plan, single_values::check_row_counts)?;
     // HAVING and projections of a LATERAL aggregate are pulled above the join.
     let plan = if decorrelates { lateral_aggregates::lift_lateral_aggregates(plan)? } else { plan };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries, and these lose their HAVING.
@@ -145,19 +148,20 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // Correlated subqueries get forms that the rules can turn into joins. After the passes above, which spare many of them a domain.
     let plan = if decorrelates { decorrelate::decorrelate(plan)? } else { plan };
     // Divisions in views move above the joins, and into the conditional expressions, that read them. Before the passes that guard conditions, which may now have them.
-    let plan = if catalog.revision < Revision::Third { plan } else { deferred_columns::defer_failing_columns(plan)? };
+    let plan = rules.correct(Old::EagerViewColumns, plan, deferred_columns::defer_failing_columns)?;
     // The left side of an IN, and correlated conditions, fail only for the rows that reach them. Before the next pass makes them keys.
-    let plan = if catalog.revision.is_first() { plan } else { guards::guard_searched_values(plan, decorrelates)? };
+    let plan =
+        rules.correct(Old::UnguardedExpressions, plan, |plan| guards::guard_searched_values(plan, decorrelates))?;
     // IN and EXISTS within expressions become columns of mark joins.
     let plan = subqueries::mark_subqueries(plan, &settings)?;
     // Last before the rules: the passes above read the outer columns of scalar subqueries.
     let plan = if decorrelates { decorrelate::skip_row_count_check(plan)? } else { plan };
     // DataFusion's rules simplify, turn the remaining subqueries into joins, and push filters and projections down.
     let apply_rules = |plan| optimizer::apply_rules(plan, lifted.transformed, &settings);
-    let plan = if catalog.revision.is_first() {
+    let plan = if rules.has(Old::UnguardedExpressions) {
         apply_rules(plan)
     } else {
-        with_guards(plan, catalog, &settings, &apply_rules)
+        with_guards(plan, catalog, rules, &settings, &apply_rules)
     };
     let plan = if has_correlation { decorrelate::refuse_lost_columns(plan)? } else { plan? };
     let plan = if decorrelates { decorrelate::remove_barriers(plan)? } else { plan };
@@ -166,13 +170,14 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.
     let plan = operands::wrap_operands(plan, catalog.dialect())?;
     // GROUPING SETS, ROLLUP and CUBE become a plain GROUP BY over a copy of each row for each set.
-    grouping_sets::expand_grouping_sets(plan, catalog.revision, emit_final)
+    grouping_sets::expand_grouping_sets(plan, rules, emit_final)
 }
 
 /// Runs `apply_rules` between the passes that keep expressions that can fail behind their conditions.
 fn with_guards(
     plan: LogicalPlan,
     catalog: &Catalog,
+    rules: Rules,
     settings: &optimizer::OptimizerSettings,
     apply_rules: &dyn Fn(LogicalPlan) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
@@ -182,8 +187,7 @@ fn with_guards(
     let lifted = computed_columns::lift_computed_columns(plan, catalog)?;
     let plan = if lifted.transformed { apply_rules(lifted.data)? } else { lifted.data };
     // IS NOT DISTINCT FROM becomes a key, now that no rule adds others.
-    let plan =
-        if catalog.revision < Revision::Third { plan } else { join_keys::extract_remaining_keys(plan, settings)? };
+    let plan = rules.correct(Old::DataFusionKeys, plan, |plan| join_keys::extract_remaining_keys(plan, settings))?;
     // Keys that can fail are computed only for the rows that the other conditions of ON let through.
     guards::guard_keys(plan)
 }

@@ -21,7 +21,7 @@ use crate::names::time::clock;
 use crate::text::place::Text;
 use datafusion_common::Result;
 use datafusion_expr::logical_plan::LogicalPlan;
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use outer_using::NestedNames;
 use repairs::using_joins::Scope;
 use repairs::{
@@ -36,17 +36,17 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) -> NestedNames
     // The query before a MATCH_RECOGNIZE becomes a query in FROM. First: the other passes do not know its marker.
     matched_queries::unwrap_matched_queries(query);
     // NOW(), PROCTIME() and the like become hidden calls. Early: windows and temporal joins then take each for processing time.
-    clock::replace_clock_calls(query, catalog.revision);
+    clock::replace_clock_calls(query, catalog.rules);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
     named_windows::inline_named_windows(query);
     // USING in a RIGHT or FULL JOIN becomes ON. Before the passes that copy columns of the select list, or wrap relations.
-    let nested = if catalog.revision >= Revision::Third {
-        outer_using::rewrite_outer_using(query)
-    } else {
+    let nested = if catalog.rules.has(Old::LooseBinding) {
         NestedNames::default()
+    } else {
+        outer_using::rewrite_outer_using(query)
     };
     // Ordinals in DISTINCT ON and grouping sets become their columns. Before the passes that look for expressions among these keys.
-    if catalog.revision >= Revision::Third {
+    if !catalog.rules.has(Old::LooseBinding) {
         ordinals::resolve_ordinals(query, catalog);
     }
     // `(a, b) IN (SELECT …)` becomes EXISTS.
@@ -104,7 +104,7 @@ pub(super) fn plan_with_repairs(
         if using_joins::expand_remaining_wildcards(&mut query, &planned)? { plan(query) } else { Ok(planned) }
     };
     // A name that is ambiguous in a subquery does not bind to an outer query's column, and such a column keeps its name.
-    let plan = &|query| match catalog.revision < Revision::Third {
+    let plan = &|query| match catalog.rules.has(Old::LooseBinding) {
         true => plan(query),
         false => {
             outer_names::plan_with_outer_names(query, &|query| ambiguous_names::plan_by_nearest_scope(query, plan))
@@ -175,7 +175,7 @@ pub(super) fn plan_with_repairs(
     // So do all other casts, for `GROUP BY ts, CAST(ts AS DATE)`.
     let has_any_clash = |planned: &Result<LogicalPlan>| {
         has_clash(planned)
-            || catalog.revision >= Revision::Third && planned.as_ref().is_ok_and(cast_labels::has_clashing_keys)
+            || !catalog.rules.has(Old::LooseBinding) && planned.as_ref().is_ok_and(cast_labels::has_clashing_keys)
     };
     if has_any_clash(&planned) {
         planned = plan_after(&|query| {

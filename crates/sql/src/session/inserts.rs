@@ -22,7 +22,7 @@ use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::with_distinct_names;
 use highwater_functions::cast::narrowing::{always_fits, to_decimal};
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::type_name;
 use sqlparser::ast::{self, Distinct, Ident, SelectItem, SetExpr, Spanned};
@@ -90,7 +90,7 @@ impl Session<'_> {
     /// The place of an ORDER BY that sorts all results: one without a limit. That of DISTINCT ON does so only for final results.
     fn sorted_at(&self, query: &ast::Query, emit: Option<EmitClause>) -> Option<Location> {
         let is_distinct_on = matches!(&*query.body, SetExpr::Select(s) if matches!(s.distinct, Some(Distinct::On(_))));
-        let is_final = emit == Some(EmitClause::Final) && self.catalog.revision >= Revision::Third;
+        let is_final = emit == Some(EmitClause::Final) && !self.catalog.rules.has(Old::UncorrectedClauses);
         let limited = query.limit_clause.is_some() || query.fetch.is_some() || (is_distinct_on && !is_final);
         let order_by = query.order_by.as_ref().filter(|_| !limited)?;
         Some(self.text.word_before("ORDER", order_by.span().start))
@@ -230,9 +230,14 @@ fn cast_to_column(column: &Column, given: &DataType, field: &Field, table: &str,
     }))
 }
 
+/// The name of the table of a SELECT without an INSERT that follows `number` others.
+pub(crate) fn printed_name(number: usize) -> String {
+    if number == 0 { "print".to_owned() } else { format!("print {}", number + 1) }
+}
+
 /// The table of a SELECT without an INSERT: it prints to the terminal.
 pub(crate) fn printed(plan: &LogicalPlan, number: usize, casing: &NameCasing) -> connector::Table {
-    let name = if number == 0 { "print".to_owned() } else { format!("print {}", number + 1) };
+    let name = printed_name(number);
     let fields = plan.schema().fields().iter().enumerate();
     let fields = fields.map(|(position, field)| casing.on_result(position, field).as_ref().clone()).collect();
     connector::Table {

@@ -4,9 +4,8 @@
 //! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
 //! plan still follows from its text and the connectors' answers.
 
-mod first_revision;
-mod records;
-mod schemas;
+pub(crate) mod records;
+pub(crate) mod schemas;
 
 pub use records::json_columns;
 pub use schemas::avro_columns;
@@ -15,6 +14,7 @@ pub(crate) use schemas::column_type;
 use super::Session;
 use super::tables::check_options;
 use super::views::distinct_names;
+use crate::legacy::inference;
 use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
 use crate::text::dialect::{DIALECT, normal};
 use crate::text::nesting::parser;
@@ -29,7 +29,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_format::inference::{Inferred, is_avro_change};
 use highwater_format::{FileFormat, Format};
-use highwater_plan::{Connectors, Revision};
+use highwater_plan::{Connectors, Old};
 use schemas::{arrow_columns, record_columns};
 use sqlparser::ast::Query;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
@@ -106,8 +106,7 @@ impl Session<'_> {
                 return Err(self.text.error_at(error, at));
             }
         };
-        // revision 1 infers types that change even the values of the sample, such as BIGINT for `02134`
-        self.declare(table, columns, !self.settings.revision().is_first())?;
+        self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
         table.columns_inferred = true;
         self.notes.push(format!(
             "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
@@ -134,24 +133,22 @@ impl Session<'_> {
 
     /// The columns that `sample` shows of table `name` with `options`. None if its records have no field names.
     fn columns_of_sample(&self, sample: Sample, options: &Options, name: &str) -> Result<Option<Columns>> {
-        let is_first = self.settings.revision().is_first();
+        if self.catalog.rules.has(Old::LooseInference) {
+            return inference::columns(sample);
+        }
         // a connector of a program's own may have no such option
         let format =
             || options.format(if options.has_format("value.") { "value." } else { "" }).or(Format::named("json"));
-        let inferred = match if is_first { first_revision::flatten(sample)? } else { sample } {
-            Sample::Records(records) if is_first => first_revision::infer(&records)?,
+        let inferred = match sample {
             Sample::Records(records) => Inferred::from_records(&records, &format()?)?,
-            Sample::Avro(schema) if !is_first && is_avro_change(&schema) && !format()?.changes() => {
+            Sample::Avro(schema) if is_avro_change(&schema) && !format()?.changes() => {
                 let error = Error::invalid("its records are changes as Debezium writes them");
                 return Err(error.help("read a topic as 'debezium-avro', or declare the columns op, before and after"));
             }
             Sample::Files(files, format) => Inferred::from_files(&files, &format)?,
-            other => {
-                let left_out = if is_first { schemas::left_out_by_first_revision(&other) } else { Vec::new() };
-                let is_kept = |(name, _): &(String, String)| !left_out.contains(name);
-                return Ok(columns_of_schema(other, self.settings.revision())?
-                    .map(|columns| columns.into_iter().filter(is_kept).collect()));
-            }
+            Sample::Avro(schema) => return record_columns(&schema, is_avro_change(&schema), loose_name).map(Some),
+            Sample::Columns(schema) => return Ok(Some(arrow_columns(&schema, loose_name))),
+            Sample::Table(_) | Sample::Nameless => return Ok(None),
         };
         inferred.log_warnings(&format!("table \"{name}\""));
         Ok(Some(records::columns(&inferred, loose_name)))
@@ -195,7 +192,7 @@ impl Session<'_> {
             let mut tokens =
                 Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
             tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
-            if !self.settings.revision().is_first() {
+            if !self.catalog.rules.has(Old::LooseInference) {
                 quote_namesakes(&mut tokens);
             }
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
@@ -242,13 +239,4 @@ fn quote_namesakes(tokens: &mut [TokenWithSpan]) {
             tokens[place].token = Token::make_word(&name.value, Some('"'));
         }
     }
-}
-
-/// The columns of the schema in `sample`. None if it has none.
-fn columns_of_schema(sample: Sample, revision: Revision) -> Result<Option<Columns>> {
-    Ok(match sample {
-        Sample::Columns(schema) => Some(arrow_columns(&schema, loose_name)),
-        Sample::Avro(schema) => Some(record_columns(&schema, revision, loose_name)?),
-        Sample::Records(_) | Sample::Files(..) | Sample::Table(_) | Sample::Nameless => None,
-    })
 }

@@ -1,10 +1,11 @@
 //! Plans the steps of all queries: sources and shared views first, then each query, then the tables that are written.
 
 use super::Session;
-use crate::names::tables::{TableDef, name_by_clock};
+use crate::names::tables::{TableDef, name_by_clock, table_of_source};
 use crate::names::time::{clock, processing_time, time_zone};
 use crate::planner::tables::dead_letters::DeadLetters;
 use crate::planner::{Demands, Needs, Planner, Query, Target, collect_lookups, collect_needs};
+use crate::queries::plan_passes::optimize_plan;
 use crate::queries::{columns_of, project};
 use crate::text::place::Text;
 use crate::text::settings::Dialect;
@@ -17,7 +18,7 @@ use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Plan, Zone};
+use highwater_plan::{Action, Choices, Plan, Zone};
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -88,6 +89,7 @@ impl Session<'_> {
                 Some(next) => demands = next,
                 None => {
                     let mut plan = steps.finish(&read.columns, &written, failed)?;
+                    plan.warnings.extend(self.shared_old_relations(queries));
                     plan.warnings.extend(plan.ignored_retractions());
                     plan.warnings.extend(plan.unbounded_histories());
                     plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
@@ -113,7 +115,8 @@ impl Session<'_> {
             let columns: Vec<Column> = columns_of(&view.plan).collect();
             let wanted = needed.iter().map(|index| Expr::Column(columns[*index].clone())).collect();
             let final_modes = read.final_modes.get(name).cloned().unwrap_or_default();
-            let optimize = |plan| self.queries().optimize_for(plan, !final_modes.contains(&false));
+            let rules = self.choices.of_relation(name);
+            let optimize = |plan| optimize_plan(plan, &self.catalog, rules, !final_modes.contains(&false));
             let plan = project(view.plan.clone(), wanted).and_then(optimize).map_err(from_datafusion)?;
             read.note(&plan, &final_modes);
             views.push(SharedView { name, plan, needed, width: columns.len(), final_modes });
@@ -330,6 +333,7 @@ impl<'a> Steps<'a> {
 
     fn read_table(&mut self, table: &TableDef, needed: &BTreeSet<usize>, places: bool) -> Result<()> {
         let session = self.session;
+        self.planner.rules = session.choices.of_relation(&table.name);
         let definition = &session.definitions[&table.name];
         let connector = definition.options.text(&CONNECTOR);
         let spec = self.connectors.specs().iter().find(|spec| Some(spec.name) == connector);
@@ -360,6 +364,7 @@ impl<'a> Steps<'a> {
     fn read_views(&mut self, views: &[SharedView]) {
         for SharedView { name, plan, needed, width, final_modes } in views {
             let session = self.session;
+            self.planner.rules = session.choices.of_relation(name);
             let start = session.catalog.views[*name].start;
             let locate = |error, at: Option<Location>| session.text.error_at(error, at.unwrap_or(start));
             if self.reads_broken(plan) {
@@ -374,6 +379,7 @@ impl<'a> Steps<'a> {
     /// Adds the steps of `queries` and gives their rows to the tables that they write.
     fn run(&mut self, queries: &[Query]) {
         for query in queries {
+            self.planner.rules = self.session.choices.of_query(&query.table.name);
             let text = self.session.text;
             let locate = |error, at: Option<Location>| text.error_at(error, at.unwrap_or(query.at));
             let planned = match self.reads_broken(&query.plan) {
@@ -408,6 +414,7 @@ impl<'a> Steps<'a> {
             if self.incomplete.contains(&name) {
                 continue;
             }
+            self.planner.rules = self.session.choices.of_query(&name);
             if let Err(error) = self.planner.write(target) {
                 self.incomplete.insert(name.clone());
                 self.wrong.push(match (self.session.catalog.tables.get(&name), error.excerpt()) {
@@ -425,6 +432,9 @@ impl<'a> Steps<'a> {
         let Steps { session, connectors, planner, mut wrong, incomplete, .. } = self;
         failed.extend(incomplete);
         let mut plan = Plan { notes: session.notes.clone(), ..planner.finish() };
+        let unbounded = plan.sources().filter(|(_, step)| !step.source.bounded());
+        let unbounded = unbounded.map(|(_, step)| table_of_source(&step.table).to_owned()).collect();
+        plan.choices = Choices { unbounded, ..session.choices.clone() };
         plan.warnings.extend_from_slice(&session.warnings);
         if wrong.is_empty() {
             wrong.extend(session.unused_options(read, written, connectors));

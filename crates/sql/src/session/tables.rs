@@ -66,17 +66,13 @@ impl Session<'_> {
         let connector = options.text(&CONNECTOR);
         let connector = connectors.specs().iter().find(|spec| Some(spec.name) == connector);
         let Records { physical, declared, metadata } = self.records(&table, connector, &mut wrong);
-        if !self.catalog.revision.is_first() {
-            self.catalog.precisions = Precisions::of_table(&table);
-        }
+        self.catalog.precisions = Precisions::of_table(&table);
         // an error in a column would be repeated by the columns computed from it
         let columns = match wrong.is_empty() {
             true => self.columns(&table, &physical).map_err(|error| wrong.push(error)).ok(),
             false => None,
         };
-        if !self.catalog.revision.is_first() {
-            self.catalog.precisions_of.insert(normal(&table.name), std::mem::take(&mut self.catalog.precisions));
-        }
+        self.catalog.precisions_of.insert(normal(&table.name), std::mem::take(&mut self.catalog.precisions));
         let primary_key = self.primary_key(&table, &physical, &metadata, &mut wrong);
         let at = table.name.span.start;
         let located = |error: Error| match error.excerpt() {
@@ -90,8 +86,8 @@ impl Session<'_> {
         let (schema, columns, time) = columns.ok_or_else(|| Error::internal("a table without columns"))?;
         for column in &table.columns {
             self.casing.note_column(column);
-            if let Some(digits) = column.declared.precision.filter(|_| self.catalog.revision.is_first()) {
-                self.catalog.precisions.note(&normal(&column.name), digits);
+            if let Some(digits) = column.declared.precision {
+                self.catalog.precisions_by_name.note(&normal(&column.name), digits);
             }
         }
         let name = normal(&table.name);
@@ -260,7 +256,7 @@ impl Session<'_> {
         let schema =
             DFSchema::from_unqualified_fields(fields.to_vec().into(), Default::default()).map_err(from_datafusion)?;
         let mut value = value.clone();
-        clock::replace_clock_calls(&mut value, self.catalog.revision);
+        clock::replace_clock_calls(&mut value, self.catalog.rules);
         let value = self.queries().value(&value, &schema, at)?;
         let data_type =
             value.get_type(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;

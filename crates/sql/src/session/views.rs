@@ -14,13 +14,14 @@ use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use crate::text::walk::walk;
 use crate::text::{CreateView, nesting};
+use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
 use highwater_connector as connector;
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{calls_external, has_random_values};
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
@@ -36,6 +37,48 @@ impl Session<'_> {
         if !replaces && self.refuse_taken(&view.name, view.name.span.start, view.if_not_exists)? {
             return Ok(None);
         }
+        let (plan, schema) = self.plan_view(&view, start)?;
+        self.casing.note_query(&view.query);
+        view.columns.iter().for_each(|name| self.casing.note(name));
+        let name = normal(&view.name);
+        if clock::filters_by_clock(&view.query, &|name| self.catalog.has_window_function(name)) {
+            self.warnings.push(format!(
+                "view '{name}' compares a column with now(), which is the time at which a row is read: no row leaves the view as time \
+                 passes. For the rows of the last hour SET 'state_ttl' = '1 hour', which retracts older ones by event time, or use HOP windows"
+            ));
+        }
+        let mut precisions = self.catalog.precisions_for(&view.query);
+        let _ = walk(&view.query, &mut precisions);
+        precisions.note_column_list(view.columns.iter(), &view.query);
+        if self.catalog.rules.has(Old::PrecisionsByName) {
+            self.catalog.precisions_by_name = precisions.clone();
+        }
+        self.catalog.precisions_of.insert(name.clone(), precisions);
+        // a hint keeps the event time that a view does not select, but only if the view is planned into its reader
+        let needs_time = self.hinted.contains(&name)
+            && self.catalog.dialect() == Dialect::Highwater
+            && !self.catalog.rules.has(Old::FewerTtls)
+            && arrival::event_time(&plan).is_none()
+            && is_repeatable(&plan);
+        let is_read_twice = self.reads.get(&name).is_some_and(|reads| *reads > 1);
+        // the conditions of each reader guard the view's divisions and casts only in its own copy
+        let needs_guards = !self.catalog.rules.has(Old::EagerViewColumns)
+            && is_repeatable(&plan)
+            && count_nodes(&plan) <= INLINED_NODES_MAX
+            && has_deferred_columns(&plan);
+        let is_inlined = has_open_windows(&plan) || needs_time || needs_guards;
+        let shared = is_read_twice && (!is_inlined || calls_external(&plan));
+        let keeps_values = shared
+            && !self.catalog.rules.has(Old::RepeatedRandomCalls)
+            && (has_random_values(&plan) || calls_external(&plan));
+        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
+        self.views.retain(|known| *known != name);
+        self.views.push(name);
+        Ok(view.materialized.then_some(view.name))
+    }
+
+    /// The plan of `view`, not yet optimised, and its columns.
+    pub fn plan_view(&self, view: &CreateView, start: Location) -> Result<(LogicalPlan, SchemaRef)> {
         let mut plan = self.queries().plan(&view.query, start)?;
         if !view.columns.is_empty() {
             let width = plan.schema().fields().len();
@@ -55,44 +98,8 @@ impl Session<'_> {
             plan =
                 project(plan, renamed).map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
         }
-        self.casing.note_query(&view.query);
-        view.columns.iter().for_each(|name| self.casing.note(name));
         let schema = Arc::new(self.queries().result_schema(&plan)?);
-        let name = normal(&view.name);
-        if clock::filters_by_clock(&view.query, &|name| self.catalog.has_window_function(name)) {
-            self.warnings.push(format!(
-                "view '{name}' compares a column with now(), which is the time at which a row is read: no row leaves the view as time \
-                 passes. For the rows of the last hour SET 'state_ttl' = '1 hour', which retracts older ones by event time, or use HOP windows"
-            ));
-        }
-        let mut precisions = self.catalog.precisions_for(&view.query);
-        let _ = walk(&view.query, &mut precisions);
-        precisions.note_column_list(view.columns.iter(), &view.query);
-        if self.catalog.revision.is_first() {
-            self.catalog.precisions = precisions;
-        } else {
-            self.catalog.precisions_of.insert(name.clone(), precisions);
-        }
-        // a hint keeps the event time that a view does not select, but only if the view is planned into its reader
-        let needs_time = self.hinted.contains(&name)
-            && self.catalog.dialect() == Dialect::Highwater
-            && !self.catalog.revision.is_first()
-            && arrival::event_time(&plan).is_none()
-            && is_repeatable(&plan);
-        let is_read_twice = self.reads.get(&name).is_some_and(|reads| *reads > 1);
-        // the conditions of each reader guard the view's divisions and casts only in its own copy
-        let needs_guards = self.catalog.revision >= Revision::Third
-            && is_repeatable(&plan)
-            && count_nodes(&plan) <= INLINED_NODES_MAX
-            && has_deferred_columns(&plan);
-        let is_inlined = has_open_windows(&plan) || needs_time || needs_guards;
-        let shared = is_read_twice && (!is_inlined || calls_external(&plan));
-        let keeps_values =
-            shared && self.catalog.revision >= Revision::Third && (has_random_values(&plan) || calls_external(&plan));
-        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
-        self.views.retain(|known| *known != name);
-        self.views.push(name);
-        Ok(view.materialized.then_some(view.name))
+        Ok((plan, schema))
     }
 
     /// The query for all rows of the view `name`, which is to be served. None without a name.
@@ -151,7 +158,7 @@ fn has_open_windows(plan: &LogicalPlan) -> bool {
 }
 
 /// True if `plan` has no state and no random values, so that each reader may compute it for itself.
-fn is_repeatable(plan: &LogicalPlan) -> bool {
+pub(crate) fn is_repeatable(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan, Union};
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_) | Union(_))
         && !plan.expressions().iter().any(Expr::is_volatile)

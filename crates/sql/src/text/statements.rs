@@ -25,7 +25,7 @@ use super::{
     replace_view,
 };
 use highwater_core::error::{Error, Result, nearest};
-use highwater_plan::Revision;
+use highwater_plan::{Old, Rules};
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
@@ -33,11 +33,11 @@ use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Toke
 
 /// Parses all statements of `text`, in order. Those with errors are [`Kind::Wrong`].
 pub(crate) fn parse(text: Text) -> Vec<Statement> {
-    parse_by(text, Revision::default())
+    parse_by(text, Rules::default())
 }
 
-/// As [`parse`], by the rules of `revision`.
-pub(crate) fn parse_by(text: Text, revision: Revision) -> Vec<Statement> {
+/// As [`parse`], by `rules`.
+pub(crate) fn parse_by(text: Text, rules: Rules) -> Vec<Statement> {
     let mut tokens = Vec::new();
     let unreadable = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
     let of_flink = sets_flink_dialect(&tokens);
@@ -47,7 +47,7 @@ pub(crate) fn parse_by(text: Text, revision: Revision) -> Vec<Statement> {
     tokens.retain(significant_tokens());
     decode_unicode_texts(&mut tokens);
     let statements = parse_tokens(text, tokens.clone(), unreadable.as_ref(), of_flink);
-    if of_flink && !revision.is_first() && capitals::quote_clashing_names(&statements, &mut tokens) {
+    if of_flink && !rules.has(Old::PartialFlinkDialect) && capitals::quote_clashing_names(&statements, &mut tokens) {
         return parse_tokens(text, tokens, unreadable.as_ref(), of_flink);
     }
     statements

@@ -96,7 +96,7 @@ impl UserDefinedLogicalNodeCore for MatchRows {
 /// Plans `MATCH_RECOGNIZE`.
 #[derive(Debug)]
 pub(crate) struct MatchRecognize {
-    /// False before revision 3. Those states have their columns in hash order, so a fixed order would never match some of them.
+    /// False with `Old::UnsortedPatternColumns`. Those states have their columns in hash order, so a fixed order would never match some of them.
     pub sorts_columns: bool,
 }
 

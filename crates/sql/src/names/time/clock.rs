@@ -22,8 +22,8 @@ use datafusion_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use highwater_functions::volatile::has_part;
-use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
+use highwater_plan::{Old, Rules};
 use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, VisitorMut};
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
@@ -42,8 +42,8 @@ const NOW: &str = "CLOCK";
 const PROCTIME: &str = "PROCTIME";
 
 /// Replaces the functions in `tree` by calls of the hidden ones.
-pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut, revision: Revision) {
-    let _ = walk_mut(tree, &mut Calls { proctime: if revision < Revision::Third { NOW } else { PROCTIME } });
+pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut, rules: Rules) {
+    let _ = walk_mut(tree, &mut Calls { proctime: if rules.has(Old::ClockOfLeftRow) { NOW } else { PROCTIME } });
 }
 
 struct Calls {

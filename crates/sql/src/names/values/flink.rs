@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Precisions {
     columns: BTreeMap<String, Option<u8>>,
-    /// True if an ARRAY, a MAP or a ROW has the precision of the times in it: the least, if they differ. The first revision gives it none.
+    /// True if an ARRAY, a MAP or a ROW has the precision of the times in it: the least, if they differ.
     pub looks_inside: bool,
 }
 

@@ -11,7 +11,7 @@ use datafusion_expr::{Expr as Logical, lit};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{AggregateCall, Expr};
 use highwater_plan::{
-    Action, Aggregation, Emit, Grouping, OutputColumn, Revision, Stage, StepId, Transform, event_time_type,
+    Action, Aggregation, Emit, Grouping, Old, OutputColumn, Stage, StepId, Transform, event_time_type,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Planner<'_> {
     ) -> Result<Stream> {
         let schema = aggregate.input.schema();
         // an aggregate of changes has no result for an input that stays empty
-        if emit_final && aggregate.group_expr.is_empty() && self.settings.revision() >= Revision::Third {
+        if emit_final && aggregate.group_expr.is_empty() && !self.rules.has(Old::NoEmptyResults) {
             self.emit_at_end(&mut stream)?;
         }
         if stream.emit == Emit::Updating {

@@ -18,7 +18,7 @@ use datafusion_expr::{Cast, Expr as Logical, LogicalPlanBuilder, lit};
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Emit, is_in_recursion};
+use highwater_plan::{Emit, Old, is_in_recursion};
 use std::sync::Arc;
 
 /// The column that numbers the set that a row belongs to: 0 for the rows of the input.
@@ -39,7 +39,7 @@ impl Planner<'_> {
         let splits = whole && calls.iter().any(Call::splits) && calls.iter().all(alone);
         // distinct rows that expire are retracted, and only sums can follow that without keeping all rows
         let is_sum = |call: &Call<'_>| call.splits() || call.is_linear(aggregate);
-        let needs_rows = !self.settings.revision().is_first() && !calls.iter().all(is_sum);
+        let needs_rows = !self.rules.has(Old::FewerTtls) && !calls.iter().all(is_sum);
         let leave = Planner::ttl(stream).is_some() && (stream.emit == Emit::Updating || needs_rows);
         // behind the union of both kinds of rows, the positions of groups cannot be proven distinct
         let keeps_first_rows = self.window_options.keeps_first_rows_of.is_some();
@@ -71,7 +71,7 @@ impl Planner<'_> {
     ) -> Result<Stream> {
         self.materialize(stream)?;
         stream.exclusive = false;
-        let known = (input.clone(), false, self.window_options);
+        let known = (input.clone(), false, self.window_options, self.rules);
         let before = self.lowered.insert(known.clone(), stream.clone());
         // `plan` reads `stream` as it is, so positions that it asks for would change nothing
         let unmet = self.demands.unmet.clone();

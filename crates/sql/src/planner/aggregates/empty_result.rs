@@ -11,14 +11,14 @@ use datafusion_expr::{Expr as Logical, LogicalPlanBuilder, lit, when};
 use datafusion_functions_aggregate::expr_fn::count;
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Grouping, Revision, is_in_recursion};
+use highwater_plan::{Action, Grouping, Old, is_in_recursion};
 use std::sync::Arc;
 
 impl Planner<'_> {
     /// Makes global aggregates upstream of a join, such as scalar subqueries, emit a row before their first input. Otherwise the join
     /// would have no match until then, as it has in Flink.
     pub(in crate::planner) fn begin_joined_aggregates_with_results(&mut self) {
-        if self.settings.revision() < Revision::Third || self.dialect == Dialect::Flink {
+        if self.dialect == Dialect::Flink {
             return;
         }
         let mut is_joined = vec![false; self.steps.len()];
@@ -26,6 +26,7 @@ impl Planner<'_> {
             let joins = is_joined[id] || matches!(step.action, Action::Join(_));
             step.inputs.iter().for_each(|input| is_joined[input.from] |= joins);
             step.begins_with_result = is_joined[id]
+                && !step.rules.has(Old::NoEmptyResults)
                 && !step.forgets()
                 && matches!(&step.action, Action::Aggregate(spec) if spec.keys.is_empty() && spec.grouping == Grouping::Updating);
         }
@@ -34,7 +35,7 @@ impl Planner<'_> {
     /// True if `aggregate`, a reduction of `stream`, has a result without rows. In Flink it has none.
     pub(in crate::planner) fn needs_empty_result(&self, stream: &Stream, aggregate: &Aggregate) -> bool {
         aggregate.group_expr.is_empty()
-            && self.settings.revision() >= Revision::Third
+            && !self.rules.has(Old::NoEmptyResults)
             && self.dialect != Dialect::Flink
             && self.forgets_after(stream).is_none()
             && !is_in_recursion(&self.steps, stream.base)
@@ -49,7 +50,7 @@ impl Planner<'_> {
         self.materialize(&mut stream)?;
         stream.exclusive = false;
         let reduced = self.group_aggregate(stream.clone(), aggregate)?;
-        let known = (LogicalPlan::Aggregate(aggregate.clone()), false, self.window_options);
+        let known = (LogicalPlan::Aggregate(aggregate.clone()), false, self.window_options, self.rules);
         self.lowered.insert(known.clone(), reduced);
         let plan = joined_to_count(aggregate).map_err(from_datafusion)?;
         let joined = self.lower_over(&mut stream, &aggregate.input, &plan);

@@ -8,7 +8,7 @@ use arrow::datatypes::Schema;
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use highwater_core::error::Result;
 use highwater_plan::{
-    Action, EarliestStep, Emit, Expiry, Input, Past, Position, Revision, Route, SortColumn, StepId, stateless_inputs,
+    Action, EarliestStep, Emit, Expiry, Input, Old, Past, Position, Route, SortColumn, StepId, stateless_inputs,
     upstream,
 };
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Planner<'_> {
         order: Vec<SortColumn>,
     ) -> Result<Stream> {
         let stream = stream.for_deduplication();
-        if self.settings.revision() >= Revision::Third && Planner::ttl(&stream).is_none() {
+        if !self.rules.has(Old::SortedFirstRows) && Planner::ttl(&stream).is_none() {
             let time = Some(order[0].column);
             return Ok(self.earliest(stream, name, EarliestStep { time, ..EarliestStep::new(keys, order, 1) }));
         }

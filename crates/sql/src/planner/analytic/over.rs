@@ -16,7 +16,7 @@ use datafusion_physical_expr::PhysicalSortExpr;
 use datafusion_physical_plan::windows::create_window_expr;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{FrameCall, OverCall, from_datafusion};
-use highwater_plan::{EarliestStep, Emit, ExpressionErrors, ReduceStep, Reduction, Revision, SortColumn};
+use highwater_plan::{EarliestStep, Emit, ExpressionErrors, Old, ReduceStep, Reduction, Rules, SortColumn};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Planner<'_> {
         let compile_call = |call: &WindowFunction| {
             // rows with the same event time are peers; by processing time each row comes after another
             let peers = if by_clock && !has_time_offset(&call.params.window_frame) { &order } else { &written_order };
-            compile_over(call, &bound, &stream, peers, self.settings.expression_errors, self.settings.revision())
+            compile_over(call, &bound, &stream, peers, self.settings.expression_errors, self.rules)
         };
         let compiled = if numbered { Vec::new() } else { calls.iter().map(compile_call).collect::<Result<_>>()? };
         self.materialize(&mut stream)?;
@@ -102,7 +102,7 @@ impl Planner<'_> {
                     return self.over_time(stream, name, (keys, order, compiled), past, &fields);
                 }
                 // results are computed again after a restore, and must be those that an earlier release has emitted
-                let is_earlier = self.settings.revision() < Revision::Third;
+                let is_earlier = self.rules.has(Old::InexactFrames);
                 let as_emitted = |call: OverCall| {
                     if is_earlier && call.is_inexact() { call.with_incremental(None) } else { call }
                 };
@@ -297,7 +297,7 @@ fn compile_over(
     stream: &Stream,
     order: &[SortColumn],
     errors: ExpressionErrors,
-    revision: Revision,
+    rules: Rules,
 ) -> Result<OverCall> {
     let params = &call.params;
     let rows = &stream.rows;
@@ -346,9 +346,9 @@ fn compile_over(
     let arguments: Vec<_> = args.iter().map(|arg| arg.as_argument(filter.as_ref())).collect();
     let overflow_is_null = errors == ExpressionErrors::Null && call.fun.name() == "sum" && !params.distinct;
     let function = if overflow_is_null {
-        sum_or_null(call, &arguments, rows, revision)
+        sum_or_null(call, &arguments, rows, rules)
     } else {
-        sliding_function(call, &arguments, rows, revision)
+        sliding_function(call, &arguments, rows, rules)
     };
     let function = create_window_expr(
         &function.map_err(from_datafusion)?,

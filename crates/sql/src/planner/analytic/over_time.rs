@@ -13,7 +13,7 @@ use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use highwater_core::error::Result;
 use highwater_plan::expr::{FrameCall, FrameFunction, OverCall};
 use highwater_plan::{
-    Action, Emit, Input, KeptRows, OverTimeStep, Past, Position, Route, SortColumn, StepId, stateless_inputs,
+    Action, Emit, Input, KeptRows, Old, OverTimeStep, Past, Position, Route, SortColumn, StepId, stateless_inputs,
     unbounded_source, upstream,
 };
 use std::sync::Arc;
@@ -36,20 +36,20 @@ impl Planner<'_> {
         if !waits || stream.emit == Emit::Updating || !stream.is_ordered_by_event_time(order) {
             return None;
         }
-        let is_first = self.settings.revision().is_first();
+        let keeps_one_row = self.rules.has(Old::UncorrectedFunctions);
         let past = calls.iter().map(past_of_call).collect::<Option<Vec<_>>>()?;
         let past = past.into_iter().reduce(longer)?;
         let skips_nulls = |call: &WindowFunction| {
             call.fun.name() == "lag" && call.params.null_treatment == Some(NullTreatment::IgnoreNulls)
         };
-        let past = if !is_first && calls.iter().any(skips_nulls) { Past::All } else { past };
+        let past = if !keeps_one_row && calls.iter().any(skips_nulls) { Past::All } else { past };
         if past != Past::All || unbounded_source(&self.steps, stream.base).is_none() || self.settings.unbounded_state {
             return Some(past);
         }
         match stream.longest_retention() {
             Some(Retention::For(keep)) => Some(Past::Ttl(keep)),
             // running totals are state by key, like that of GROUP BY
-            _ if !is_first && KeptRows::of_sliding_frames(compiled).is_some() => Some(past),
+            _ if !keeps_one_row && KeptRows::of_sliding_frames(compiled).is_some() => Some(past),
             _ => self.forgets_after(stream).map(|_| past),
         }
     }
@@ -68,7 +68,7 @@ impl Planner<'_> {
         let input = Input { from: stream.base, route };
         let position = self.needs_positions_by_time().then(Position::field);
         let rows = Arc::new(Schema::new([fields, position.as_slice()].concat()));
-        // the first revision keeps one row for `lag … IGNORE NULLS`, and computes it from that
+        // `Old::UncorrectedFunctions` keeps one row for `lag … IGNORE NULLS`, and computes it from that
         let fits = |call: &FrameCall| {
             call.function != FrameFunction::LagIgnoreNulls || matches!(past, Past::All | Past::Ttl(_))
         };
@@ -103,7 +103,7 @@ impl Planner<'_> {
     pub(super) fn waits_for_first_row(&self, stream: &Stream, order: &[SortColumn]) -> bool {
         let expires = matches!(stream.retention, Some(Retention::For(_)));
         (self.needs_final_results(stream) || (self.dialect == Dialect::Flink && !expires && order.len() == 1))
-            && !self.settings.revision().is_first()
+            && !self.rules.has(Old::UpdatingFirstRows)
             && stream.emit == Emit::Append
             && stream.is_ordered_by_event_time(order)
     }

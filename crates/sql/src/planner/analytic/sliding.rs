@@ -11,7 +11,7 @@ use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::{Accumulator, Expr as Logical, ExprSchemable, Volatility, WindowFunctionDefinition, create_udaf};
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use highwater_plan::Revision;
+use highwater_plan::{Old, Rules};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(super) fn sliding_function(
     call: &WindowFunction,
     arguments: &[Arc<dyn PhysicalExpr>],
     rows: &SchemaRef,
-    revision: Revision,
+    rules: Rules,
 ) -> Result<WindowFunctionDefinition> {
     let WindowFunctionDefinition::AggregateUDF(function) = &call.fun else { return Ok(call.fun.clone()) };
     let drops_duplicates = call.params.distinct && matches!(function.name(), "string_agg" | "array_agg");
@@ -36,8 +36,7 @@ pub(super) fn sliding_function(
     // retraction is inexact for floats (NaN, cancellation), and `bit_xor` returns 0 instead of NULL once all values are retracted
     let picks_a_value = matches!(function.name(), "max" | "min");
     let leaves_traces = function.name() == "bit_xor" || aggregate.field().data_type().is_floating() && !picks_a_value;
-    // earlier revisions give the answers that they gave
-    let is_recomputed = drops_duplicates || leaves_traces && revision >= Revision::Third;
+    let is_recomputed = drops_duplicates || leaves_traces && !rules.has(Old::InexactFrames);
     if !is_recomputed && aggregate.create_sliding_accumulator().is_ok() {
         return Ok(call.fun.clone());
     }
@@ -51,13 +50,13 @@ pub(super) fn sum_or_null(
     call: &WindowFunction,
     arguments: &[Arc<dyn PhysicalExpr>],
     rows: &SchemaRef,
-    revision: Revision,
+    rules: Rules,
 ) -> Result<WindowFunctionDefinition> {
     let WindowFunctionDefinition::AggregateUDF(function) = &call.fun else { return Ok(call.fun.clone()) };
     let sum = AggregateExprBuilder::new(Arc::clone(function), arguments.to_vec());
     let sum = sum.schema(Arc::clone(rows)).alias(function.name()).build()?;
     if sum.field().data_type().is_floating() {
-        return sliding_function(call, arguments, rows, revision);
+        return sliding_function(call, arguments, rows, rules);
     }
     with_accumulator(sum, rows, |sum| {
         let null = ScalarValue::try_from(sum.field().data_type())?;

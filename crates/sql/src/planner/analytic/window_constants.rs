@@ -7,6 +7,7 @@ use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::expr::WindowFunction;
 use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
+use highwater_plan::Old;
 use highwater_plan::expr::from_datafusion;
 
 impl Planner<'_> {
@@ -29,7 +30,7 @@ impl Planner<'_> {
                 .help("compute it in a subquery in FROM, and name its column here"));
         }
         let is_null = count.and_then(Logical::as_literal).is_some_and(ScalarValue::is_null);
-        if is_null && matches!(name, "lag" | "lead") && !self.settings.revision().is_first() {
+        if is_null && matches!(name, "lag" | "lead") && !self.rules.has(Old::UncorrectedFunctions) {
             call.params.args = vec![null_of(&call.params.args[0].get_type(schema).map_err(from_datafusion)?)?];
         }
         Ok(())

@@ -18,7 +18,7 @@ use datafusion_expr::logical_plan::{Join, LogicalPlan};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{
-    Action, Emit, Expiry, Input, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, Revision, StepId, TimeBounds,
+    Action, Emit, Expiry, Input, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, Old, StepId, TimeBounds,
     WindowBounds, upstream,
 };
 use std::collections::BTreeSet;
@@ -88,7 +88,7 @@ impl Planner<'_> {
             && kind == JoinKind::Inner
             && only_appends
             && table.is_some()
-            && self.settings.revision() >= Revision::Third
+            && !self.rules.has(Old::DataFusionKeys)
         {
             let encode =
                 |pair: &[&Logical; 2]| [0, 1].map(|side| row_key(vec![self.as_key(pair[side], plans[side].schema())]));
@@ -137,7 +137,7 @@ impl Planner<'_> {
                 self.share_equal_sides(&mut streams);
                 let joined = match self.time_bounds(join, kind, &streams, &plans) {
                     Some(time_bounds) => {
-                        let searches = self.settings.revision() >= Revision::Third;
+                        let searches = !self.rules.has(Old::IntervalJoinOfCollections);
                         let is_only_bounds = |filter| {
                             interval::is_only_bounds(filter, &streams, &plans)
                                 && interval::between(filter, &streams, &plans).is_some()
@@ -170,7 +170,7 @@ impl Planner<'_> {
             return None;
         }
         // An interval join drops late rows. Where the default dialect can keep all rows, equal times and keys with NULL leave it at that.
-        let takes_all_forms = self.settings.revision() >= Revision::Third
+        let takes_all_forms = !self.rules.has(Old::IntervalJoinOfCollections)
             && (self.dialect == Dialect::Flink || streams.iter().any(|stream| self.lacks_bound(stream)));
         let filter =
             join.filter.as_ref().filter(|_| takes_all_forms || join.null_equality != NullEquality::NullEqualsNull);
@@ -256,7 +256,7 @@ impl Planner<'_> {
         let equal = match (&one.action, &other.action) {
             (Action::Transform(stages), Action::Transform(others)) => {
                 // distinct volatile calls have the same Debug text, but must not be merged
-                (self.settings.revision() < Revision::Third || !stages.iter().any(highwater_plan::is_volatile))
+                (self.rules.has(Old::RepeatedRandomCalls) || !stages.iter().any(highwater_plan::is_volatile))
                     && one.inputs == other.inputs
                     && one.schema == other.schema
                     && format!("{stages:?}") == format!("{others:?}")
@@ -305,7 +305,7 @@ impl Planner<'_> {
 
     /// Adds the join's step. `edges` are its inputs and how it emits, if they are not the usual ones. `role` maps the role of a column,
     /// given its side, to that in the result.
-    pub(super) fn join_step(
+    pub(crate) fn join_step(
         &mut self,
         streams: &[Stream; 2],
         mut join_spec: JoinStep,

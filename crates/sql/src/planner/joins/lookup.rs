@@ -19,7 +19,7 @@ use highwater_connector::{self as connector, Lookup};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, Emit, Input, JoinKind, LookupStep, RetractionMatching, Revision, Route, Stage, Transform, upstream,
+    Action, Emit, Input, JoinKind, LookupStep, Old, RetractionMatching, Route, Stage, Transform, upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -155,7 +155,7 @@ impl Planner<'_> {
         results.columns = columns.iter().map(known).collect::<Result<_>>()?;
 
         let (mut pairs, mut rest) = equal(join);
-        if self.settings.revision() >= Revision::Third {
+        if !self.rules.has(Old::DataFusionKeys) {
             let is_key = |([_, column], _): &&([Logical; 2], Logical)| {
                 let place = results.column_place(without_casts(column), right.schema());
                 outside.lookup.key().iter().any(|key| place == Some(Place::Row(*key)))

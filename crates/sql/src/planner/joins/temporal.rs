@@ -27,7 +27,7 @@ use datafusion_physical_expr::expressions::lit;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, AsOf, Emit, JoinKind, JoinScope, JoinSide, JoinStep, StepId};
+use highwater_plan::{Action, AsOf, Emit, JoinKind, JoinScope, JoinSide, JoinStep, Old, StepId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Planner<'_> {
         let (left, mut rest): (Vec<&Logical>, Vec<&Logical>) =
             split_conjunction(&filter.predicate).into_iter().partition(of_left);
         // a condition that can fail is checked behind the join, which may exclude the rows for which it does
-        let waits = |part: &Logical| !self.settings.revision().is_first() && can_fail(part, join.left.schema());
+        let waits = |part: &Logical| !self.rules.has(Old::UnguardedExpressions) && can_fail(part, join.left.schema());
         rest.extend(left.iter().copied().filter(|part| waits(part)));
         let before =
             conjunction(left.into_iter().map(|part| if waits(part) { lenient(part.clone()) } else { part.clone() }));

@@ -16,7 +16,7 @@ use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, Past, Reduction, Revision, Route, SortColumn};
+use highwater_plan::{Action, Emit, Input, Old, Past, Reduction, Route, SortColumn};
 use sqlparser::tokenizer::Location;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -135,7 +135,7 @@ impl Planner<'_> {
                 }
                 _ => {}
             }
-            if self.settings.revision() >= Revision::Third {
+            if !self.rules.has(Old::UncorrectedClauses) {
                 // DataFusion's accumulators expect each key once
                 let mut seen = HashSet::new();
                 call.params.order_by.retain(|sort| seen.insert(sort.expr.clone().unalias_nested().data));

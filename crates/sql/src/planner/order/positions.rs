@@ -20,8 +20,7 @@ use datafusion_expr::{cast, col};
 use highwater_core::error::Result;
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, Emit, JoinKind, JoinScope, JoinStep, KeyFit, Position, Revision, SortColumn, StepId, is_declared_key,
-    key_fit,
+    Action, Emit, JoinKind, JoinScope, JoinStep, KeyFit, Old, Position, SortColumn, StepId, is_declared_key, key_fit,
 };
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -150,9 +149,9 @@ pub(in crate::planner) enum Ties {
 }
 
 impl Planner<'_> {
-    /// Notes that positions are needed. The first revision has none.
+    /// Notes that positions are needed.
     pub(in crate::planner) fn demand(&mut self, demand: Demand) {
-        if !self.settings.revision().is_first() && !self.demands.is_met(&demand) {
+        if !self.rules.has(Old::NoPositions) && !self.demands.is_met(&demand) {
             self.demands.unmet.insert(demand);
         }
     }
@@ -243,7 +242,7 @@ impl Planner<'_> {
                 ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
             }
             // Flink deduplicates only append-only rows
-            (None, Some(_)) if self.dialect == Dialect::Flink && self.settings.revision() >= Revision::Third => false,
+            (None, Some(_)) if self.dialect == Dialect::Flink && !self.rules.has(Old::PartialArrivalOrder) => false,
             (None, _) => return order.to_vec(),
         };
         self.demand(Demand::Node(node.clone()));
@@ -306,7 +305,7 @@ impl Planner<'_> {
         let side = 1 - self.leading_side(streams, spec);
         let is_unique = key_fit(&self.steps, streams[side].base, &spec.sides[side].keys) == KeyFit::Unique;
         let breaks_ties = spec.kind == JoinKind::Full || (spec.kind.gives_pairs() && !is_unique);
-        if !breaks_ties && self.settings.revision() >= Revision::Third {
+        if !breaks_ties && !self.rules.has(Old::PartialArrivalOrder) {
             let is_news = self.demands.unordered_sides.insert(join.clone(), side).is_none();
             self.demands.has_excess |= is_news && self.window_options.carry != Carry::Nothing;
         }
@@ -320,7 +319,7 @@ impl Planner<'_> {
 
     /// True if a downstream step depends on row order, so that a step which sorts by event time must assign new positions.
     pub(in crate::planner) fn needs_positions_by_time(&self) -> bool {
-        self.window_options.carry != Carry::Nothing && self.settings.revision() >= Revision::Third
+        self.window_options.carry != Carry::Nothing && !self.rules.has(Old::PartialArrivalOrder)
     }
 
     /// Gives the results of windows the time of their window as a position, if their reader needs it.

@@ -11,14 +11,14 @@ use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, ExprSchemable, LogicalPlan, Projection};
 use highwater_core::error::Result;
 use highwater_functions::numeric::floats::{has_floats, normalized};
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use highwater_plan::expr::{Expr, from_datafusion};
 use std::sync::Arc;
 
 impl Planner<'_> {
     /// `value`, over `schema`, in the form in which steps can compare it.
     pub(in crate::planner) fn as_key(&self, value: &Logical, schema: &DFSchema) -> Logical {
-        if self.settings.revision() >= Revision::Third && value.get_type(schema).is_ok_and(|of| has_floats(&of)) {
+        if !self.rules.has(Old::RawFloatKeys) && value.get_type(schema).is_ok_and(|of| has_floats(&of)) {
             return normalized().call(vec![unaliased(value).clone()]);
         }
         value.clone()

@@ -22,7 +22,7 @@ const UNNEST_PLACEHOLDER: &str = "__unnest_placeholder";
 
 impl Planner<'_> {
     /// Turns the pending stages of the stream into a step.
-    pub(in crate::planner) fn materialize(&mut self, stream: &mut Stream) -> Result<()> {
+    pub(crate) fn materialize(&mut self, stream: &mut Stream) -> Result<()> {
         let mut stages = std::mem::take(&mut stream.stages);
         if stages.is_empty() {
             return Ok(());

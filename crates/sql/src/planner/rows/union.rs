@@ -4,7 +4,7 @@ use crate::planner::Planner;
 use crate::planner::stream::{Bound, Role, Stream};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use highwater_core::error::Result;
-use highwater_plan::{Action, Emit, Input, Route};
+use highwater_plan::{Action, Emit, Input, Old, Route};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -44,9 +44,7 @@ impl Planner<'_> {
             roles.push(match same {
                 _ if here.iter().all(|role| *role == Role::Time) => Role::Time,
                 _ if matches!(here[0], Role::Position(_)) => here[0],
-                _ if here.iter().all(|role| *role == Role::Clock) && !self.settings.revision().is_first() => {
-                    Role::Clock
-                }
+                _ if here.iter().all(|role| *role == Role::Clock) && !self.rules.has(Old::NoPositions) => Role::Clock,
                 Some((bound, all)) if let Some(traits) = self.common_traits(&all) => {
                     Role::Window(*ids.entry(all).or_insert_with(|| self.number_windows(traits)), bound)
                 }

@@ -20,14 +20,14 @@ use highwater_functions::volatile::{
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::{
-    Action, Emit, Input, JoinScope, JoinStep, KeyFit, RetractionMatching, Revision, Route, event_time_type, key_fit,
+    Action, Emit, Input, JoinScope, JoinStep, KeyFit, Old, RetractionMatching, Route, event_time_type, key_fit,
 };
 use std::sync::Arc;
 
 impl Planner<'_> {
     /// True if `plan` has random values and several readers, which must all get the same.
     pub(in crate::planner) fn shares_random_values(&self, plan: &LogicalPlan) -> bool {
-        self.settings.revision() >= Revision::Third
+        !self.rules.has(Old::RepeatedRandomCalls)
             && self.uses.get(plan).is_some_and(|uses| *uses > 1)
             && has_random_values(plan)
     }
@@ -116,7 +116,7 @@ impl Planner<'_> {
             JoinScope::InWindows(_) | JoinScope::AsOf(_) | JoinScope::Interval(_) => false,
         };
         if has_clock && join.kind.gives_pairs() && (waits || join.kind.gives_unmatched(1)) {
-            let warning = if self.settings.revision() < Revision::Third {
+            let warning = if self.rules.has(Old::ClockOfLeftRow) {
                 "now() in or downstream of a join is the time at which its left row was read: long ago if that row has waited for its partner, \
                  and NULL if there is no left row. Write the side first whose rows come last, or bound the join by time"
             } else if self.rounds.is_empty() {

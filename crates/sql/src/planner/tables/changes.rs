@@ -10,8 +10,8 @@ use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{
-    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, RetractionMatching, Revision, Route, Step,
-    StepId, WindowBounds, net_changes_for,
+    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Old, RetractionMatching, Route, Step, StepId,
+    WindowBounds, net_changes_for,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Planner<'_> {
         let (table, of_source) = (source.table.clone(), source.value_columns());
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
         let (mut values, times): (Vec<usize>, Vec<usize>) =
-            read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
+            read.into_iter().partition(|row| of_source.contains(row) || self.rules.has(Old::UnmatchedRetractions));
         let renews = !self.window_options.skips_renewals && self.demands.has_renewals_from(&table);
         if !source.positions {
             // matching retractions needs the arrival order within an epoch

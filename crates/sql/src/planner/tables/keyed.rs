@@ -21,7 +21,7 @@ use highwater_connector::{self as connector, Changes, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
-    Action, CollectionInputStep, EarliestStep, Emit, Input, KeyFit, ReduceStep, Reduction, Revision, Route, SortColumn,
+    Action, CollectionInputStep, EarliestStep, Emit, Input, KeyFit, Old, ReduceStep, Reduction, Route, SortColumn,
     Stage, StepId, Transform, has_positions_of_changes, is_fully_recomputed, keeps_order, key_fit, stateless_inputs,
     upstream,
 };
@@ -48,11 +48,11 @@ impl Planner<'_> {
                 // in the default dialect `print` shows all changes, also of conflicting rows, and `blackhole` needs no order
                 Changes::All => {
                     (self.dialect == Dialect::Flink || (sink.single() && stream.emit != Emit::Updating))
-                        && self.settings.revision() >= Revision::Third
+                        && !self.rules.has(Old::PartialArrivalOrder)
                 }
                 Changes::AppendOnly => false,
             };
-        if on_conflict.is_none() && (!is_keyed || self.settings.revision().is_first()) {
+        if on_conflict.is_none() && (!is_keyed || self.rules.has(Old::NoPositions)) {
             return Ok(false);
         }
         if stream.emit == Emit::Updating {
@@ -123,7 +123,7 @@ impl Planner<'_> {
     fn sort_by_arrival(&mut self, stream: &mut Stream, table: &connector::Table) -> bool {
         let demand = Demand::Written(table.name.clone(), Carry::RowsAndWindows);
         // without positions, window functions emit rows with equal times in the order of their values
-        let sorts_peers = self.settings.revision() >= Revision::Third
+        let sorts_peers = !self.rules.has(Old::PartialArrivalOrder)
             && upstream(&self.steps, stream.base, stateless_inputs)
                 .any(|id| matches!(self.steps[id].action, Action::OverTime(_)));
         // positions may hide that the order is kept, so an earlier round has the say

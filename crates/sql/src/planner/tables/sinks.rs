@@ -7,7 +7,7 @@ use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema};
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId, unique_key};
+use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, unique_key};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -83,7 +83,7 @@ impl Planner<'_> {
         }
         self.refuse_shared_files(&sink)?;
         // in Flink the columns of a PRIMARY KEY are NOT NULL, whether or not they say so
-        let keys_are_required = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
+        let keys_are_required = self.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect);
         let is_nullable = |column: usize| {
             table.schema.field(column).is_nullable() && !(keys_are_required && table.primary_key.contains(&column))
         };

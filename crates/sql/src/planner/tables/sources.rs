@@ -24,7 +24,7 @@ use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{nondeterministic_function, over_changelog};
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, BadRecords, Emit, Position, Revision, Settings, SourceStep, TimeAttribute, WhenAllIdle};
+use highwater_plan::{Action, BadRecords, Emit, Old, Position, Settings, SourceStep, TimeAttribute, WhenAllIdle};
 use sqlparser::tokenizer::Location;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Planner<'_> {
             physical.dedup();
             source = self.connectors.source(definition, &physical)?;
         }
-        if gives != Gives::Rows && key.is_empty() && self.settings.revision() >= Revision::Third {
+        if gives != Gives::Rows && key.is_empty() && !self.rules.has(Old::UnmatchedRetractions) {
             needed.extend(inputs_of_times(table, &needed));
         }
         let (mut columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
@@ -107,7 +107,7 @@ impl Planner<'_> {
         };
         let clocks = table.columns.iter().zip(&places).filter(|(column, _)| clock::is_clock_column(column));
         let clocks: Vec<usize> = clocks.filter_map(|(_, place)| *place).collect();
-        if gives != Gives::Rows && key.is_empty() && !clocks.is_empty() && self.settings.revision() < Revision::Third {
+        if gives != Gives::Rows && key.is_empty() && !clocks.is_empty() && self.rules.has(Old::UnmatchedRetractions) {
             self.warnings.push(format!(
                 "table '{}' is a stream of changes without a PRIMARY KEY, and a query reads the clock: a retraction has another time than its \
                  row, and may not remove it. Declare the key",
@@ -200,8 +200,8 @@ impl Planner<'_> {
             // rows of the next epoch carry that epoch's time, so the watermark can advance to it even without rows
             return Ok((Some(Duration::ZERO), WhenAllIdle::FollowWallClock, max_future));
         }
-        let holds =
-            when_all_idle == WhenAllIdle::Highest && (idle_timeout.is_none() || self.settings.revision().is_first());
+        let holds = when_all_idle == WhenAllIdle::Highest
+            && (idle_timeout.is_none() || self.rules.has(Old::PartialFlinkDialect));
         Ok((idle_timeout, if holds { WhenAllIdle::Hold } else { when_all_idle }, max_future))
     }
 

@@ -11,7 +11,7 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::{
-    Action, Emit, Expiry, Input, OverWithinTtlStep, ReduceStep, Revision, Route, Step, StepId, Ttl, upstream,
+    Action, Emit, Expiry, Input, Old, OverWithinTtlStep, ReduceStep, Route, Step, StepId, Ttl, upstream,
 };
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Planner<'_> {
         let form = self.demands.is_met(&demand).then_some(WindowInput::OnWatermark);
         let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?.with_single_ttl();
         if !stream.has_event_time()
-            || self.settings.revision() < Revision::Third
+            || self.rules.has(Old::RowsExpireInWindows)
             || !self.retracts_expired_rows(stream.base)
         {
             return Ok(stream);

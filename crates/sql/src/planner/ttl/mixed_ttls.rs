@@ -16,7 +16,8 @@ use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, Emit, Stage, Step, StepId, Transform, Ttl, event_time_type, stateless_inputs, unbounded_source, upstream,
+    Action, Emit, Old, Stage, Step, StepId, Transform, Ttl, event_time_type, stateless_inputs, unbounded_source,
+    upstream,
 };
 use std::slice;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ impl Planner<'_> {
             // Flink's time to live of one part must not forget the rows of the others
             let is_kept = |retention: &Retention| !matches!(retention, Retention::Forget(_));
             let hinted = streams.iter().find_map(|stream| stream.retention.filter(is_kept));
-            let hinted = hinted.filter(|_| !self.settings.revision().is_first());
+            let hinted = hinted.filter(|_| !self.rules.has(Old::FewerTtls));
             let union = self.union(streams, schema)?;
             return Ok(Stream { retention: union.retention.or(hinted), ..union });
         };

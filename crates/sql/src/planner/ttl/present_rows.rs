@@ -9,7 +9,7 @@ use crate::planner::stream::Stream;
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
 use highwater_plan::{
-    Action, Expiry, Input, JoinScope, Position, RetractionMatching, Revision, Stamps, Step, StepId, Ttl,
+    Action, Expiry, Input, JoinScope, Old, Position, RetractionMatching, Stamps, Step, StepId, Ttl,
     retracts_only_older_rows, stamp_columns, stateless_inputs, unbounded_source, upstream,
 };
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ impl Planner<'_> {
     /// The step from which one with this `ttl` reads `stream`. It matches retractions if the rows have positions of keyless changes.
     pub(in crate::planner) fn matched_within_ttl(&mut self, stream: &Stream, ttl: Ttl) -> StepId {
         let stamps = stamp_columns(&self.steps, stream.base, RetractionMatching::Positions);
-        if self.settings.revision() < Revision::Third
+        if self.rules.has(Old::UnmatchedRetractions)
             || !has_position(&stream.rows, &stamps)
             || stamps.contains(&ttl.time)
         {
@@ -59,12 +59,10 @@ impl Planner<'_> {
 
     /// Defers the matching at each source that has a TTL downstream, or warns that it cannot. All queries must be lowered.
     pub(in crate::planner) fn bound_present_rows(&mut self) {
-        if self.settings.revision() < Revision::Third {
-            return;
-        }
         let before_ttl = steps_before(&self.steps, |step| step.expiry.is_some() || step.retracts_expired_rows());
         let before_forgetting = steps_before(&self.steps, Step::forgets);
         let matching = before_ttl.into_iter().filter(|id| matches_at_source(&self.steps[*id]));
+        let matching = matching.filter(|id| !self.steps[*id].rules.has(Old::UnmatchedRetractions));
         let (deferred, kept): (Vec<StepId>, Vec<StepId>) =
             matching.partition(|id| can_defer(&self.steps, *id, &before_forgetting));
         for id in deferred {

@@ -18,8 +18,8 @@ use highwater_core::time::Micros;
 use highwater_functions::volatile::has_part;
 use highwater_plan::expr::Expr;
 use highwater_plan::{
-    Action, Aggregation, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinKind, JoinScope, JoinStep, Past,
-    PresentEpochs, ReduceStep, Reduction, Revision, Route, Step, StepId, Ttl, stateless_inputs, upstream,
+    Action, Aggregation, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinKind, JoinScope, JoinStep, Old, Past,
+    PresentEpochs, ReduceStep, Reduction, Route, Step, StepId, Ttl, stateless_inputs, upstream,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use std::time::Duration;
 pub(in crate::planner) const EXPIRY_COLUMNS: [&str; 2] = ["expiry time", "unshifted expiry time"];
 
 impl Planner<'_> {
-    /// The setting `state_ttl`. The first revision takes Flink's time to live for it.
+    /// The setting `state_ttl`, or what old rules take for it.
     pub(in crate::planner) fn state_ttl(&self) -> Option<Duration> {
-        self.settings.state_ttl.or(self.settings.forget_after.filter(|_| self.settings.revision().is_first()))
+        self.settings.state_ttl.or(self.settings.forget_after.filter(|_| self.rules.has(Old::FlinkTtlByEventTime)))
     }
 
     /// The time to live of the rows of `stream` by event time, if they have one and a column for it.
@@ -55,9 +55,7 @@ impl Planner<'_> {
 
     /// The retention of append-only results that are made of the rows of `stream`.
     pub(in crate::planner) fn inherited_retention(&self, stream: &Stream) -> Option<Retention> {
-        stream
-            .retention
-            .filter(|retention| matches!(retention, Retention::For(_)) && !self.settings.revision().is_first())
+        stream.retention.filter(|retention| matches!(retention, Retention::For(_)) && !self.rules.has(Old::FewerTtls))
     }
 
     /// The maximum `state_ttl` over the rows of `stream`, for a step that cannot track it per row.
@@ -71,7 +69,7 @@ impl Planner<'_> {
     /// Flink's time to live for state that is made of the rows of `stream`. Like a batch job there, a query that is answered at the end of
     /// its input forgets nothing.
     pub(in crate::planner) fn forgets_after(&self, stream: &Stream) -> Option<Micros> {
-        if self.settings.revision().is_first() || (self.emits_at_end && self.unbounded_table(stream).is_none()) {
+        if self.rules.has(Old::FlinkTtlByEventTime) || (self.emits_at_end && self.unbounded_table(stream).is_none()) {
             return None;
         }
         match (stream.retention.or(self.hinted_ttl.map(Retention::Forget)), Retention::from(self.settings.forget_after))
@@ -85,13 +83,13 @@ impl Planner<'_> {
     pub(in crate::planner) fn renews_joined_rows(&self, stream: &Stream) -> bool {
         self.feeds_join
             && !self.window_options.append_only
-            && self.settings.revision() >= Revision::Third
+            && !self.rules.has(Old::NoRenewals)
             && self.forgets_after(stream).is_some()
     }
 
     /// Records a [`Demand::Renewals`] for each keyless changelog that feeds a step with Flink's TTL upstream of `stream`.
     pub(in crate::planner) fn demand_renewals(&mut self, stream: &Stream, written: &str) {
-        if self.settings.revision() < Revision::Third {
+        if self.rules.has(Old::NoRenewals) {
             return;
         }
         let forgetting = upstream(&self.steps, stream.base, |step| &step.inputs).filter(|id| self.steps[*id].forgets());
@@ -158,7 +156,7 @@ impl Planner<'_> {
 
     /// The retention that `hint` means in the pipeline's dialect.
     pub(in crate::planner) fn retention_by(&self, hint: &StateTtl) -> Retention {
-        let is_flinks = self.dialect == Dialect::Flink && !self.settings.revision().is_first();
+        let is_flinks = self.dialect == Dialect::Flink && !self.rules.has(Old::FlinkTtlByEventTime);
         match hint.retention {
             Retention::For(ttl) if is_flinks => Retention::Forget(ttl),
             other => other,
@@ -214,7 +212,7 @@ impl Planner<'_> {
     /// Lets the rows of each of the windows `id` expire together. One by one they would leave the results of part of a window.
     pub(in crate::planner) fn expire_windows_together(&self, stream: &mut Stream, id: usize) {
         let expires_by_row = stream.expiry_column().is_some_and(|time| stream.roles[time] == Role::Time);
-        if expires_by_row && self.settings.revision() >= Revision::Third {
+        if expires_by_row && !self.rules.has(Old::RowsExpireInWindows) {
             stream.expire_with_window(id);
         }
     }

@@ -15,15 +15,16 @@ use datafusion_expr::{Expr as Logical, lit};
 use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_functions::temporal::zones::{last_instant, to_local};
+use highwater_plan::Old;
 use highwater_plan::expr::{Expr, from_datafusion};
 use std::sync::Arc;
 
 const MILLISECOND: Micros = 1000;
 
 impl Planner<'_> {
-    /// True if the rules of Flink apply that the first plan revision does not have.
+    /// True if windows follow Flink's rules.
     pub(in crate::planner) fn follows_flink(&self) -> bool {
-        self.dialect == Dialect::Flink && !self.settings.revision().is_first()
+        self.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect)
     }
 
     /// True if a step whose keys have the bounds for which `is_key` holds, at least one, works window by window. In Flink a single bound is

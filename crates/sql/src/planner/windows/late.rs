@@ -133,7 +133,7 @@ impl Planner<'_> {
         }
     }
 
-    pub(in crate::planner) fn sources_of(&self, id: StepId) -> Vec<StepId> {
+    pub(crate) fn sources_of(&self, id: StepId) -> Vec<StepId> {
         highwater_plan::sources_of(&self.steps, id)
     }
 

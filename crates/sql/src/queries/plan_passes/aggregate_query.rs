@@ -105,7 +105,7 @@ fn substituted(expr: &Expr, plan: &LogicalPlan, values: &[Expr]) -> Result<Expr>
 }
 
 /// True if `plan` reads columns of a query around it. Those that its own subqueries read do not count.
-pub(super) fn is_correlated(plan: &LogicalPlan) -> bool {
+pub(crate) fn is_correlated(plan: &LogicalPlan) -> bool {
     plan.contains_outer_reference()
         || (!matches!(plan, LogicalPlan::Subquery(_)) && plan.inputs().into_iter().any(is_correlated))
 }

@@ -1,7 +1,7 @@
 //! Aggregates that depend on the arrival order of rows, as Flink's `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` do.
 //!
 //! Where rows have positions, the planner orders the calls by them. The results of a recursion have none, and neither has any
-//! row in the first revision. There event time stands in, or else the epoch of a row.
+//! row with `Old::NoPositions`. There event time stands in, or else the epoch of a row.
 
 use crate::names::from::windows::WindowAssign;
 use crate::names::tables::{TableRead, ViewRead};
@@ -14,8 +14,8 @@ use datafusion_expr::logical_plan::{Aggregate, Distinct, LogicalPlan, Projection
 use datafusion_expr::{Expr, cast, lit};
 use datafusion_functions::expr_fn::concat;
 use datafusion_functions_aggregate::string_agg::string_agg_udaf;
-use highwater_plan::Revision;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::{Old, Rules};
 use std::slice;
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ const POSITIONAL: &[&str] = &["first_value", "last_value"];
 
 /// Adds an `ORDER BY` to the order-sensitive aggregates in `plan` that have none and whose rows have no positions: by event time, or else by
 /// processing time.
-pub(super) fn order_aggregates_by_time(plan: LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
+pub(super) fn order_aggregates_by_time(plan: LogicalPlan, rules: Rules) -> Result<LogicalPlan> {
     let ordered = rewrite_plan(plan, |node| match &node {
-        LogicalPlan::Aggregate(aggregate) if !revision.is_first() && has_positions(&aggregate.input) => {
+        LogicalPlan::Aggregate(aggregate) if !rules.has(Old::NoPositions) && has_positions(&aggregate.input) => {
             Ok(with_json_arrays_as_text(aggregate)?.map_or(Transformed::no(node.clone()), Transformed::yes))
         }
         LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(|call| has_no_order(call, ORDERED)) => {

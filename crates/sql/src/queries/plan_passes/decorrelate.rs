@@ -11,7 +11,7 @@ mod outer_filters;
 mod outer_types;
 mod pull_up;
 mod push_down;
-mod refusals;
+pub(crate) mod refusals;
 mod sort_keys;
 
 use super::deferred_columns::is_deferred;

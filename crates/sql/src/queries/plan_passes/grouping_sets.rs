@@ -11,8 +11,8 @@ use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use datafusion_expr::utils::grouping_set_to_exprlist;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlanBuilder};
 use datafusion_functions_aggregate::count::count_all;
-use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
+use highwater_plan::{Old, Rules};
 use std::sync::Arc;
 
 /// Limit of keys in a CUBE, which has a set for each choice of them.
@@ -28,9 +28,9 @@ enum Totals {
 }
 
 /// Rewrites all grouping sets in `plan`.
-pub(super) fn expand_grouping_sets(plan: LogicalPlan, revision: Revision, emit_final: bool) -> Result<LogicalPlan> {
+pub(super) fn expand_grouping_sets(plan: LogicalPlan, rules: Rules, emit_final: bool) -> Result<LogicalPlan> {
     let totals = match emit_final {
-        _ if revision < Revision::Third => Totals::AmongGroups,
+        _ if rules.has(Old::NoEmptyResults) => Totals::AmongGroups,
         false => Totals::ApartIfAlone,
         true => Totals::Apart,
     };

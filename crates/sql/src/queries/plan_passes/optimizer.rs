@@ -3,6 +3,7 @@
 use super::dependencies::{CorrectDependencies, ReplaceDistinct};
 use super::guards::{GuardedPushDown, GuardedSharing};
 use super::join_keys::{ExtractEqualities, ReorderJoins};
+use crate::legacy::optimizer::with_old_rules;
 use chrono::{DateTime, Utc};
 use datafusion_common::alias::AliasGenerator;
 use datafusion_common::config::ConfigOptions;
@@ -11,11 +12,11 @@ use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{InvariantLevel, LogicalPlan};
 use datafusion_expr::registry::{FunctionRegistry, MemoryFunctionRegistry};
 use datafusion_optimizer::{Analyzer, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
-use highwater_plan::Revision;
+use highwater_plan::Rules;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
-type Rules = Vec<Arc<dyn OptimizerRule + Send + Sync>>;
+type RuleList = Vec<Arc<dyn OptimizerRule + Send + Sync>>;
 
 /// Runs DataFusion's analyser, which adds the casts that operators and functions need. The optimiser checks subqueries later, when
 /// they have the forms that it knows.
@@ -29,7 +30,7 @@ pub(crate) fn coerce_types(plan: LogicalPlan, options: &ConfigOptions) -> Result
 
 /// Runs [`rules`] until the plan stops changing. `is_volatile` says that `plan` calls a volatile function.
 pub(super) fn apply_rules(plan: LogicalPlan, is_volatile: bool, settings: &OptimizerSettings) -> Result<LogicalPlan> {
-    let mut rules = rules(settings.revision);
+    let mut rules = with_old_rules(rules(), settings.rules);
     // Two rules move the reads of a ROW's fields down. They copy its expression for each, and can lose a field in nested joins.
     if !is_volatile {
         let optimized = run_rules(rules.clone(), plan.clone(), settings);
@@ -55,7 +56,7 @@ pub(super) fn has_lost_column(optimized: &Result<LogicalPlan>) -> bool {
     }
 }
 
-fn run_rules(rules: Rules, plan: LogicalPlan, settings: &OptimizerSettings) -> Result<LogicalPlan> {
+fn run_rules(rules: RuleList, plan: LogicalPlan, settings: &OptimizerSettings) -> Result<LogicalPlan> {
     let run = |rules, plan| Optimizer::with_rules(rules).optimize(plan, settings, |_, _| {});
     match run(rules.clone(), plan.clone()) {
         // A rule may have put a constant of a view into a cast that a condition guards, and the cast of a constant fails at once. So only
@@ -74,17 +75,17 @@ pub(super) struct OptimizerSettings {
     inner: OptimizerContext,
     /// Functions that its rules look up: DISTINCT ON becomes an aggregate with `first_value`.
     functions: MemoryFunctionRegistry,
-    revision: Revision,
+    rules: Rules,
 }
 
 impl OptimizerSettings {
-    pub(super) fn new(options: &ConfigOptions, revision: Revision) -> Self {
+    pub(super) fn new(options: &ConfigOptions, rules: Rules) -> Self {
         let mut functions = MemoryFunctionRegistry::new();
         functions
             .register_udaf(datafusion_functions_aggregate::first_last::first_value_udaf())
             .expect("a registry takes every function");
         let inner = OptimizerContext::new_with_config_options(Arc::new(options.clone()));
-        OptimizerSettings { inner: inner.without_query_execution_start_time(), functions, revision }
+        OptimizerSettings { inner: inner.without_query_execution_start_time(), functions, rules }
     }
 }
 
@@ -107,52 +108,30 @@ impl OptimizerConfig for OptimizerSettings {
 }
 
 /// The optimiser's rules that are valid for streams: none that pushes limits down, none that nests aggregates.
-fn rules(revision: Revision) -> Rules {
+fn rules() -> RuleList {
     use datafusion_optimizer as o;
-    let mut rules: Rules = vec![
+    vec![
         Arc::new(o::rewrite_set_comparison::RewriteSetComparison::new()),
         Arc::new(o::optimize_unions::OptimizeUnions::new()),
         Arc::new(o::simplify_expressions::SimplifyExpressions::new()),
-        if revision < Revision::Third {
-            Arc::new(o::replace_distinct_aggregate::ReplaceDistinctWithAggregate::new())
-        } else {
-            Arc::new(ReplaceDistinct)
-        },
+        Arc::new(ReplaceDistinct),
         Arc::new(CorrectDependencies),
         Arc::new(o::eliminate_join::EliminateJoin::new()),
         Arc::new(o::decorrelate_predicate_subquery::DecorrelatePredicateSubquery::new()),
         Arc::new(o::scalar_subquery_to_join::ScalarSubqueryToJoin::new()),
         Arc::new(o::decorrelate_lateral_join::DecorrelateLateralJoin::new()),
-        if revision < Revision::Third {
-            Arc::new(o::extract_equijoin_predicate::ExtractEquijoinPredicate::new())
-        } else {
-            Arc::new(ExtractEqualities)
-        },
+        Arc::new(ExtractEqualities),
         Arc::new(o::eliminate_duplicated_expr::EliminateDuplicatedExpr::new()),
         Arc::new(o::eliminate_filter::EliminateFilter::new()),
-        if revision < Revision::Third {
-            Arc::new(o::eliminate_cross_join::EliminateCrossJoin::new())
-        } else {
-            Arc::new(ReorderJoins)
-        },
+        Arc::new(ReorderJoins),
         Arc::new(o::propagate_empty_relation::PropagateEmptyRelation::new()),
         Arc::new(o::eliminate_outer_join::EliminateOuterJoin::new()),
-        if revision.is_first() {
-            Arc::new(o::push_down_filter::PushDownFilter::new())
-        } else {
-            Arc::new(GuardedPushDown)
-        },
+        Arc::new(GuardedPushDown),
         Arc::new(o::eliminate_group_by_constant::EliminateGroupByConstant::new()),
-        if revision.is_first() {
-            Arc::new(o::common_subexpr_eliminate::CommonSubexprEliminate::new())
-        } else {
-            Arc::new(GuardedSharing)
-        },
+        Arc::new(GuardedSharing),
         Arc::new(o::extract_leaf_expressions::ExtractLeafExpressions::new()),
         Arc::new(o::extract_leaf_expressions::PushDownLeafProjections::new()),
         Arc::new(CorrectDependencies),
         Arc::new(o::optimize_projections::OptimizeProjections::new()),
-    ];
-    rules.retain(|rule| revision >= Revision::Third || rule.name() != CorrectDependencies.name());
-    rules
+    ]
 }

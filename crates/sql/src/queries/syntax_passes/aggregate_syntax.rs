@@ -1,14 +1,14 @@
 //! Aggregates that are another way to write others: `arg_min`, `arg_max`, `grouping_id`, `percentile_cont`, and the standard's `mode() WITHIN GROUP (ORDER BY x)`.
 
 use crate::text::calls::unnamed;
-use highwater_plan::Revision;
+use highwater_plan::{Old, Rules};
 use sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
     ObjectName, OrderByExpr, OrderByOptions, Spanned, Value,
 };
 
 /// Rewrites `function` if it is one of these. `name` is its name in lower case.
-pub(super) fn rewrite(name: &str, function: &mut Function, revision: Revision) {
+pub(super) fn rewrite(name: &str, function: &mut Function, rules: Rules) {
     let (FunctionArguments::List(list), None) = (&mut function.args, &function.over) else { return };
     match (name, list.args.as_slice(), function.within_group.as_slice()) {
         ("arg_min" | "min_by" | "arg_max" | "max_by", [value, order], []) if list.clauses.is_empty() => {
@@ -31,7 +31,7 @@ pub(super) fn rewrite(name: &str, function: &mut Function, revision: Revision) {
             function.name = ObjectName::from(vec![Ident::with_span(function.name.span(), "grouping")])
         }
         // DataFusion interpolates with six digits
-        ("percentile_cont", [share], [order]) if !revision.is_first() => {
+        ("percentile_cont", [share], [order]) if !rules.has(Old::UncorrectedFunctions) => {
             let Some(mut share) = unnamed(share).cloned() else { return };
             if order.options.asc == Some(false) {
                 let one = Box::new(Expr::value(Value::Number("1".into(), false)));

@@ -11,7 +11,7 @@ use crate::text::settings::Dialect;
 use crate::text::types::{arrow_type, length_of};
 use crate::text::walk::{walk, walk_mut};
 use highwater_functions::reader;
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Fetch,
     Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, LimitClause, Query, SetExpr, Spanned,
@@ -67,8 +67,9 @@ impl VisitorMut for Syntax<'_> {
 impl Syntax<'_> {
     /// Rewrites `expr`, whose parts are rewritten already. `span` is its place.
     fn rewritten(&self, expr: Expr, span: Span) -> Expr {
-        let corrects = !self.catalog.revision.is_first();
-        let keeps_fractions = self.catalog.revision >= Revision::Third && self.catalog.dialect() == Dialect::Highwater;
+        let corrects = !self.catalog.rules.has(Old::UncorrectedFunctions);
+        let keeps_fractions =
+            !self.catalog.rules.has(Old::UncorrectedClauses) && self.catalog.dialect() == Dialect::Highwater;
         match expr {
             // DataFusion's ANY over a list ignores its NULLs
             Expr::AnyOp { ref right, .. } if corrects && !matches!(**right, Expr::Subquery(_)) => {
@@ -186,7 +187,7 @@ impl Syntax<'_> {
                 None => {
                     let name = function.name.to_string().to_lowercase();
                     if !self.catalog.is_user_defined(&name) {
-                        aggregate_syntax::rewrite(&name, &mut function, self.catalog.revision);
+                        aggregate_syntax::rewrite(&name, &mut function, self.catalog.rules);
                     }
                     Expr::Function(function)
                 }

@@ -8,7 +8,7 @@ use crate::text::calls;
 use crate::text::place::Text;
 use crate::text::walk::walk;
 use highwater_core::error::Error;
-use highwater_plan::Revision;
+use highwater_plan::Old;
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join,
     JoinConstraint, JoinOperator, Query, Select, SelectFlavor, SelectItem, SetExpr, SetOperator, SetQuantifier,
@@ -105,7 +105,7 @@ impl Visitor for SupportCheck<'_> {
         if let Some(view) = select.lateral_views.first() {
             return unsupported(view, "LATERAL VIEW is", "write SELECT unnest(list) AS element FROM …");
         }
-        if let Some(key) = ordinals::unresolved_ordinal(select).filter(|_| self.catalog.revision >= Revision::Third) {
+        if let Some(key) = ordinals::unresolved_ordinal(select).filter(|_| !self.catalog.rules.has(Old::LooseBinding)) {
             let error = Error::invalid(format!("position {key} is not among the listed columns of this SELECT"));
             return ControlFlow::Break((
                 error.help("write the column's name in place of the number; a position cannot point at or past a *"),

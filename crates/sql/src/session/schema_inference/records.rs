@@ -16,7 +16,7 @@ pub fn json_columns(records: &[Vec<u8>]) -> Option<(Vec<(String, String)>, &'sta
 }
 
 /// The columns of `inferred`. `write` writes the names of nested fields.
-pub(super) fn columns(inferred: &Inferred, write: fn(&str) -> String) -> Columns {
+pub(crate) fn columns(inferred: &Inferred, write: fn(&str) -> String) -> Columns {
     inferred.columns.iter().map(|(name, kind)| (name.clone(), sql_type(kind, write))).collect()
 }
 

@@ -1,28 +1,25 @@
 //! The columns of schemas in Avro and Arrow.
 
 use crate::text::written::{loose_name, written_name};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, TimeUnit};
-use highwater_connector::Sample;
+use arrow::datatypes::{DataType, FieldRef, Fields, IntervalUnit, Schema, TimeUnit};
 use highwater_core::error::Result;
 use highwater_format::avro_inference::columns_of;
 use highwater_format::column_mapping::warn_not_inferred;
 use highwater_format::inference::is_avro_change;
-use highwater_plan::Revision;
 use highwater_plan::type_name;
-use serde_json::Value;
 
 /// The columns of `schema`, a record schema in Avro's JSON.
 pub fn avro_columns(schema: &str) -> Result<Vec<(String, String)>> {
-    record_columns(schema, Revision::default(), written_name)
+    record_columns(schema, is_avro_change(schema), written_name)
 }
 
 /// As [`avro_columns`]. `write` writes the names of nested fields.
-pub(super) fn record_columns(
+pub(crate) fn record_columns(
     schema: &str,
-    revision: Revision,
+    is_change: bool,
     write: fn(&str) -> String,
 ) -> Result<Vec<(String, String)>> {
-    let fields = columns_of(schema, !revision.is_first() && is_avro_change(schema))?;
+    let fields = columns_of(schema, is_change)?;
     Ok(arrow_columns(&Schema::new(changed(&fields).unwrap_or(&fields).clone()), write))
 }
 
@@ -36,7 +33,7 @@ fn changed(fields: &Fields) -> Option<&Fields> {
 }
 
 /// The columns of `schema`. Those whose type no column can have are left out, with a warning.
-pub(super) fn arrow_columns(schema: &Schema, write: fn(&str) -> String) -> Vec<(String, String)> {
+pub(crate) fn arrow_columns(schema: &Schema, write: fn(&str) -> String) -> Vec<(String, String)> {
     let column = |field: &FieldRef| {
         let Some(data_type) = arrow_type(field.data_type(), write) else {
             warn_not_inferred(field.name(), &type_name(field.data_type()));
@@ -46,43 +43,6 @@ pub(super) fn arrow_columns(schema: &Schema, write: fn(&str) -> String) -> Vec<(
         Some((field.name().clone(), format!("{data_type}{kept}")))
     };
     schema.fields().iter().filter_map(column).collect()
-}
-
-/// The names of the columns in `sample` that plan revision 1 does not infer. The state of its pipelines lacks them.
-pub(super) fn left_out_by_first_revision(sample: &Sample) -> Vec<String> {
-    fn has_wide_decimal(field: &Field) -> bool {
-        match field.data_type() {
-            DataType::List(inner) | DataType::Map(inner, _) => has_wide_decimal(inner),
-            DataType::Struct(fields) => fields.iter().any(|field| has_wide_decimal(field)),
-            other => matches!(other, DataType::Decimal256(..)),
-        }
-    }
-    fn has_union_or_full_name(kind: &Value) -> bool {
-        let fields = kind["fields"].as_array().into_iter().flatten();
-        match kind {
-            Value::String(name) => name == "null" || name.contains('.'),
-            Value::Array(branches) => {
-                let others: Vec<&Value> = branches.iter().filter(|branch| *branch != "null").collect();
-                others.len() != 1 || has_union_or_full_name(others[0])
-            }
-            Value::Object(_) => {
-                fields.chain(["type", "items", "values"].map(|key| &kind[key])).any(has_union_or_full_name)
-            }
-            _ => false,
-        }
-    }
-    match sample {
-        Sample::Columns(schema) => {
-            schema.fields().iter().filter(|field| has_wide_decimal(field)).map(|field| field.name().clone()).collect()
-        }
-        Sample::Avro(text) => {
-            let schema: Value = serde_json::from_str(text).unwrap_or_default();
-            let fields =
-                schema["fields"].as_array().into_iter().flatten().filter(|field| has_union_or_full_name(field));
-            fields.filter_map(|field| field["name"].as_str().map(str::to_owned)).collect()
-        }
-        _ => Vec::new(),
-    }
 }
 
 /// The type of a column, as SQL must write it.
@@ -148,7 +108,6 @@ mod tests {
         let expected = "id BIGINT, note STRING, at TIMESTAMP(3), total DECIMAL(10, 2), from ROW<city STRING>, \
             to ROW<city STRING>, either STRING";
         assert_eq!(columns.join(", "), expected);
-        assert_eq!(left_out_by_first_revision(&Sample::Avro(schema.into())), ["either"]);
         assert!(avro_columns("\"string\"").is_err());
     }
 }

@@ -5,6 +5,7 @@
 //! expression reads it or the query ends. The start and the end of [local](WindowAssign::local) windows need no conversion.
 
 use super::is_instant;
+use crate::legacy::windows::align_to_zone;
 use crate::names::errors::to_datafusion;
 use crate::names::from::custom::CustomCall;
 use crate::names::from::keyed::KeyedCall;
@@ -13,20 +14,13 @@ use crate::names::from::windows::{WindowAssign, WindowKind};
 use crate::names::tables::ViewRead;
 use crate::names::values::by_type::map_columns;
 use arrow::array::timezone::Tz;
-use chrono::{NaiveDate, Offset, TimeZone};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{Extension, LogicalPlan, Union};
 use highwater_core::error::Error;
 use highwater_functions::temporal::zones::to_local;
-use highwater_plan::{WindowShape, Windows};
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-
-/// The years whose offsets from UTC align the windows of the first plan revision.
-const YEARS: RangeInclusive<i32> = 2025..=2035;
 
 /// The bounds in UTC that the expressions of `node` can read.
 pub(super) fn of_inputs(node: &LogicalPlan) -> Vec<Column> {
@@ -70,7 +64,7 @@ pub(super) fn localize_node(node: LogicalPlan, zone: Tz) -> Result<LogicalPlan> 
             && let WindowKind::Fixed(windows) = assign.windows =>
         {
             let mut assign = assign.clone();
-            assign.windows = WindowKind::Fixed(aligned(windows, zone)?);
+            assign.windows = WindowKind::Fixed(align_to_zone(windows, zone)?);
             Ok(LogicalPlan::Extension(Extension { node: Arc::new(assign) }))
         }
         // the expressions of these nodes cannot be rewritten
@@ -88,20 +82,6 @@ pub(super) fn localize_node(node: LogicalPlan, zone: Tz) -> Result<LogicalPlan> 
             Err(to_datafusion(Error::invalid(reason).help(help)))
         }
         _ => Ok(node),
-    }
-}
-
-/// The windows of the first plan revision, whose bounds are in UTC: `windows` shifted by the offset of `zone`.
-fn aligned(windows: Windows, zone: Tz) -> Result<Windows> {
-    let period = if windows.shape == WindowShape::Cumulate { windows.size } else { windows.slide };
-    let months = YEARS.flat_map(|year| (1..=12).filter_map(move |month| NaiveDate::from_ymd_opt(year, month, 1)));
-    let ahead = months.map(|day| i64::from(zone.offset_from_utc_date(&day).fix().local_minus_utc()) * 1_000_000);
-    let offsets: BTreeSet<i64> = ahead.map(|ahead| (windows.offset - ahead).rem_euclid(period)).collect();
-    match offsets.first() {
-        Some(&offset) if offsets.len() == 1 => Ok(Windows { offset, ..windows }),
-        _ => Err(to_datafusion(Error::invalid(format!(
-            "these windows would change their length when the clocks of {zone} change"
-        )))),
     }
 }
 

@@ -3,30 +3,19 @@
 use super::outer_columns::{for_each_part, is_lateral, outer_columns};
 use crate::names::errors::to_datafusion;
 use crate::names::values::simplifier::map_expressions;
-use crate::queries::plan_passes::aggregate_query::is_correlated;
 use crate::queries::plan_passes::optimizer::has_lost_column;
 use crate::queries::plan_passes::subquery_exprs::subquery_of;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_common::{Column, DataFusionError, NullEquality, Result};
+use datafusion_common::{Column, DataFusionError, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::Error;
-use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
 
-/// Refuses such subqueries in `plan`. Earlier revisions keep the answers that they gave.
-pub(crate) fn refuse_unsupported(plan: &LogicalPlan, revision: Revision) -> Result<()> {
-    if revision >= Revision::Third {
-        refuse_captured_columns(plan, &[])?;
-    }
-    let check = |node: &LogicalPlan| match node {
-        _ if revision >= Revision::Third => for_each_part(node, &mut refuse_expression),
-        // the optimiser may panic at it
-        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull && is_correlated(&join.right) => {
-            Err(unsupported("on the right of EXCEPT or INTERSECT"))
-        }
-        _ => Ok(()),
-    };
+/// Refuses such subqueries in `plan`.
+pub(crate) fn refuse_unsupported(plan: &LogicalPlan) -> Result<()> {
+    refuse_captured_columns(plan, &[])?;
+    let check = |node: &LogicalPlan| for_each_part(node, &mut refuse_expression);
     plan.apply_with_subqueries(|node| check(node).map(|()| TreeNodeRecursion::Continue)).map(drop)
 }
 
@@ -93,7 +82,7 @@ pub(crate) fn refuse_lost_columns(optimized: Result<LogicalPlan>) -> Result<Logi
 }
 
 /// The error for a subquery that reads the outer query's columns at `place`.
-pub(super) fn unsupported(place: &str) -> DataFusionError {
+pub(crate) fn unsupported(place: &str) -> DataFusionError {
     refusal(
         format!("this correlated subquery is not supported: it reads the outer query's columns {place}"),
         "use those columns only in the subquery's outermost WHERE, or write it as a JOIN",

@@ -1,0 +1,3 @@
+//! Everything that exists only for the stores of earlier releases.
+
+pub(crate) mod rules;

@@ -1,0 +1,114 @@
+//! The columns that plan revision 1 infers from JSON and CSV. The state of its pipelines has their types.
+
+use crate::session::schema_inference::records;
+use crate::session::schema_inference::schemas::{arrow_columns, record_columns};
+use crate::text::written::loose_name;
+use arrow::csv::reader::Format as ArrowFormat;
+use arrow::datatypes::{DataType, Field};
+use highwater_connector::Sample;
+use highwater_core::error::{Error, Result};
+use highwater_format::inference::{Inferred, Kind, changed_row};
+use highwater_format::{BYTE_ORDER_MARK, Format};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// The names and SQL types of the columns in `sample`. None if its records have no field names.
+pub(crate) fn columns(sample: Sample) -> Result<Option<Vec<(String, String)>>> {
+    let sample = flatten(sample)?;
+    let mut columns = match &sample {
+        Sample::Records(lines) => records::columns(&infer(lines)?, loose_name),
+        Sample::Columns(schema) => arrow_columns(schema, loose_name),
+        Sample::Avro(schema) => record_columns(schema, false, loose_name)?,
+        Sample::Files(..) | Sample::Table(_) | Sample::Nameless => return Ok(None),
+    };
+    let left_out = left_out(&sample);
+    columns.retain(|(name, _)| !left_out.contains(name));
+    Ok(Some(columns))
+}
+
+/// `sample` as revision 1 saw it: the lines of all files as one text, of which Arrow infers the columns of CSV.
+fn flatten(sample: Sample) -> Result<Sample> {
+    let Sample::Files(files, format) = sample else { return Ok(sample) };
+    let text: Vec<u8> = files.into_iter().flat_map(|file| file.text).collect();
+    let Format::Csv(settings) = *format else {
+        return Ok(Sample::Records(text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()));
+    };
+    let mut csv = ArrowFormat::default().with_header(true).with_delimiter(settings.delimiter).with_truncated_rows(true);
+    csv = settings.quote.into_iter().fold(csv, ArrowFormat::with_quote);
+    csv = settings.escape.into_iter().fold(csv, ArrowFormat::with_escape);
+    csv = settings.comments.then_some(b'#').into_iter().fold(csv, ArrowFormat::with_comment);
+    let found = csv.infer_schema(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text), None);
+    let (schema, _) = found.map_err(|error| Error::data(format!("its first lines are no CSV: {error}")))?;
+    Ok(Sample::Columns(Arc::new(schema)))
+}
+
+/// The columns of the `records` that are strict JSON; of their rows if all are changes, whatever the table's format.
+fn infer(records: &[Vec<u8>]) -> Result<Inferred> {
+    let is_object =
+        |record: &&Vec<u8>| serde_json::from_slice(record).is_ok_and(|value: serde_json::Value| value.is_object());
+    let objects: Vec<&[u8]> = records.iter().filter(is_object).map(Vec::as_slice).collect();
+    let rows: Option<Vec<&[u8]>> = objects.iter().map(|object| changed_row(object).map(str::as_bytes)).collect();
+    let mut columns = Inferred::from_records(&rows.unwrap_or(objects), &Format::named("json")?)?.columns;
+    columns.iter_mut().for_each(|(_, kind)| narrow(kind));
+    Ok(Inferred { columns, warnings: Vec::new() })
+}
+
+fn narrow(kind: &mut Kind) {
+    match kind {
+        Kind::WideInteger | Kind::HugeInteger => *kind = Kind::Double,
+        Kind::Timestamp(precision) => *precision = 3,
+        Kind::List(element) => narrow(element),
+        Kind::Row(fields) => fields.iter_mut().for_each(|(_, kind)| narrow(kind)),
+        _ => {}
+    }
+}
+
+/// The names of the columns in `sample` that plan revision 1 does not infer. The state of its pipelines lacks them.
+fn left_out(sample: &Sample) -> Vec<String> {
+    fn has_wide_decimal(field: &Field) -> bool {
+        match field.data_type() {
+            DataType::List(inner) | DataType::Map(inner, _) => has_wide_decimal(inner),
+            DataType::Struct(fields) => fields.iter().any(|field| has_wide_decimal(field)),
+            other => matches!(other, DataType::Decimal256(..)),
+        }
+    }
+    fn has_union_or_full_name(kind: &Value) -> bool {
+        let fields = kind["fields"].as_array().into_iter().flatten();
+        match kind {
+            Value::String(name) => name == "null" || name.contains('.'),
+            Value::Array(branches) => {
+                let others: Vec<&Value> = branches.iter().filter(|branch| *branch != "null").collect();
+                others.len() != 1 || has_union_or_full_name(others[0])
+            }
+            Value::Object(_) => {
+                fields.chain(["type", "items", "values"].map(|key| &kind[key])).any(has_union_or_full_name)
+            }
+            _ => false,
+        }
+    }
+    match sample {
+        Sample::Columns(schema) => {
+            schema.fields().iter().filter(|field| has_wide_decimal(field)).map(|field| field.name().clone()).collect()
+        }
+        Sample::Avro(text) => {
+            let schema: Value = serde_json::from_str(text).unwrap_or_default();
+            let fields =
+                schema["fields"].as_array().into_iter().flatten().filter(|field| has_union_or_full_name(field));
+            fields.filter_map(|field| field["name"].as_str().map(str::to_owned)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn avro_unions_are_left_out() {
+        let schema = r#"{"type": "record", "name": "order", "fields": [
+            {"name": "note", "type": ["null", "string"]}, {"name": "either", "type": ["int", "string"]}
+        ]}"#;
+        assert_eq!(columns(Sample::Avro(schema.into())).unwrap().unwrap(), [("note".into(), "STRING".into())]);
+    }
+}
