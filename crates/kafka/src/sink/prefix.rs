@@ -50,7 +50,8 @@ fn fence(sink: &KafkaSink, id: &str, context: &Context) -> Result<()> {
             "kafka: this user may not fence a former transactional id; if it has an open transaction, readers wait until that times out"
         ),
         Err(error) if error.kind() == ErrorKind::Fenced => {
-            return Err(Error::unavailable(format!("an earlier run still claims the transactional id \"{id}\"")));
+            return Err(Error::unavailable(format!("an earlier run still claims the transactional id \"{id}\""))
+                .help("stop the run that uses the former 'sink.id-prefix'"));
         }
         Err(error) => return Err(error),
     }

@@ -179,7 +179,8 @@ impl Drop for Monitor {
 const ADVICE: &str = "raise 'memory_limit' (without it, the container's limit) or use more machines; if a step holds most, lower \
                       'state_memory' so that more state goes to disk, or bound the state with windows or 'state_ttl'";
 
-fn subprocess_bytes(purpose: Purpose) -> Option<u64> {
+/// The anonymous memory of the subprocess that `purpose` names, if it names one.
+pub fn subprocess_bytes(purpose: Purpose) -> Option<u64> {
     if let Purpose::Subprocess(id) = purpose { Some(usage::anonymous_memory_of(id)) } else { None }
 }
 

@@ -14,8 +14,8 @@ use axum::http::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use futures_util::future::join_all;
-use highwater_core::memory::{self, Purpose};
-use highwater_runtime::process::memory::container_limit;
+use highwater_core::memory;
+use highwater_runtime::process::memory::{container_limit, subprocess_bytes};
 use highwater_runtime::process::usage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -78,10 +78,7 @@ pub fn set_first_share(limit: Option<u64>, processes: usize) {
 /// The routes of the admin socket of a process whose pipeline has the `memory_limit` `limit`.
 pub fn routes(limit: Option<u64>) -> Router {
     let report = move || async move {
-        let subprocesses = memory::accounts().into_iter().map(|(purpose, ..)| match purpose {
-            Purpose::Subprocess(id) => usage::anonymous_memory_of(id),
-            _ => 0,
-        });
+        let subprocesses = memory::accounts().into_iter().filter_map(|(purpose, ..)| subprocess_bytes(purpose));
         Json(Report { used: usage::anonymous_memory() + subprocesses.sum::<u64>(), limit, share: memory::share() })
     };
     let set = |request: JsonRequest<Share>| async move { memory::set_share(request.body.bytes) };
