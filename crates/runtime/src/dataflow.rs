@@ -4,6 +4,7 @@ mod backfill;
 pub(crate) mod coalesce;
 pub mod exchange;
 pub(crate) mod join_filter;
+mod key_logs;
 pub(crate) mod local;
 pub mod operators;
 pub(crate) mod routes;
@@ -56,7 +57,7 @@ use highwater_operator::aggregate::session::PreSessions;
 use highwater_operator::ordered::top::local::LocalTop;
 use highwater_operator::transform::{AddWeights, Transforms};
 use highwater_plan::operator::MultiInputOperator;
-use highwater_plan::{Action, Aggregation, Emit, Grouping, LookupStep, Plan, Route, SinkStep, SourceStep, StepId};
+use highwater_plan::{Action, Aggregation, Emit, Grouping, LookupStep, Old, Plan, Route, SinkStep, SourceStep, StepId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -123,7 +124,7 @@ struct Dataflow<'scope, 'a> {
     held_epochs: BTreeMap<StepId, HeldEpochs<'scope>>,
     /// For each source: its own dead letters, and those of the steps behind it.
     dead_letters: BTreeMap<StepId, Vec<Rows<'scope>>>,
-    /// The inputs of the steps that leave out failing or refused rows, without these rows.
+    /// The inputs of the steps that leave out failing or refused rows, without these rows, and those that a key log reads, too.
     screened: BTreeMap<StepId, Rows<'scope>>,
     collections: Collections<'scope>,
     step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
@@ -238,6 +239,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 None
             }
             Action::Sink(definition) => {
+                self.add_key_log(id);
                 self.sink(id, definition)?;
                 None
             }
@@ -267,8 +269,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             false => self.output_for(id, n),
         };
         let rows = self.without_incomplete_rows(id, from, rows);
-        let rows = self.with_deferral(id, from, self.with_incomplete_deleted(id, from, rows));
-        self.with_corrections(id, self.with_unknown_deletions(id, rows))
+        let rows = self.with_corrections(id, self.with_unknown_deletions(id, rows));
+        self.with_deferral(id, rows)
     }
 
     /// The rows of the only input of step `id`, ready to take its route.
@@ -409,8 +411,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let step = &self.plan.steps[id];
         let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
         let timed: Vec<u32> = self.plan.event_time_sources(id).iter().map(|&source| source as u32).collect();
-        // in the first revision the end of the input expires no rows
-        let stays_finite = step.retracts_expired_rows() && !self.plan.settings.revision().is_first();
+        let stays_finite = step.retracts_expired_rows() && !step.rules.has(Old::FewerTtls);
         Watermarks::new(&followed, self.scope.peers(), step.lateness).timed_by(&timed).staying_finite(stays_finite)
     }
 

@@ -31,7 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Names of the tables in a delta.
-const DELETED: &str = "gone";
+#[doc(hidden)]
+pub const DELETED: &str = "gone";
 #[doc(hidden)]
 pub const ROWS: &str = "rows";
 #[doc(hidden)]
@@ -454,6 +455,7 @@ impl Operator for Upsert {
                 self.remove(keys.into_iter())?;
                 continue;
             }
+            // earlier releases left each delta with the columns that were read at its time
             let rows = self.with_positions(table)?.into_named_rows(ROWS, &self.schema)?;
             let keys = self.keys_of(&rows)?;
             let numbers: Vec<u32> = keys.iter().map(|key| self.number(key.data().into())).collect();

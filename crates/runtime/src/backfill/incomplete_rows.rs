@@ -1,17 +1,21 @@
 //! Keeps rows from a new query while they lack its columns.
 //!
-//! The state of a table has NULL in the columns that no query has read before, and may lack positions. A new snapshot, or the table
-//! read again, then completes these rows. A query that saw them in between could fail on a NULL which the table never had.
+//! The state of a table has placeholders in the columns that no query has read before: NULL, or a blank value if they are NOT NULL. It may
+//! also lack positions. A new snapshot, or the table read again, then completes these rows. A query that saw them in between could fail on
+//! a value which the table never had.
 
 use crate::source::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::{RowOutput, Rows, Site, send};
+use arrow::array::make_comparator;
+use arrow::compute::SortOptions;
 use highwater_core::batch::changes::{consolidated, with_unit_weights};
-use highwater_core::batch::{BATCH_ROWS, Batch, take_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, blank_column, from_arrow, take_rows};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::Position;
 use highwater_plan::operator::Output;
+use std::collections::BTreeMap;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
@@ -78,11 +82,18 @@ fn sort_out(changes: Batch, columns: &[usize], held: Option<&mut Vec<Batch>>, ou
 }
 
 /// Splits `changes` into the rows that lack all of `columns`, and the others.
-pub(super) fn split_incomplete(changes: &Batch, columns: &[usize]) -> Result<(Batch, Batch)> {
+fn split_incomplete(changes: &Batch, columns: &[usize]) -> Result<(Batch, Batch)> {
     let position = changes.schema().index_of(Position::field().name()).ok();
-    let lacks = |column: usize, row: usize| match position == Some(column) {
-        true => Position::at(changes.column(column), row) == Position::UNKNOWN,
-        false => changes.column(column).is_null(row),
+    let mut blanks = BTreeMap::new();
+    for &column in columns.iter().filter(|column| !changes.schema_ref().field(**column).is_nullable()) {
+        let values = changes.column(column);
+        let compare = make_comparator(values, &blank_column(values.data_type(), 1)?, SortOptions::default());
+        blanks.insert(column, compare.map_err(from_arrow)?);
+    }
+    let lacks = |column: usize, row: usize| match blanks.get(&column) {
+        _ if position == Some(column) => Position::at(changes.column(column), row) == Position::UNKNOWN,
+        Some(compare_with_blank) => compare_with_blank(row, 0).is_eq(),
+        None => changes.column(column).is_null(row),
     };
     let is_incomplete = |row: &u32| columns.iter().all(|column| lacks(*column, *row as usize));
     let (incomplete, whole): (Vec<u32>, Vec<u32>) = (0..changes.num_rows() as u32).partition(is_incomplete);

@@ -1,10 +1,11 @@
 //! The part that each step has in a backfill, as worker 0 tells it to all workers.
 
 use super::dropped_tables::DroppedTable;
-use highwater_checkpoint::manifest::{Manifest, StoredLineage};
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::{Action, Emit, Lineage, Plan, Step, StepId, upstream};
+use highwater_plan::{Action, Emit, Plan, Step, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,6 +18,36 @@ const STATE_EPOCHS: Epoch = 10_000;
 
 /// For the nearest steps with state before a sink: the name of the state in the checkpoint from which its former rows follow.
 pub(crate) type FormerStates = BTreeMap<StepId, String>;
+
+/// The origin of what the former query has written to a sink.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Correction {
+    /// The checkpoint has the keys.
+    Keys(SinkKeys),
+    /// The last steps before the sink, which have not changed, compute whole rows from these states.
+    Rows(FormerStates),
+}
+
+/// The way in which a run's checkpoints record the keys of a sink.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum KeyRecord {
+    /// They are the keys of the last state before the sink.
+    State,
+    Log(LogRole),
+}
+
+/// The way in which a run writes a [key log](crate::checkpointing::key_log).
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct LogRole {
+    /// The name of the log in objects.
+    pub name: String,
+    /// False if it continues a log of the checkpoint.
+    pub is_new: bool,
+    /// The former keys with which a new log begins.
+    pub copied: Option<SinkKeys>,
+    /// True if it adds up the changelog of the query; false if it records each change that the sink gets.
+    pub sums_weights: bool,
+}
 
 /// A run's backfill. By default no step has a part in it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -33,8 +64,10 @@ pub struct Backfill {
     pub(crate) rereads: BTreeMap<StepId, Vec<PastSplit>>,
     /// The sources whose past is the stored rows of their table, cast to its new types.
     pub(crate) converted: BTreeMap<StepId, DroppedTable>,
-    /// The steps whose net changes reach their keyed sink only when the new snapshots are read.
+    /// The keyed sinks that are not corrected, but whose changes also wait until the new snapshots are read.
     pub(crate) deferred: BTreeSet<StepId>,
+    /// The new database tables that corrected sinks wait for. Their first snapshots count as new ones: no checkpoint has a part of them.
+    pub(crate) awaited_tables: BTreeSet<String>,
     /// The steps whose state gets the columns that it lacks, each with these.
     pub(crate) completed_columns: BTreeMap<StepId, Vec<usize>>,
     /// The new steps that read a table whose state lacks some of its columns until they are filled in, each with these.
@@ -42,18 +75,22 @@ pub struct Backfill {
     /// The steps whose state goes on lacking columns, each with their names.
     pub(super) null_columns: BTreeMap<StepId, BTreeSet<String>>,
     /// The sinks from which the keys of the former query are deleted.
-    pub(crate) corrected: BTreeMap<StepId, FormerStates>,
-    /// The checkpoint with all its state; only if sinks are corrected or tables converted.
+    pub(crate) corrected: BTreeMap<StepId, Correction>,
+    /// The sinks whose keys are known.
+    pub(crate) key_records: BTreeMap<StepId, KeyRecord>,
+    /// The checkpoint with all its state; only if the former keys or rows of sinks are read, or tables converted.
     pub(crate) former: Option<Manifest>,
     /// The steps that hold other rows than their queries give, each with what is still known of them.
     pub(super) outdated: BTreeMap<StepId, KnownKeys>,
+    /// Those of them that only lack results for earlier input.
+    pub(super) began_late: BTreeSet<StepId>,
     /// The steps that were filled from what was left in a source, in this run or an earlier one.
     pub(super) with_gaps: BTreeSet<StepId>,
     /// True in the dataflow that computes the former rows of sinks.
     pub(crate) is_former: bool,
 }
 
-/// Which [digests](Lineage) of an outdated sink are true all the same.
+/// Which [digests](highwater_plan::Lineage) of an outdated sink are true all the same.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct KnownKeys {
     pub keys: bool,
@@ -84,9 +121,12 @@ impl Backfill {
         completed_columns: BTreeMap::new(),
         awaited_columns: BTreeMap::new(),
         null_columns: BTreeMap::new(),
+        awaited_tables: BTreeSet::new(),
         corrected: BTreeMap::new(),
+        key_records: BTreeMap::new(),
         former: None,
         outdated: BTreeMap::new(),
+        began_late: BTreeSet::new(),
         with_gaps: BTreeSet::new(),
         is_former: false,
     };
@@ -109,9 +149,15 @@ impl Backfill {
         !self.awaited_columns.is_empty() || !self.deferred.is_empty() || !self.converted.is_empty()
     }
 
+    /// True if it reads what the former queries have written to sinks.
+    pub(crate) fn reads_former_output(&self) -> bool {
+        let copies_keys = |record: &KeyRecord| matches!(record, KeyRecord::Log(LogRole { copied: Some(_), .. }));
+        !self.corrected.is_empty() || self.key_records.values().any(copies_keys)
+    }
+
     /// The number of epochs that it needs between the checkpoint and the first epoch.
     pub(crate) fn epochs(&self) -> Epoch {
-        if self.rereads.is_empty() && self.corrected.is_empty() { 0 } else { RESERVED_EPOCHS }
+        if self.rereads.is_empty() && !self.reads_former_output() { 0 } else { RESERVED_EPOCHS }
     }
 
     /// The times at which steps emit restored rows, in a run that begins with epoch `first`.
@@ -132,32 +178,6 @@ impl Backfill {
         let steps = sinks.iter().flat_map(|sink| back_to_state(plan, *sink));
         let (from_state, takers) = steps.partition(|id| holds_rows(&plan.steps[*id]));
         Backfill { takers, from_state, is_former: true, ..Backfill::default() }
-    }
-
-    /// The lineages that the run's checkpoints have, by the `name` that each step has in them.
-    pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
-        let outputs = plan.outputs_by_step();
-        let stored = |(id, Lineage { rows, keys, keys_of_state, columns }): (StepId, Lineage)| {
-            let outdated = self.outdated.get(&id);
-            let (rows, latest_query) = if outdated.is_some() { (String::new(), rows) } else { (rows, String::new()) };
-            let lineage = StoredLineage {
-                rows,
-                keys: if outdated.is_none_or(|known| known.keys) { keys } else { String::new() },
-                keys_of_state: if outdated.is_none_or(|known| known.keys_of_state) {
-                    keys_of_state
-                } else {
-                    String::new()
-                },
-                columns,
-                null_columns: self.null_columns.get(&id).cloned().unwrap_or_default(),
-                input_states: input_states(plan, id).map(|before| name(&plan.steps[before])).collect(),
-                outputs: outputs[id].clone(),
-                latest_query,
-                has_gap: self.with_gaps.contains(&id),
-            };
-            (name(&plan.steps[id]), lineage)
-        };
-        plan.lineages(&name).into_iter().map(stored).collect()
     }
 }
 

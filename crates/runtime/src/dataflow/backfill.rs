@@ -2,13 +2,14 @@
 
 use super::operators::{edge_schema, operator_of};
 use super::{Dataflow, Feed};
-use crate::backfill::deferred_changes::{DeleteIncomplete, defer_changes};
+use crate::backfill::deferred_changes::defer_changes;
 use crate::backfill::dropped_tables::{ConvertRows, DroppedTable, with_stored_types};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
+use crate::backfill::former_keys::{UndoEntries, read_former_keys};
 use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::{end_past_at, reread};
-use crate::backfill::roles::{Backfill, FormerStates};
-use crate::checkpointing::partition_keys::with_stored_keys;
+use crate::backfill::roles::{Backfill, Correction, FormerStates};
+use crate::backfill::sink_keys::KeyedSink;
 use crate::checkpointing::restore_point::{Beginning, Checkpoints};
 use crate::dataflow::local::Local;
 use crate::epochs::reports::{broadcast, first_receivers};
@@ -18,12 +19,14 @@ use crate::source::Reports;
 use crate::spill::operator_state::OperatorState;
 use crate::steps::failing_rows::screen;
 use crate::steps::stateful::Prelude;
-use crate::steps::{Rows, Site, stateless};
+use crate::steps::{Rows, Site, router, stateless};
+use highwater_checkpoint::sink_keys::SinkKeys;
+use highwater_connector::Changes;
 use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_operator::transform::AddWeights;
-use highwater_plan::{Action, Emit, SourceStep, StepId, upstream};
+use highwater_plan::{Action, Emit, Route, SourceStep, StepId, upstream};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -115,16 +118,30 @@ impl<'scope> Dataflow<'scope, '_> {
         Ok(self.scope.concatenate([repeated.rows, rows]))
     }
 
-    /// Builds the last steps before each corrected sink a second time, over the state that the former query has left.
+    /// Builds the changes that undo what the former queries have written to the corrected sinks.
     pub(super) fn undo_former_rows(&mut self) -> Result<()> {
         let mut sinks_of_states: BTreeMap<&FormerStates, Vec<StepId>> = BTreeMap::new();
-        for (sink, states) in &self.local.backfill().corrected {
-            sinks_of_states.entry(states).or_default().push(*sink);
+        for (sink, correction) in &self.local.backfill().corrected {
+            match correction {
+                Correction::Keys(keys) => self.undo_keys_of(*sink, keys)?,
+                Correction::Rows(states) => sinks_of_states.entry(states).or_default().push(*sink),
+            }
         }
         sinks_of_states.into_iter().try_for_each(|(states, sinks)| self.undo_rows_of(states, &sinks))
     }
 
-    /// Builds the corrections of `sinks`, whose former rows follow from the same `states`.
+    /// Builds the corrections of sink `id` from its former `keys`.
+    fn undo_keys_of(&mut self, id: StepId, keys: &SinkKeys) -> Result<()> {
+        let sink =
+            KeyedSink::of(self.plan, id).ok_or_else(|| Error::internal("a sink cannot delete its former keys"))?;
+        let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
+        let entries = read_former_keys(self.scope, keys.clone(), site.clone());
+        let undo = UndoEntries { key: sink.key, schema: self.site(id).input };
+        self.corrections.insert(id, stateless(entries, site, undo));
+        Ok(())
+    }
+
+    /// Builds the last steps before `sinks` a second time, over the `states` that their former query has left.
     fn undo_rows_of(&mut self, states: &FormerStates, sinks: &[StepId]) -> Result<()> {
         let Some(checkpoints) = &self.local.checkpoints else { return Ok(()) };
         let Beginning { backfill, first, .. } = &checkpoints.beginning;
@@ -132,10 +149,16 @@ impl<'scope> Dataflow<'scope, '_> {
         // its rows come before all others
         let before_all =
             Beginning::for_replay(backfill.former.clone(), names, backfill.state_times(*first).start, Vec::new());
-        let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), ..before_all };
-        let plan = with_stored_keys(&self.local.plan, &beginning);
+        let descriptors = self.plan.state_descriptors();
+        let migration_of = |id: &StepId| {
+            let step = &self.plan.steps[*id];
+            let fit = descriptors[id].fit(step, &before_all.state_of(&step.name)?.descriptor)?;
+            Some((step.name.clone(), fit.migration?))
+        };
+        let migrations = states.keys().filter_map(migration_of).collect();
+        let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), migrations, ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
-        let local = Local { plan, checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
+        let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
         let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         for id in (0..self.plan.steps.len()).filter(|id| local.backfill().emits(*id)) {
@@ -194,32 +217,30 @@ impl<'scope> Dataflow<'scope, '_> {
         hold_incomplete(rows, self.reports[&source].clone(), columns.clone(), has_snapshot, self.uncounted_site(id))
     }
 
-    /// The `rows` that step `id` reads of query `from`. If it nets them for a deferred sink, the keys of the rows that the query waits for
-    /// are deleted first. The rows that the snapshot still has then supersede these deletions.
-    pub(super) fn with_incomplete_deleted(&self, id: StepId, from: StepId, rows: Rows<'scope>) -> Rows<'scope> {
-        let backfill = self.local.backfill();
-        let lacking = backfill.awaited_columns.get(&from).filter(|_| backfill.deferred.contains(&id));
-        let Some(delete) = lacking.and_then(|lacking| DeleteIncomplete::new(self.plan, id, lacking)) else {
+    /// The input `rows` of step `id`. If it is a keyed sink that is written again, they wait until its new rows are complete.
+    pub(super) fn with_deferral(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+        let Action::Sink(step) = &self.plan.steps[id].action else { return rows };
+        let is_deferred = match self.local.backfill().corrected.get(&id) {
+            Some(Correction::Keys(_)) => true,
+            // the reader of a changelog needs the retraction of each old row
+            Some(Correction::Rows(_)) => step.replaces_by_key() && step.sink.changes() == Changes::Keyed,
+            None => self.local.backfill().deferred.contains(&id),
+        };
+        if !is_deferred {
             return rows;
-        };
-        let past = before(self.output_for(from, 0), self.local.first_epoch());
-        self.scope.concatenate([stateless(past, self.uncounted_site(from), delete), rows])
-    }
-
-    /// The `rows` that step `id` reads of step `from`. Those for a deferred sink wait for the new snapshots of their tables.
-    pub(super) fn with_deferral(&self, id: StepId, from: StepId, rows: Rows<'scope>) -> Rows<'scope> {
-        let key = match &self.plan.steps[from].action {
-            Action::NetChanges(spec) if self.local.backfill().deferred.contains(&from) => spec.key.clone(),
-            _ => return rows,
-        };
+        }
         let read = self.plan.sources_of(id);
         let sources = self
             .plan
             .sources()
             .filter(|(source, step)| read.contains(source) && self.local.takes_new_snapshot(&step.table));
-        let sources: BTreeSet<StepId> = sources.map(|(source, _)| source).collect();
-        let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[source].clone()));
-        defer_changes(rows, reports, sources, key, self.uncounted_site(id))
+        let sources: Vec<u32> = sources.map(|(source, _)| source as u32).collect();
+        let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[&(*source as StepId)].clone()));
+        let site = self.uncounted_site(id);
+        // a former key has to reach the shard that gets the later changes of that key
+        let by_equivalent_keys = step.sink.equivalent_keys().map(|_| Arc::clone(&step.sink));
+        let router = router(&Route::Key(step.key.clone()), &site.input, &site).by_partitions_of(by_equivalent_keys);
+        defer_changes(rows, router, reports, sources, step.key.clone(), site)
     }
 
     /// The site of step `id` for a further operator, whose rows the step would otherwise count twice.

@@ -1,0 +1,87 @@
+//! Builds the [key logs](crate::checkpointing::key_log) of sinks. They are no steps of the plan, and have no metrics.
+
+use super::Dataflow;
+use super::coalesce::coalesce;
+use super::operators::{StepOperator, edge_schema};
+use crate::backfill::edges::OnlyInsertions;
+use crate::backfill::former_keys::read_former_keys;
+use crate::backfill::roles::{KeyRecord, LogRole};
+use crate::backfill::sink_keys::KeyedSink;
+use crate::checkpointing::key_log::KeyLog;
+use crate::checkpointing::step_checkpoint::StepCheckpointer;
+use crate::collections::edge::drop_replayed;
+use crate::sink::takes_insertions_only;
+use crate::spill::operator_state::OperatorState;
+use crate::steps::stateful::{Prelude, StepInput, stateful};
+use crate::steps::{Rows, Site, router, stateless};
+use highwater_core::batch::{Batch, from_arrow};
+use highwater_core::error::Result;
+use highwater_plan::operator::{OneInput, Operator, Output};
+use highwater_plan::{Route, StepId};
+use std::cell::RefCell;
+use std::rc::Rc;
+use timely::dataflow::channels::pact::DistributorPact;
+use timely::dataflow::operators::Concatenate;
+
+impl<'scope> Dataflow<'scope, '_> {
+    /// Builds the key log of sink `id`, if it has one.
+    pub(super) fn add_key_log(&mut self, id: StepId) {
+        let checkpoints = self.local.checkpoints.as_ref().filter(|_| self.local.takes_checkpoints());
+        let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return };
+        let Some(KeyRecord::Log(role)) = sink.record(&checkpoints.beginning) else { return };
+        let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
+        let mut entries = self.log_entries(&sink, &role);
+        if let Some(keys) = role.copied {
+            entries = self.scope.concatenate([read_former_keys(self.scope, keys, site.clone()), entries]);
+        }
+        let log = KeyLog::new(sink.entry_schema(), role.sums_weights);
+        let route = Route::Key(log.key());
+        let router = router(&route, &site.input, &site).by_partitions_of(None);
+        let rows = coalesce(entries, &route, &site.input, &site);
+        let input = StepInput { rows, route: DistributorPact(|_| router), schema: sink.entry_schema() };
+        let operator = StepOperator { operator: Box::new(OneInput(Box::new(log))), inputs: vec![sink.entry_schema()] };
+        let mut state = OperatorState::new(id, operator, true, self.local);
+        state.hide_from_metrics();
+        let sources: Vec<StepId> = self.reports.keys().copied().collect();
+        let built = stateful(
+            vec![input],
+            self.scope.concatenate(self.reports.values().cloned()),
+            self.watermarks(id, &sources),
+            site,
+            Rc::new(RefCell::new(state)),
+            Some(StepCheckpointer { step: id, name: role.name, outbox: None }),
+            Prelude::Replay(0..0),
+        );
+        self.step_deltas.push(built.step_deltas);
+        self.staged.push(built.rows);
+    }
+
+    /// The entries for the log of `sink`.
+    fn log_entries(&mut self, sink: &KeyedSink, role: &LogRole) -> Rows<'scope> {
+        let site = self.uncounted_site(sink.id);
+        let keys = ProjectKeys(sink.key.iter().copied().chain([site.input.fields().len() - 1]).collect());
+        if role.sums_weights {
+            let rows = self.output(sink.query());
+            let rows = if role.is_new { rows } else { drop_replayed(rows, self.local.first_epoch()) };
+            return stateless(rows, Site { input: edge_schema(self.plan, sink.query()), ..site }, keys);
+        }
+        let mut rows = self.input(sink.id, 0);
+        // the sink has to read this stream, and not build its corrections a second time
+        self.screened.insert(sink.id, rows.clone());
+        let is_corrected = self.local.backfill().corrected.contains_key(&sink.id);
+        if takes_insertions_only(self.plan, sink.input(), sink.step) && !is_corrected {
+            rows = stateless(rows, site.clone(), OnlyInsertions);
+        }
+        stateless(rows, site, keys)
+    }
+}
+
+/// Keeps these columns: the key and the weight.
+struct ProjectKeys(Vec<usize>);
+
+impl Operator for ProjectKeys {
+    fn on_batch(&mut self, changes: Batch, out: &mut Output) -> Result<()> {
+        out.push(changes.project(&self.0).map_err(from_arrow)?);
+        Ok(())
+    }
+}
