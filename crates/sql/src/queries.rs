@@ -159,7 +159,7 @@ impl<'a> Queries<'a> {
     /// Binds `query`: returns DataFusion's logical plan before decorrelation.
     fn bind(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
         let plan = |query| self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)));
-        syntax_passes::plan_with_repairs(query, self.catalog, &plan)
+        syntax_passes::repairs::plan_with_repairs(query, self.catalog, &plan)
     }
 
     /// Puts DataFusion's error about `query` at a place: the one that it names, else the expression that causes it, else `start`.

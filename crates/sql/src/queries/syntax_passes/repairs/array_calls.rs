@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 
 /// Replaces each array literal in `query` by a call of `make_array`. False if there is none.
-pub(crate) fn call_make_array(query: &mut Query) -> bool {
+pub(super) fn call_make_array(query: &mut Query) -> bool {
     let mut calls = Calls { count: 0 };
     let _ = walk_mut(query, &mut calls);
     calls.count > 0

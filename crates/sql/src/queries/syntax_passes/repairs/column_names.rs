@@ -10,22 +10,22 @@ use std::ops::ControlFlow;
 
 /// Renames columns of each SELECT whose names clash, as Flink does: the second `a` becomes `a0`; a computed second column becomes
 /// `EXPR$1`.
-pub(crate) fn rename_duplicates(query: &mut Query) {
+pub(super) fn rename_duplicates(query: &mut Query) {
     let _ = walk_mut(query, &mut DistinctNames { all: false });
 }
 
 /// As [`rename_duplicates`], and names every other computed column by its text.
-pub(crate) fn name_columns_by_text(query: &mut Query) {
+pub(super) fn name_columns_by_text(query: &mut Query) {
     let _ = walk_mut(query, &mut DistinctNames { all: true });
 }
 
 /// True if `query` has a name such as `EXPR$0`, in whichever clause.
-pub(crate) fn has_positional_name(query: &Query) -> bool {
+pub(super) fn has_positional_name(query: &Query) -> bool {
     query.to_string().to_lowercase().contains("expr$")
 }
 
 /// Names computed columns without an alias as Flink does: `EXPR$0` is the first column of its SELECT.
-pub(crate) fn name_columns_by_position(query: &mut Query) {
+pub(super) fn name_columns_by_position(query: &mut Query) {
     let _ = walk_mut(query, &mut NamesByPosition);
 }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// Appends a space to a name such as `"b.t"` if `query` also reads a `t`: DataFusion would take `t.id` for `"b.t".id`.
-pub(crate) fn rename_dotted_relations(query: &mut Query) {
+pub(super) fn rename_dotted_relations(query: &mut Query) {
     let names = relation_names(query);
     let ends_with_other = |name: &&String| name.match_indices('.').any(|(dot, _)| names.contains(&name[dot + 1..]));
     let dotted: BTreeSet<String> = names.iter().filter(ends_with_other).cloned().collect();
@@ -21,7 +21,7 @@ pub(crate) fn rename_dotted_relations(query: &mut Query) {
 }
 
 /// Gives an alias to each query in FROM that has none and is joined by USING or NATURAL. Returns false if there is none.
-pub(crate) fn name_joined_queries(query: &mut Query) -> bool {
+pub(super) fn name_joined_queries(query: &mut Query) -> bool {
     let mut named = JoinedQueries(0);
     let _ = walk_mut(query, &mut named);
     named.0 > 0
@@ -32,7 +32,7 @@ fn alias_of(name: Ident) -> TableAlias {
 }
 
 /// The names by which columns can be qualified anywhere in `query`.
-pub(crate) fn relation_names(query: &mut Query) -> BTreeSet<String> {
+pub(super) fn relation_names(query: &mut Query) -> BTreeSet<String> {
     let mut names = Names(BTreeSet::new());
     let _ = walk_mut(query, &mut names);
     names.0
