@@ -29,7 +29,7 @@ const CRATES: [(&str, &[&str]); 19] = [
 ];
 
 /// The stages of crate `sql` in their order: each imports only from those before it. The other files of the crate are ways into it: they
-/// import from all stages, and no stage from them.
+/// import from all stages, and no stage from them. The exception is `legacy`, which has old code of each stage.
 const STAGES: [&str; 6] = ["text", "names", "queries", "planner", "session", "describe"];
 
 /// A library and the only places that may name it, as [`place_of`] writes them.
@@ -48,6 +48,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "plan/expr",
             "functions/",
+            "sql/legacy",
             "sql/lib.rs",
             "sql/names",
             "sql/queries",
@@ -222,7 +223,7 @@ fn stages_of_sql_import_only_from_those_before_them() {
         for (number, line) in with_whole_imports(&lines) {
             for module in named_modules(&path, &line) {
                 let ["sql", named, ..] = module.iter().map(String::as_str).collect::<Vec<_>>()[..] else { continue };
-                if place(named).is_none_or(|named| named > own) {
+                if named != "legacy" && place(named).is_none_or(|named| named > own) {
                     wrong.push(format!("{path}:{number}: {stage} imports sql::{named}"));
                 }
             }
@@ -231,7 +232,13 @@ fn stages_of_sql_import_only_from_those_before_them() {
     assert!(wrong.is_empty(), "imports against the order of sql's stages:\n{}", wrong.join("\n"));
 }
 
-/// A file and those in the folder of its name are one thing: they may import each other.
+/// The paths in a line of `path`, read as relative to its module: a file names those in its folder without a prefix.
+fn relative_paths(path: &str, line: &str) -> Vec<Vec<String>> {
+    let paths = line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').filter(|word| word.contains("::"));
+    paths.map(|named| module_of(path).into_iter().chain(named.split("::").map(str::to_owned)).collect()).collect()
+}
+
+/// A file may use the items of the modules that enclose it. All other imports count, also a module's imports from its own folder.
 #[test]
 fn files_import_each_other_in_no_circle() {
     let module = |path: &str| module_of(path).join("::");
@@ -242,13 +249,15 @@ fn files_import_each_other_in_no_circle() {
     for (path, lines) in &files {
         let own = module(path);
         let lines = lines.split(|line| line == "mod tests {").next().unwrap_or_default();
-        let named = with_whole_imports(lines).into_iter().flat_map(|(_, line)| named_modules(path, &line));
+        let named = with_whole_imports(lines)
+            .into_iter()
+            .flat_map(|(_, line)| [named_modules(path, &line), relative_paths(path, &line)].concat());
         let file = |name: Vec<String>| {
             let parts = (1..=name.len()).rev().map(|length| name[..length].join("::"));
             parts.into_iter().find(|part| known.contains(part))
         };
         let others = named.filter_map(file);
-        let others = others.filter(|other| *other != own && !within(other, &own) && !within(&own, other));
+        let others = others.filter(|other| *other != own && !within(&own, other));
         imports.insert(own.clone(), others.collect::<BTreeSet<_>>());
     }
     // a file that imports none of the others, or that none of them imports, is in no circle
@@ -289,6 +298,15 @@ fn every_module_opens_with_what_it_is() {
     let silent: Vec<String> =
         files_with_text().into_iter().filter(|(_, text)| !text.starts_with("//!")).map(|(path, _)| path).collect();
     assert!(silent.is_empty(), "modules without a first line of documentation: {silent:?}");
+}
+
+/// Other code asks for a named old behaviour. The setting and a field of the manifest account for the remaining files.
+#[test]
+fn plan_revisions_stay_in_legacy_modules() {
+    let mut files = files_with_text();
+    files.retain(|(path, text)| !path.contains("/legacy") && text.to_lowercase().contains("revision"));
+    let paths: Vec<&String> = files.iter().map(|(path, _)| path).collect();
+    assert!(paths.len() <= 8, "too many files outside `legacy` mention a revision: {paths:#?}");
 }
 
 fn files_with_text() -> Vec<(String, String)> {

@@ -2,9 +2,10 @@
 //!
 //! The limit takes records from librdkafka in batches, as the connector does, and drops them: no pipeline can read faster.
 
+mod pace;
 pub mod paced;
 
-pub use paced::Pace;
+pub use pace::Pace;
 
 use crate::answer::Answer;
 use crate::data::{self, LINE_WORDS, Lines};

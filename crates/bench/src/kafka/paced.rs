@@ -3,7 +3,7 @@
 //! Writer, pipeline and reader are threads of one process, which share a clock. A record holds its number and the time of its append, and
 //! each has to come out once. The first records, which meet a pipeline that is still starting, are not counted.
 
-use super::{PARTITION, Reader, client, no_answer};
+use super::{PARTITION, Pace, Reader, client, no_answer};
 use crate::meter::Preparation;
 use crate::task::ProcessResult;
 use crate::{Case, Input, pipelines};
@@ -14,32 +14,6 @@ use highwater_runtime::{self as runtime, Workers};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A variant of the workload: a rate, and the checkpoints that have to keep up with it.
-pub struct Pace {
-    /// Label in the results, and the value of [`Case::variant`].
-    pub name: &'static str,
-    /// Number of records written per second.
-    pub per_second: u64,
-    /// The setting `checkpoint_interval`.
-    pub checkpoint_interval: &'static str,
-}
-
-impl Pace {
-    /// All variants.
-    pub const ALL: &[Pace] = &[
-        Pace { name: "latency", per_second: 10_000, checkpoint_interval: "1 s" },
-        Pace { name: "latency 100 ms", per_second: 50_000, checkpoint_interval: "100 ms" },
-    ];
-
-    /// Default length of a run, in seconds.
-    pub const SECONDS: u64 = 10;
-
-    /// The variant of `case`, if it is one of these.
-    pub fn of(case: &Case) -> Option<&'static Pace> {
-        Pace::ALL.iter().find(|pace| case.variant.as_deref() == Some(pace.name))
-    }
-}
 
 /// Divisor for the warm-up: the first part of the records, which is not counted.
 const WARM_UP: u64 = 10;

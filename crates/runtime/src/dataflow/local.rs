@@ -21,7 +21,7 @@ use highwater_connector::Context;
 use highwater_core::error::Error;
 use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
-use highwater_plan::{Interval, Plan, StepId, Tick};
+use highwater_plan::{Interval, Plan, StepId};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -166,17 +166,6 @@ impl Local {
     /// Interval between checkpoints; `None` if there are none.
     pub fn checkpoint_interval(&self) -> Option<Interval> {
         let checkpoints = self.checkpoints.as_ref()?;
-        let preset = match (self.plan.settings.tick, checkpoints.store.is_local()) {
-            (Tick::Rows(_), _) => INTERVAL_BY_ROWS,
-            (Tick::Every(_), true) => INTERVAL_LOCAL,
-            (Tick::Every(_), false) => INTERVAL_REMOTE,
-        };
-        Some(self.plan.settings.checkpoint_interval.unwrap_or(preset))
+        Some(self.plan.settings.checkpoint_interval_for(checkpoints.store.is_local()))
     }
 }
-
-/// Default intervals between checkpoints. Deltas make short intervals cheap, but each checkpoint needs requests to the store,
-/// which cost more if it is remote.
-const INTERVAL_LOCAL: Interval = Interval::Every(Duration::from_secs(1));
-pub(crate) const INTERVAL_REMOTE: Interval = Interval::Every(Duration::from_secs(10));
-const INTERVAL_BY_ROWS: Interval = Interval::Epochs(10);

@@ -7,7 +7,6 @@ use super::drops::DropSeries;
 use super::lag_trend::LagTrend;
 use super::startup::Startup;
 use super::{Metrics, Role, StepCounters, UNKNOWN};
-use crate::dataflow::local::INTERVAL_REMOTE;
 use highwater_connector::Delivery;
 use highwater_connector::delay::Delay;
 use highwater_core::error::poison::lock;
@@ -324,7 +323,7 @@ pub(super) fn checkpoint_interval(plan: &Plan) -> Option<Duration> {
     let settings = &plan.settings;
     let Tick::Every(tick) = settings.tick else { return None };
     settings.checkpoint_store.as_ref()?;
-    match settings.checkpoint_interval.unwrap_or(INTERVAL_REMOTE) {
+    match settings.checkpoint_interval_for(false) {
         Interval::Every(every) => Some(every.max(tick)),
         Interval::Epochs(epochs) => tick.checked_mul(epochs.try_into().ok()?),
     }

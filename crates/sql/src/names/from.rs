@@ -9,5 +9,6 @@ pub(crate) mod keyed;
 pub(crate) mod late;
 mod lookup_hint;
 pub(crate) mod match_recognize;
+pub(crate) mod match_rows;
 pub(crate) mod temporal;
 pub(crate) mod windows;

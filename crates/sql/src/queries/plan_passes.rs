@@ -81,7 +81,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
         .correct(Old::ClockOfLeftRow, plan, |plan| quantified::rewrite_quantifiers(plan, clock::has_written_call))?;
     // The hidden call from `replace_clock_calls` becomes a column that sources or steps add.
     let shared = if rules.has(Old::RepeatedRandomCalls) { Vec::new() } else { random_queries::repeated_names(&plan)? };
-    let plan = clock::read_clock(plan, &shared, rules)?;
+    let plan = clock::calls::read_clock(plan, &shared, rules)?;
     // Windows, OVER and patterns by that column read their tables with a watermark that follows the clock.
     let plan = processing_time::scan_tables_by_clock(plan)?;
     // Flink's windows go by local time, and its sessions are of all rows. Before `localize_results`, which converts other bounds.

@@ -1,14 +1,15 @@
-//! `MATCH_RECOGNIZE` in FROM: the pattern, its clauses, and the node of the logical plan that they become.
+//! `MATCH_RECOGNIZE` in FROM: reads the pattern and its clauses into a [`MatchRows`].
 
 mod reader;
 
+use super::match_rows::MatchRows;
 use super::windows::interval_micros;
 use crate::names::errors::at;
 use crate::text::tokens::WITHIN;
 use arrow::datatypes::{Field, FieldRef};
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::{Column, DFSchema, DFSchemaRef, Result, TableReference, internal_err};
-use datafusion_expr::logical_plan::{Extension, LogicalPlan, LogicalPlanBuilder, UserDefinedLogicalNodeCore};
+use datafusion_common::{Column, DFSchema, Result, TableReference};
+use datafusion_expr::logical_plan::{Extension, LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion_expr::{Expr, ExprSchemable, cast};
 use datafusion_optimizer::Analyzer;
@@ -21,77 +22,8 @@ use sqlparser::ast::{
     Spanned, SymbolDefinition, TableFactor,
 };
 use sqlparser::tokenizer::Span;
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-
-/// The matches of a pattern in the rows of `input`, which has the columns that `spec` reads.
-#[derive(Debug, Clone)]
-pub(crate) struct MatchRows {
-    pub input: Arc<LogicalPlan>,
-    pub spec: Arc<Matching>,
-    /// The columns of the output: those of PARTITION BY, then the measures.
-    pub schema: DFSchemaRef,
-}
-
-impl MatchRows {
-    /// The input, and a text that describes `spec` completely.
-    fn parts(&self) -> (&LogicalPlan, String) {
-        (&self.input, format!("{:#}", self.spec))
-    }
-}
-
-impl PartialEq for MatchRows {
-    fn eq(&self, other: &Self) -> bool {
-        self.parts() == other.parts() && self.schema == other.schema
-    }
-}
-
-impl Eq for MatchRows {}
-
-impl Hash for MatchRows {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.parts().hash(state);
-    }
-}
-
-impl PartialOrd for MatchRows {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        self.input.partial_cmp(&other.input).filter(|order| *order != Ordering::Equal || self == other)
-    }
-}
-
-impl UserDefinedLogicalNodeCore for MatchRows {
-    fn name(&self) -> &str {
-        "MatchRows"
-    }
-
-    fn inputs(&self) -> Vec<&LogicalPlan> {
-        vec![&self.input]
-    }
-
-    fn schema(&self) -> &DFSchemaRef {
-        &self.schema
-    }
-
-    // the columns are bound by their places in the input, all of which are needed
-    fn expressions(&self) -> Vec<Expr> {
-        Vec::new()
-    }
-
-    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "MatchRows: {}", self.spec)
-    }
-
-    fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
-        match inputs.pop() {
-            Some(input) => Ok(MatchRows { input: Arc::new(input), ..self.clone() }),
-            None => internal_err!("a pattern over nothing"),
-        }
-    }
-}
 
 /// Plans `MATCH_RECOGNIZE`.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 //! takes their place. Rows that no single source row stands behind, such as those of a DISTINCT or a keyed function, get it from a step.
 
 mod attributes;
-mod calls;
+pub(crate) mod calls;
 mod columns;
 mod filters;
 mod later;
@@ -29,7 +29,6 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-pub(crate) use calls::read_clock;
 pub(crate) use columns::{is_available, view_with_clock};
 pub(crate) use filters::filters_by_clock;
 pub(crate) use later::left_time;

@@ -6,7 +6,7 @@
 
 use super::clock;
 use crate::names::from::keyed::KeyedCall;
-use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::match_rows::MatchRows;
 use crate::names::from::windows::WindowAssign;
 use crate::names::nodes::with_parts;
 use crate::names::tables::{TableDef, TableRead, ViewRead, name_by_clock};

@@ -4,7 +4,7 @@ use super::later::later;
 use super::{CLOCK, reads_step_clock, step_clock, with_clock, with_clock_column};
 use crate::names::errors::to_datafusion;
 use crate::names::from::keyed::KeyedCall;
-use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::match_rows::MatchRows;
 use crate::names::nodes::{columns_of, is_lateral, project, with_parts};
 use crate::names::tables::{TableRead, ViewDef, ViewRead, WorkTable};
 use datafusion_common::tree_node::TreeNodeRecursion;

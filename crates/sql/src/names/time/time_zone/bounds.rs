@@ -9,7 +9,7 @@ use crate::legacy::windows::align_to_zone;
 use crate::names::errors::to_datafusion;
 use crate::names::from::custom::CustomCall;
 use crate::names::from::keyed::KeyedCall;
-use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::match_rows::MatchRows;
 use crate::names::from::windows::{WindowAssign, WindowKind};
 use crate::names::tables::ViewRead;
 use crate::names::values::by_type::map_columns;
