@@ -241,6 +241,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         lateness: 0,
         zone: None,
         begins_with_result: false,
+        rules: Default::default(),
         view: None,
         expiry: None,
     };
@@ -259,9 +260,10 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
     };
     Plan {
         settings,
-        steps: vec![read, step("sink moved", Action::Sink(sink), vec![input])],
+        steps: vec![read, step("sink moved", Action::Sink(sink), vec![input])].into(),
         notes: Vec::new(),
         warnings: Vec::new(),
+        choices: Default::default(),
         view_planner: None,
     }
 }

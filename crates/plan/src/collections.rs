@@ -3,8 +3,7 @@
 //! In each epoch such a step emits the change of its result over exactly the rows up to then.
 
 use crate::expr::{Expr, OverCall};
-use crate::upstream::{stateless_inputs, upstream};
-use crate::{Action, Aggregation, SortColumn, Stage, Step, StepId, TopStep, Transform};
+use crate::{Aggregation, SortColumn, Stage, StepId, TopStep};
 use highwater_core::time::Micros;
 use std::sync::Arc;
 
@@ -114,59 +113,7 @@ pub enum Reduction {
     },
 }
 
-/// The greatest value in the last column of step `id` that its readers let pass, if each of them begins by filtering on it.
-pub fn bound_on_last_column(steps: &[Step], id: StepId) -> Option<u64> {
-    let of_reader = |reader: &Step| {
-        let Action::Transform(stages) = &reader.action else { return None };
-        let (mut schema, mut column) = (&steps[id].schema, steps[id].schema.fields().len() - 1);
-        for stage in stages {
-            match &stage.transform {
-                Transform::Filter(keep) if let Some(bound) = keep.upper_bound(column, schema) => return Some(bound),
-                Transform::Filter(_) => {}
-                Transform::Project(values) => {
-                    column = values.iter().position(|value| value.as_distinct(schema) == Some(column))?;
-                }
-                Transform::Unnest { .. } | Transform::AssignWindows { .. } => return None,
-            }
-            schema = &stage.schema;
-        }
-        None
-    };
-    let readers = steps.iter().filter(|step| step.inputs.iter().any(|input| input.from == id));
-    readers.map(of_reader).collect::<Option<Vec<u64>>>()?.into_iter().max()
-}
-
-/// True if collections compute the output of step `id`: after a restore it is computed again, not read from a checkpoint.
-pub fn is_recomputed(steps: &[Step], id: StepId) -> bool {
-    // where some inputs are not computed again, the next step with state has to keep the rows of all of them
-    upstream(steps, id, stateless_inputs).all(|id| match &steps[id].action {
-        Action::CollectionInput(_) | Action::Round | Action::Union => true,
-        // random values would come out differently
-        Action::Transform(stages) => !stages.iter().any(is_volatile),
-        action => action.over_collections(),
-    })
-}
-
 /// True if `stage` may make other rows of the same ones each time.
 pub fn is_volatile(stage: &Stage) -> bool {
     stage.expressions().iter().any(Expr::is_volatile)
-}
-
-/// True if collections compute all rows of step `id` again after a restore, not only those that can still find a match.
-pub fn is_fully_recomputed(steps: &[Step], id: StepId) -> bool {
-    let mut before = upstream(steps, id, |step| match step.action {
-        Action::CollectionInput(_) | Action::Round => &[],
-        _ => &step.inputs,
-    });
-    before.all(|id| match &steps[id].action {
-        Action::CollectionInput(input_spec) => input_spec.presence == PresentEpochs::Before,
-        _ => is_recomputed(steps, id),
-    })
-}
-
-/// True if step `id` is part of a recursion: it depends on the rows of a round.
-pub fn is_in_recursion(steps: &[Step], id: StepId) -> bool {
-    let mut before =
-        upstream(steps, id, |step| if matches!(step.action, Action::Recurse { .. }) { &[] } else { &step.inputs });
-    before.any(|id| matches!(steps[id].action, Action::Round))
 }

@@ -1,7 +1,7 @@
 //! Plain copies: tables whose rows pass only projections, into sinks that write and delete by key. No step of them needs an old row.
 
 use crate::expr::Expr;
-use crate::{Action, KeyFit, Plan, SinkStep, SourceStep, Stage, Step, StepId, Transform, key_fit};
+use crate::{Action, Plan, SinkStep, SourceStep, Stage, Step, StepId, Transform};
 use arrow::datatypes::Schema;
 use highwater_connector::Changes;
 use highwater_core::error::{Error, Result};
@@ -28,7 +28,7 @@ impl UnknownDeletions {
             _ => false,
         };
         if !readers(plan, id).all(|(_, reader)| takes_them(reader))
-            || key_fit(&plan.steps, id, &spec.key) != KeyFit::Unique
+            || !plan.steps.properties(id).keys.is_unique(&spec.key)
         {
             return None;
         }

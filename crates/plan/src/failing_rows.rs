@@ -1,8 +1,10 @@
 //! Rows for which an expression fails behind a step with state, under [`ExpressionErrors::BadRecord`].
 
+use crate::canonical::{Encoder, Formula, Mode, Scope, named_columns, node};
 use crate::expr::{Expr, OverCall};
-use crate::identity::unguarded::any_unguarded;
+use crate::legacy::digest_of_texts;
 use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
+use arrow::datatypes::Schema;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use std::collections::BTreeSet;
@@ -12,16 +14,40 @@ use std::collections::BTreeSet;
 pub struct LeavingOut {
     /// The step.
     pub step: StepId,
-    /// A digest of `expressions`.
+    /// The name under which a manifest counts those rows.
     pub digest: String,
     /// The expressions that decide which rows.
-    expressions: BTreeSet<String>,
+    pub(crate) expressions: Vec<Fallible>,
+}
+
+/// An expression or window function that may fail.
+#[derive(Debug)]
+pub(crate) struct Fallible {
+    pub formula: Formula,
+    /// A digest of the formula, its guards and the exact types of its casts.
+    digest: String,
+    /// The text by which 0.3.0 knows it.
+    pub text: String,
+}
+
+impl Fallible {
+    fn new(text: String, schema: &Schema, encode: impl FnOnce(&mut Encoder, Scope) -> String) -> Fallible {
+        let mut encoder = Encoder { includes_code: false, ..Encoder::new(Mode::Formula) };
+        let formula = node("formula", [encode(&mut encoder, Scope { columns: &named_columns(schema), schema })]);
+        let digest = node(&formula, encoder.guards.iter().chain(&encoder.casts));
+        Fallible { formula: Formula { digest: formula, guards: encoder.guards }, digest, text }
+    }
 }
 
 impl LeavingOut {
-    /// True if it would leave out rows that have passed the `guarded` expression with NULL, since it has that without a guard.
-    pub fn lacks_guard_of(&self, guarded: &str) -> bool {
-        any_unguarded(guarded, "", |unguarded| self.expressions.contains(unguarded))
+    /// A digest of its expressions. Steps with equal digests leave out the same rows.
+    pub fn canonical_digest(&self) -> String {
+        node("leaving out", BTreeSet::from_iter(self.expressions.iter().map(|expression| &expression.digest)))
+    }
+
+    /// True if it would leave out rows that have passed the `guarded` formula with NULL, because it lacks one of its guards.
+    pub fn has_unguarded(&self, guarded: &Formula) -> bool {
+        self.expressions.iter().any(|own| guarded.is_guarded_form_of(&own.formula))
     }
 }
 
@@ -68,13 +94,9 @@ impl Plan {
                 }
                 _ => Vec::from_iter(self.source_of_failing_rows(id).map(|_| id).filter(|id| self.reads_changes(*id))),
             };
-            let expressions: BTreeSet<String> = deciding.iter().flat_map(|step| self.expressions_of(*step)).collect();
-            let digest = blake3::hash(Vec::from_iter(expressions.iter().cloned()).join("\n").as_bytes());
-            (!deciding.is_empty()).then(|| LeavingOut {
-                step: id,
-                digest: digest.to_hex()[..16].to_owned(),
-                expressions,
-            })
+            let expressions: Vec<Fallible> = deciding.iter().flat_map(|step| self.expressions_of(*step)).collect();
+            let digest = digest_of_texts(&expressions.iter().map(|expression| expression.text.clone()).collect());
+            (!deciding.is_empty()).then_some(LeavingOut { step: id, digest, expressions })
         };
         let steps = (0..self.steps.len()).filter(|_| self.settings.expression_errors == ExpressionErrors::BadRecord);
         steps.filter_map(leaving_out).collect()
@@ -86,21 +108,43 @@ impl Plan {
     }
 
     /// The expressions over rows that may be retracted later which have TRY_CAST or NULLIF.
-    pub fn guards_over_changes(&self) -> BTreeSet<String> {
-        let expressions = self.computing_over_changes().flat_map(|step| self.expressions_of(step));
-        expressions.filter(|text| any_unguarded(text, "", |_| true)).collect()
+    pub fn guarded_formulas(&self) -> BTreeSet<Formula> {
+        let formulas = self.expressions_over_changes().map(|expression| expression.formula);
+        formulas.filter(|formula| !formula.guards.is_empty()).collect()
+    }
+
+    pub(crate) fn expressions_over_changes(&self) -> impl Iterator<Item = Fallible> {
+        self.computing_over_changes().flat_map(|step| self.expressions_of(step))
     }
 
     fn computing_over_changes(&self) -> impl Iterator<Item = StepId> {
         (0..self.steps.len()).filter(|id| self.computes(*id) && self.reads_changes(*id))
     }
 
-    /// The texts of the expressions of step `id` that may fail.
-    fn expressions_of(&self, id: StepId) -> Vec<String> {
-        let mut action = self.steps[id].action.clone();
-        let mut texts: Vec<String> = action.window_functions().iter().map(OverCall::to_string).collect();
-        texts.extend(action.expressions_mut().into_iter().filter(|expr| expr.computes()).map(|expr| expr.to_string()));
-        texts
+    /// The expressions of step `id` that may fail.
+    fn expressions_of(&self, id: StepId) -> Vec<Fallible> {
+        let step = &self.steps[id];
+        let input = &self.steps[step.inputs[0].from].schema;
+        let of_call = |call: &OverCall| {
+            Fallible::new(call.to_string(), input, |encoder, scope| encoder.window_function(call, scope))
+        };
+        let mut found: Vec<Fallible> = step.action.window_functions().iter().map(of_call).collect();
+        let mut add = |expr: &Expr, schema: &Schema| {
+            if expr.computes() {
+                found.push(Fallible::new(expr.to_string(), schema, |encoder, scope| encoder.expr(expr, scope)));
+            }
+        };
+        if let Action::Transform(stages) = &step.action {
+            for (stage, schema) in
+                stages.iter().zip([input].into_iter().chain(stages.iter().map(|stage| &stage.schema)))
+            {
+                stage.expressions().iter().for_each(|expr| add(expr, schema));
+            }
+        } else {
+            let schema = if let Action::PreAggregate(spec) = &step.action { &spec.input } else { input };
+            step.action.clone().expressions_mut().into_iter().for_each(|expr| add(expr, schema));
+        }
+        found
     }
 
     fn reads_changes(&self, id: StepId) -> bool {
@@ -115,7 +159,7 @@ impl Plan {
 
     /// True if step `id` makes dead letters, or reads them.
     pub fn is_behind_dead_letters(&self, id: StepId) -> bool {
-        upstream(&self.steps, id, |step| &step.inputs).any(|id| matches!(self.steps[id].action, Action::DeadLetters))
+        self.steps.properties(id).sources.has_dead_letters
     }
 
     /// True if step `id` computes values from single input rows, and their sources have not tried that.

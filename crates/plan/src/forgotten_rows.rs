@@ -4,7 +4,8 @@
 //! must tolerate the retraction of a row that they never had.
 
 use crate::copies::readers;
-use crate::{Action, Emit, Expiry, Grouping, JoinKind, JoinScope, Plan, RetractionMatching, Step, StepId, upstream};
+use crate::properties::passes_changes_on;
+use crate::{Action, Grouping, JoinKind, Plan, Step, StepId};
 use std::collections::BTreeSet;
 
 /// A join's policy for the retraction of an input row whose state has expired.
@@ -42,7 +43,7 @@ impl ForgottenRows {
 impl Plan {
     /// The effect of such retractions in step `id`.
     pub fn forgotten_rows(&self, id: StepId) -> ForgottenRows {
-        if !forgets_changing_rows(&self.steps, id) || self.consumers(id).any(|step| !tolerates_unknown_rows(step)) {
+        if !self.forgets_changing_rows(id) || self.consumers(id).any(|step| !tolerates_unknown_rows(step)) {
             ForgottenRows::Ignored
         } else if self.consumers(id).all(is_keyed_sink) {
             ForgottenRows::RetractedWithUnmatched
@@ -61,16 +62,16 @@ impl Plan {
 
     /// True if step `id`, an [`Action::NetChanges`], reads [such retractions](Plan::infers_for_keyed_sink), and all its additions are current.
     pub fn keeps_additions(&self, id: StepId) -> bool {
-        let from = self.steps[id].inputs[0].from;
-        retracts_only_older_rows(&self.steps, from)
-            && forgetting_joins(&self.steps, from).any(|join| self.infers_for_keyed_sink(join))
+        let input = self.steps.properties(self.steps[id].inputs[0].from);
+        input.changelog.retracts_only_older_rows
+            && input.retention.forgetting_joins.iter().any(|join| self.infers_for_keyed_sink(*join))
     }
 
     /// True if step `id` may get the retraction of a row that it does not have.
     pub fn gets_unknown_retractions(&self, id: StepId) -> bool {
         let step = &self.steps[id];
-        let mut before = forgetting_joins(&self.steps, step.inputs[0].from);
-        step.forgets() || before.any(|join| self.forgotten_rows(join) != ForgottenRows::Ignored)
+        let joins = &self.steps.properties(step.inputs[0].from).retention.forgetting_joins;
+        step.forgets() || joins.iter().any(|join| self.forgotten_rows(*join) != ForgottenRows::Ignored)
     }
 
     /// A warning for each join that has to ignore such retractions.
@@ -83,7 +84,11 @@ impl Plan {
                 self.steps[id].name, consumer.name
             ))
         };
-        (0..self.steps.len()).filter(|id| forgets_changing_rows(&self.steps, *id)).filter_map(warning).collect()
+        (0..self.steps.len()).filter(|id| self.forgets_changing_rows(*id)).filter_map(warning).collect()
+    }
+
+    fn forgets_changing_rows(&self, id: StepId) -> bool {
+        self.steps.properties(id).retention.forgetting_joins.contains(&id)
     }
 
     /// The first steps behind step `id` that keep or write its rows.
@@ -101,56 +106,6 @@ impl Plan {
         }
         found.into_iter()
     }
-}
-
-/// The joins that forget changing rows, and whose results are those of step `id` or reach it through steps without state.
-pub fn forgetting_joins(steps: &[Step], id: StepId) -> impl Iterator<Item = StepId> {
-    let before = upstream(steps, id, |step| if passes_changes_on(step) { &step.inputs } else { &[] });
-    before.filter(|join| forgets_changing_rows(steps, *join))
-}
-
-/// True if step `id` never retracts a row in the epoch in which it has added it.
-pub fn retracts_only_older_rows(steps: &[Step], id: StepId) -> bool {
-    let keeps_order = |action: &Action| {
-        matches!(
-            action,
-            Action::Transform(_)
-                | Action::Union
-                | Action::PreAggregate(_)
-                | Action::KeptResults(_)
-                | Action::ProcessingTime
-                | Action::Lookup(_)
-        )
-    };
-    let mut before = upstream(steps, id, |step| if keeps_order(&step.action) { &step.inputs } else { &[] });
-    before.all(|id| match &steps[id].action {
-        action if keeps_order(action) => true,
-        Action::Upsert { every, .. } => !every,
-        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys => true,
-        Action::MatchRetractions(matching) => *matching != RetractionMatching::Deferred,
-        Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
-        _ => steps[id].emit != Emit::Updating,
-    })
-}
-
-/// True for a join with a time to live on an updating input, or on the side opposite an updating preserved input.
-fn forgets_changing_rows(steps: &[Step], id: StepId) -> bool {
-    let Step { action: Action::Join(spec), expiry: Some(Expiry::Forget(ttls)), inputs, .. } = &steps[id] else {
-        return false;
-    };
-    let forgets = |side: usize| ttls[side].is_some() || (spec.kind.pads(side) && ttls[1 - side].is_some());
-    spec.scope == JoinScope::Remembered
-        && !spec.kind.is_multiset()
-        && (0..2).any(|side| forgets(side) && steps[inputs[side].from].emit == Emit::Updating)
-}
-
-/// True if `step` keeps no rows from one epoch to the next.
-fn passes_changes_on(step: &Step) -> bool {
-    use Action::{Consolidate, Lookup, NetChanges, PreAggregate, ProcessingTime, Transform, Union};
-    matches!(
-        step.action,
-        Transform(_) | Union | PreAggregate(_) | NetChanges(_) | Consolidate | ProcessingTime | Lookup(_)
-    )
 }
 
 fn is_keyed_sink(step: &Step) -> bool {

@@ -3,7 +3,9 @@
 //! A plan is a list of steps in an order in which each step's inputs come before it. It holds no closure over machine
 //! state and no secret: every process makes it from the same text, and they compare [`Plan::fingerprint`] before a row moves.
 
+mod algorithms;
 mod calls;
+mod canonical;
 mod captions;
 mod choices;
 mod collections;
@@ -17,7 +19,6 @@ mod expressions;
 mod failing_rows;
 mod fingerprint;
 mod forgotten_rows;
-mod identity;
 mod join;
 mod keys;
 pub mod legacy;
@@ -28,9 +29,11 @@ pub mod operator;
 mod over_time;
 mod panes;
 mod position;
+pub mod properties;
 mod ranking;
 mod stable_positions;
 mod stamps;
+pub mod state;
 mod target;
 mod temporal_changes;
 mod timed_deletions;
@@ -39,39 +42,36 @@ pub mod views;
 mod within_ttl;
 mod zone;
 
+pub use algorithms::{AggregateAlgorithm, JoinAlgorithm, Ranks, ReduceAlgorithm, WindowCall};
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
 pub use choices::Choices;
-pub use collections::{
-    CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, bound_on_last_column, is_fully_recomputed,
-    is_in_recursion, is_recomputed, is_volatile,
-};
+pub use collections::{CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_volatile};
 pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
 pub use expiry::Expiry;
 pub use failing_rows::LeavingOut;
-pub use forgotten_rows::{ForgottenRows, forgetting_joins, retracts_only_older_rows};
+pub use forgotten_rows::ForgottenRows;
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
-pub use identity::Identity;
 pub use join::{
     AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,
 };
-pub use keys::{
-    KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin, unique_key,
-};
+pub use keys::net_changes_for;
+pub use legacy::identity::Identity;
 pub use legacy::rules::{Old, Revision, Rules};
-pub use lineage::Lineage;
+pub use lineage::{Lineage, Trace};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
 pub use over_time::{KeptRows, OverTimeStep, Past};
 pub use panes::Span;
 pub use position::Position;
+pub use properties::{KeyFit, Properties, Steps};
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 pub use stable_positions::{
     Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
 };
 pub use stamps::{Stamps, stamp_columns};
 pub use target::Target;
-pub use upstream::{sources_of, stateless_inputs, unbounded_source, upstream};
+pub use upstream::{stateless_inputs, upstream};
 pub use within_ttl::{Lookahead, OverWithinTtlStep};
 pub use zone::Zone;
 
@@ -98,7 +98,7 @@ pub struct Plan {
     /// Tick, limits, checkpoints and state retention.
     pub settings: Settings,
     /// The steps in topological order: inputs come before the steps that read them.
-    pub steps: Vec<Step>,
+    pub steps: Steps,
     /// The planner's choices that the state of the steps depends on.
     pub choices: Choices,
     /// Notes for EXPLAIN on how statements and options of other systems were translated. The fingerprint does not depend on them.
@@ -169,6 +169,17 @@ pub enum Interval {
     Every(Duration),
     /// A number of epochs.
     Epochs(u64),
+}
+
+impl Settings {
+    /// The distance between checkpoints in a local or a remote store. Deltas make short intervals cheap, but each checkpoint needs
+    /// requests to the store, which cost more if it is remote.
+    pub fn checkpoint_interval_for(&self, is_local_store: bool) -> Interval {
+        self.checkpoint_interval.unwrap_or(match self.tick {
+            Tick::Rows(_) => Interval::Epochs(10),
+            Tick::Every(_) => Interval::Every(Duration::from_secs(if is_local_store { 1 } else { 10 })),
+        })
+    }
 }
 
 impl Default for Settings {
@@ -247,7 +258,7 @@ pub struct Step {
 impl Step {
     /// True if checkpoints list the step, with its state or its watermark.
     pub fn has_state(&self) -> bool {
-        identity::has_state(&self.action)
+        state::Kind::of(&self.action).is_some()
     }
 
     /// True for a GROUP BY that emits each key once and never updates it: a DISTINCT over append-only rows.
@@ -882,9 +893,9 @@ impl Plan {
         self.sources().any(|(_, source)| source.source.embedded()) || self.sinks().any(|(_, sink)| sink.sink.embedded())
     }
 
-    /// See [`is_recomputed`].
+    /// See [`properties::Recovery::is_recomputed`].
     pub fn is_recomputed(&self, id: StepId) -> bool {
-        is_recomputed(&self.steps, id)
+        self.steps.properties(id).recovery.is_recomputed
     }
 
     /// True if input `port` of step `id` needs, after a restart, the output that collections recompute for the time before it: its own state is
@@ -898,9 +909,9 @@ impl Plan {
         }
     }
 
-    /// See [`is_in_recursion`].
+    /// See [`properties::Recovery::is_in_recursion`].
     pub fn is_in_recursion(&self, id: StepId) -> bool {
-        is_in_recursion(&self.steps, id)
+        self.steps.properties(id).recovery.is_in_recursion
     }
 
     /// The steps outside the recursion `id` that it reads, at its start or in each round.
@@ -921,7 +932,7 @@ impl Plan {
 
     /// The sources that step `id` depends on: its watermark is the least of theirs.
     pub fn sources_of(&self, id: StepId) -> Vec<StepId> {
-        sources_of(&self.steps, id)
+        self.steps.properties(id).sources.all.clone()
     }
 
     /// The sources whose reports give step `id` its watermark: all that it depends on, but for a join with a table only the
@@ -967,7 +978,7 @@ impl Plan {
             }
             Action::Sink(sink) if sink.sink.changes() == Changes::AppendOnly => {
                 if let Some(updating) = step.inputs.iter().find(|input| self.steps[input.from].emit == Emit::Updating) {
-                    let updating = &self.steps[retraction_origin(&self.steps, updating.from)];
+                    let updating = &self.steps[self.steps.properties(updating.from).changelog.origin];
                     let of_ttl = match self.settings.state_ttl {
                         Some(_) => {
                             "; 'state_ttl' retracts rows as they expire, while 'table.exec.state.ttl' only frees their state"

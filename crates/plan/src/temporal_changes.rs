@@ -5,7 +5,7 @@
 
 use crate::{
     Action, Emit, Expiry, JoinKind, JoinScope, Plan, Reduction, RetractionMatching, Stage, Step, StepId, Transform,
-    unique_key, upstream,
+    upstream,
 };
 use highwater_core::time::Micros;
 
@@ -41,7 +41,7 @@ impl Plan {
         if (id..self.steps.len()).any(|later| has_windows(&self.steps[later]) && follows(later)) {
             return None;
         }
-        unique_key(&self.steps, self.steps[id].inputs[0].from)
+        self.steps.properties(self.steps[id].inputs[0].from).keys.first_unique()
     }
 
     /// How far behind the watermark the temporal `join` keeps versions that are replaced or deleted. That is 0 unless a change can bring

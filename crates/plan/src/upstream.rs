@@ -1,7 +1,9 @@
 //! Walks from a step towards its sources. Each step is visited once, however many paths lead to it: views that share views make
 //! exponentially many.
+//!
+//! A walk finds particular steps. A fact about the rows of a step belongs in its [`Properties`](crate::Properties).
 
-use crate::{Action, Grouping, Input, Reduction, Step, StepId, is_fully_recomputed};
+use crate::{Action, Input, Step, StepId};
 
 /// Step `id` and the steps before it, depth first in the order of their inputs. `followed` chooses the inputs of a step that are walked.
 pub fn upstream<'a>(
@@ -21,42 +23,4 @@ pub fn upstream<'a>(
 /// The inputs of `step` if it passes their rows on without state, as a transform or a union does; else none. For [`upstream`].
 pub fn stateless_inputs(step: &Step) -> &[Input] {
     if matches!(step.action, Action::Transform(_) | Action::Union) { &step.inputs } else { &[] }
-}
-
-/// The sources that step `id` depends on, in order: its watermark is the least of theirs.
-pub fn sources_of(steps: &[Step], id: StepId) -> Vec<StepId> {
-    let mut found = Vec::new();
-    let followed =
-        upstream(steps, id, |step| if matches!(step.action, Action::LateRows { .. }) { &[] } else { &step.inputs });
-    for id in followed {
-        match &steps[id].action {
-            Action::Source(_) => found.push(id),
-            Action::LateRows { sources, .. } => found.extend(sources),
-            Action::CollectionInput(spec) => found.extend(&spec.extra_sources),
-            _ => {}
-        }
-    }
-    found.sort_unstable();
-    found.dedup();
-    found
-}
-
-/// The unbounded source that makes the output of step `id` grow without bound, if there is one. Results by key do not count as unbounded:
-/// there is one for each key.
-pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
-    let mut growing = upstream(steps, id, |step| match &step.action {
-        Action::Aggregate(spec) if spec.grouping == Grouping::Updating => &[],
-        Action::Upsert { .. } | Action::Top(_) | Action::TopWithinTtl(..) | Action::OverWithinTtl(_) => &[],
-        Action::Earliest(spec) if spec.ttl.is_some() => &[],
-        Action::Reduce(spec)
-            if matches!(spec.reduction, Reduction::Aggregate(_) | Reduction::First { limit: Some(_), .. }) =>
-        {
-            &[]
-        }
-        // its input comes from collections, whose state has already been checked for a bound
-        Action::ProcessingTime if is_fully_recomputed(steps, step.inputs[0].from) => &[],
-        Action::OfTouchedKeys => &step.inputs[..1],
-        _ => &step.inputs,
-    });
-    growing.find(|id| matches!(&steps[*id].action, Action::Source(source) if !source.source.bounded()))
 }

@@ -2,8 +2,10 @@
 
 mod golden_plans;
 mod graph;
+mod lowering;
 mod mistakes;
 mod plans;
+mod properties;
 mod relations;
 mod scenarios;
 pub mod slt;

@@ -7,7 +7,8 @@ use arrow::buffer::Buffer;
 use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef};
 use highwater::batch::keys::split_by_key;
 use highwater::batch::wire;
-use highwater::checkpoint::decide::{Verdict, match_steps};
+use highwater::checkpoint::decide::Verdict;
+use highwater::checkpoint::legacy::match_steps;
 use highwater::checkpoint::manifest::StepState;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
@@ -640,7 +641,7 @@ fn stacks_of_panes_equal_copies_for_each_window_and_go_on_from_their_state() {
         let from =
             format!("hop(t, ts, INTERVAL '{slide}' SECOND, INTERVAL '{size}' SECOND, INTERVAL '{offset}' SECOND)");
         check_against_copies(rng, &calls, &from, |spec, schema| {
-            let windows = HopAggregate::windows_of(&spec).expect("the windows have many slides");
+            let Grouping::Windowed { windows, .. } = spec.grouping else { panic!("the query has windows") };
             Box::new(HopAggregate::new(spec, windows, schema))
         });
     });
@@ -709,9 +710,7 @@ fn what_an_earlier_version_stored_finds_its_steps() {
         let text = read(&path);
         let stored = text.lines().filter_map(|line| line.strip_prefix("-- ")?.split_once(' '));
         let stored = stored.map(|(identity, name)| (name.to_owned(), identity.to_owned()));
-        let old: Vec<StepState> = stored
-            .map(|(name, identity)| StepState { name, identity, watermark: Watermark::NONE, partition_key: None })
-            .collect();
+        let old: Vec<StepState> = stored.map(|(name, identity)| StepState::new(name, identity)).collect();
         assert!(!old.is_empty(), "{path:?} says of no step what was stored");
         for text in [format!("{tables}{text}"), format!("{tables}{beside}{text}"), format!("{tables}{text}{beside}")] {
             let revision = if path.ends_with("join_in_an_interval.sql") { "SET 'plan_revision' = '2';" } else { "" };

@@ -19,15 +19,11 @@ use highwater_core::batch::{Batch, batch_of, column_bytes, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_plan::expr::AggregateCall;
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{Aggregation, Grouping, WindowShape, Windows};
+use highwater_plan::{Aggregation, Windows};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use two_stacks::TwoStacks;
-
-/// With fewer slides in a window, merging each pane into all of its windows costs no more than the stacks do.
-const SLIDES_MIN: i64 = 8;
 
 /// The half after the exchange. It reads partial results by pane.
 pub struct HopAggregate {
@@ -52,14 +48,6 @@ pub struct HopAggregate {
 }
 
 impl HopAggregate {
-    /// The windows of `spec`, if this operator is the best one for it. Lists and sets are not kept in stacks: each would be copied for
-    /// each pane.
-    pub fn windows_of(spec: &Aggregation) -> Option<Windows> {
-        let Grouping::Windowed { windows, .. } = spec.grouping else { return None };
-        let has_many_slides = windows.shape == WindowShape::Hop && windows.size / windows.slide >= SLIDES_MIN;
-        (has_many_slides && spec.calls.iter().all(AggregateCall::has_small_state)).then_some(windows)
-    }
-
     /// Makes the operator of `spec`, which groups by `windows`. Its results have the columns of `schema`.
     pub fn new(spec: Arc<Aggregation>, windows: Windows, schema: SchemaRef) -> Self {
         HopAggregate {

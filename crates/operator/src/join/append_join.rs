@@ -7,7 +7,6 @@
 //! the same plan, so checkpoints have none of it: after a restore its inputs replay their rows. Deltas serve to spill it. They have a table
 //! for each input, with the keys and then the stored columns.
 
-use super::has_plain_keys;
 use super::window_join::{SLICES, TABLES};
 use crate::rows::key_table::{columns_of, key_numbers};
 use crate::rows::row_store::RowStore;
@@ -19,9 +18,9 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, with_types}
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::JoinStep;
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{MultiInputOperator, Output};
-use highwater_plan::{JoinKind, JoinStep};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -61,11 +60,6 @@ struct Probe {
 }
 
 impl AppendJoin {
-    /// True if the operator can run `spec` over append-only `inputs`.
-    pub fn supports(spec: &JoinStep, inputs: [&Schema; 2]) -> bool {
-        spec.kind == JoinKind::Inner && has_plain_keys(spec, inputs)
-    }
-
     /// Makes the operator of `spec` over rows of `inputs`. The output has the columns of `schema`.
     pub fn new(spec: Arc<JoinStep>, inputs: [&Schema; 2], schema: SchemaRef) -> Result<Self> {
         let keys = key_numbers(inputs[0], &spec.sides[0].keys)?;
@@ -256,7 +250,7 @@ mod tests {
     use super::*;
     use arrow::array::{AsArray, Int64Array, StringArray};
     use arrow::datatypes::Int64Type;
-    use highwater_plan::{JoinScope, JoinSide};
+    use highwater_plan::{JoinKind, JoinScope, JoinSide};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 

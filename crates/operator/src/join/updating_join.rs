@@ -7,7 +7,6 @@
 //! State: the rows of both inputs. It takes the place of a join of collections in the same plan, so checkpoints have none of it: after a
 //! restore its inputs replay their rows. Snapshots serve to spill it.
 
-use super::has_plain_keys;
 use super::window_join::{SLICES, TABLES};
 use crate::rows::encoded_changes::{EncodedChanges, weights_of};
 use crate::rows::key_table::{KeyTable, columns_of};
@@ -76,11 +75,6 @@ struct Arrived {
 type Changes<'a> = Vec<(&'a [u8], i64)>;
 
 impl UpdatingJoin {
-    /// True if the operator can run `spec` over `inputs`.
-    pub fn supports(spec: &JoinStep, inputs: [&Schema; 2]) -> bool {
-        spec.condition.is_none() && !spec.kind.is_multiset() && has_plain_keys(spec, inputs)
-    }
-
     /// Makes the operator of `spec` over rows of `inputs`, which weights may follow. The output has the columns of `schema`, and a weight if
     /// it is `updating`.
     pub fn new(spec: Arc<JoinStep>, inputs: [SchemaRef; 2], schema: SchemaRef, updating: bool) -> Result<Self> {

@@ -5,7 +5,6 @@
 mod evaluator;
 mod pane;
 
-use super::updating_rank::Ranks;
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
 use crate::changes::changelog::{ChangelogState, TABLE};
@@ -22,7 +21,7 @@ use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{OverWithinTtlStep, SortColumn, compared};
+use highwater_plan::{OverWithinTtlStep, Ranks, SortColumn, compared};
 use pane::{Pane, Row, around};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ use super::frames::{Frames, Run, times_of};
 use crate::changes::changelog::TABLE;
 use crate::rows::encoded_changes::{EncodedChanges, weights_of};
 use crate::rows::free_list::FreeList;
-use crate::rows::key_table::{KeyTable, are_plain_keys, columns_of};
+use crate::rows::key_table::{KeyTable, columns_of};
 use arrow::array::{Array, ArrayRef, UInt32Array, new_empty_array};
 use arrow::compute::concat;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
@@ -23,9 +23,9 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, with_weight
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_plan::expr::{Frame, FrameCall, FrameStart, OverCall, Totals};
+use highwater_plan::expr::{FrameStart, OverCall, Totals};
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{ReduceStep, Reduction, compared};
+use highwater_plan::{ReduceStep, WindowCall, compared};
 use sorted_rows::SortedRows;
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,41 +33,13 @@ use std::sync::Arc;
 /// The number of rows from which the frames at the end of a key are kept, rather than filled again for the next rows.
 const KEPT_FRAME_ROWS: usize = 16;
 
-/// A window function that the operator can compute.
-#[derive(Clone)]
-pub enum Call {
-    /// One whose frame rows enter and leave.
-    Incremental(FrameCall),
-    /// One that is evaluated over all rows of its [bounded frame](OverCall::bounded_frame).
-    Bounded(OverCall),
-}
-
-impl Call {
-    fn of(call: &OverCall) -> Option<Call> {
-        let bounded = || call.bounded_frame().map(|_| Call::Bounded(call.clone()));
-        call.incremental().cloned().map(Call::Incremental).or_else(bounded)
-    }
-
-    fn incremental(&self) -> Option<&FrameCall> {
-        if let Call::Incremental(call) = self { Some(call) } else { None }
-    }
-
-    /// Its frame up to the current row, and the number of later rows that it reads.
-    fn extent(&self) -> (&Frame, usize) {
-        match self {
-            Call::Incremental(call) => call.extent(),
-            Call::Bounded(call) => call.extent().expect("`Call::of` has seen its frame"),
-        }
-    }
-}
-
 /// The operator. Its output has the columns of its input, one for each function, and the weight.
 pub struct UpdatingOver {
     /// The input's columns, without the weight.
     input: SchemaRef,
     schema: SchemaRef,
     key_columns: Vec<usize>,
-    calls: Vec<Call>,
+    calls: Vec<WindowCall>,
     reach: Reach,
     /// The frames of the incremental calls. Each range that is evaluated has a number in them, and some keys keep theirs.
     frames: Frames,
@@ -165,26 +137,14 @@ impl Row {
 }
 
 impl UpdatingOver {
-    /// The functions of `spec`, if the operator can compute them over rows of `input`.
-    pub fn calls_of(spec: &ReduceStep, input: &Schema) -> Option<Vec<Call>> {
-        let calls = match &spec.reduction {
-            Reduction::Over { calls, .. } => calls.iter().map(Call::of).collect(),
-            Reduction::First { skip: 0, limit: None, numbered: true, .. } => {
-                Some(vec![Call::Incremental(FrameCall::row_number())])
-            }
-            _ => None,
-        };
-        calls.filter(|_| are_plain_keys(input, &spec.keys))
-    }
-
     /// Makes the operator of `spec`, which has these `calls`, over rows of `input`, which a weight may follow. The output has the columns of
     /// `schema` and the weight.
-    pub fn new(spec: &ReduceStep, calls: Vec<Call>, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
+    pub fn new(spec: &ReduceStep, calls: Vec<WindowCall>, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
         let width = input.fields().len();
         let order = compared(spec.order(), width, &[]);
         let peers = calls.iter().filter_map(|call| call.extent().0.peers.as_ref()).map(Vec::len).min();
         let results = (width..schema.fields().len()).map(|column| (column, Default::default()));
-        let frames = Frames::new(calls.iter().filter_map(Call::incremental).cloned(), &input, None)?;
+        let frames = Frames::new(calls.iter().filter_map(WindowCall::incremental).cloned(), &input, None)?;
         let totals: Fields = frames.totals_fields().collect();
         let coders = Coders {
             peers: peers.map(|columns| Coder::ordered(&input, order[..columns].to_vec())).transpose()?,
@@ -309,8 +269,8 @@ impl UpdatingOver {
         let totals = totals.iter().map(|totals| totals.take(&changed)).collect::<Result<Vec<_>>>()?;
         let mut of_calls = totals.iter();
         let results = self.calls.iter().map(|call| match call {
-            Call::Incremental(call) => call.results(of_calls.next().expect("each such call has totals")),
-            Call::Bounded(call) => evaluate_bounded(call, &rows, ranges),
+            WindowCall::Incremental(call) => call.results(of_calls.next().expect("each such call has totals")),
+            WindowCall::Bounded(call) => evaluate_bounded(call, &rows, ranges),
         });
         let running: Vec<ArrayRef> =
             self.frames.running().into_iter().flat_map(|function| totals[function].columns()).collect();

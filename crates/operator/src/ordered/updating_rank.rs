@@ -8,28 +8,17 @@
 use super::ranking_state::{RankingState, RowsOfKey, row_and_peers};
 use crate::rows::Bytes;
 use crate::rows::encoded_changes::EncodedChanges;
-use crate::rows::key_table::are_plain_keys;
 use crate::rows::ranked_rows::RankedRows;
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::expr::FrameFunction;
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{ReduceStep, Reduction};
+use highwater_plan::{Ranks, ReduceStep};
 
 /// From this many rows on the size of a group is remembered between epochs, rather than counted.
 const LARGE_GROUP_ROWS: i64 = 8;
-
-/// The ranks that are emitted.
-#[derive(Clone, Copy)]
-pub struct Ranks {
-    pub(super) is_dense: bool,
-    pub(super) max: u64,
-    /// The number of columns in which peers are equal.
-    peers: usize,
-}
 
 /// The operator. Its output has the columns of its input, the rank and the weight.
 pub struct UpdatingRank {
@@ -100,43 +89,28 @@ impl Ranked {
     }
 }
 
-impl Ranks {
-    /// The ranks up to `max` of `spec`, if that is one call of a rank that the operator can run over rows of `input`.
-    pub fn of(spec: &ReduceStep, input: &Schema, max: u64) -> Option<Ranks> {
-        let Reduction::Over { calls, .. } = &spec.reduction else { return None };
-        let [call] = calls.as_slice() else { return None };
-        let call = call.incremental().filter(|call| call.result == DataType::UInt64)?;
-        let is_dense = match call.function {
-            FrameFunction::Rank => false,
-            FrameFunction::DenseRank => true,
-            _ => return None,
-        };
-        are_plain_keys(input, &spec.keys).then_some(Ranks { is_dense, max, peers: call.frame.peers.as_ref()?.len() })
+/// The groups of `rows` that have one of these `ranks`. The rows of those in `known` are not counted again.
+fn groups_of(ranks: Ranks, rows: &RankedRows, known: &[PeerGroup]) -> Vec<PeerGroup> {
+    let mut groups: Vec<PeerGroup> = Vec::new();
+    let mut next = Some(Bytes::new());
+    while let Some(start) = next.take() {
+        rows.walk_from(&start, |stored, weight| {
+            let peers = row_and_peers(stored).1;
+            if let Some(last) = groups.last_mut().filter(|last| last.peers.as_slice() == peers) {
+                last.rows += weight;
+                return true;
+            }
+            let rank = groups.last().map_or(1, |last| last.rank + if ranks.is_dense { 1 } else { last.rows as u64 });
+            if rank > ranks.max {
+                return false;
+            }
+            let size = find_group(known, peers).map(|n| known[n].rows).filter(|rows| *rows >= LARGE_GROUP_ROWS);
+            groups.push(PeerGroup { peers: Bytes::from_slice(peers), rank, rows: size.unwrap_or(weight) });
+            next = size.and_then(|_| after_prefix(peers));
+            size.is_none()
+        });
     }
-
-    /// The groups of `rows` that have one of these ranks. The rows of those in `known` are not counted again.
-    fn groups_of(self, rows: &RankedRows, known: &[PeerGroup]) -> Vec<PeerGroup> {
-        let mut groups: Vec<PeerGroup> = Vec::new();
-        let mut next = Some(Bytes::new());
-        while let Some(start) = next.take() {
-            rows.walk_from(&start, |stored, weight| {
-                let peers = row_and_peers(stored).1;
-                if let Some(last) = groups.last_mut().filter(|last| last.peers.as_slice() == peers) {
-                    last.rows += weight;
-                    return true;
-                }
-                let rank = groups.last().map_or(1, |last| last.rank + if self.is_dense { 1 } else { last.rows as u64 });
-                if rank > self.max {
-                    return false;
-                }
-                let size = find_group(known, peers).map(|n| known[n].rows).filter(|rows| *rows >= LARGE_GROUP_ROWS);
-                groups.push(PeerGroup { peers: Bytes::from_slice(peers), rank, rows: size.unwrap_or(weight) });
-                next = size.and_then(|_| after_prefix(peers));
-                size.is_none()
-            });
-        }
-        groups
-    }
+    groups
 }
 
 impl UpdatingRank {
@@ -151,7 +125,7 @@ impl Operator for UpdatingRank {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let on_dirty = |key, of_key: &mut RowsOfKey<Option<Box<Ranked>>>| {
             let ranked = of_key.summary.get_or_insert_default();
-            ranked.groups = self.ranks.groups_of(&of_key.rows, &ranked.groups);
+            ranked.groups = groups_of(self.ranks, &of_key.rows, &ranked.groups);
             self.dirty.push((key, ()));
         };
         self.state.apply(&batch, on_dirty, |ranked, stored, weight| {
@@ -162,7 +136,7 @@ impl Operator for UpdatingRank {
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         self.state.end_epoch(std::mem::take(&mut self.dirty), out, |(), of_key, changes| {
             let old = of_key.summary.take().unwrap_or_default();
-            let mut groups = self.ranks.groups_of(&of_key.rows, &old.groups);
+            let mut groups = groups_of(self.ranks, &of_key.rows, &old.groups);
             old.diff(&groups, &of_key.rows, changes);
             groups.retain(|group| group.rows >= LARGE_GROUP_ROWS);
             of_key.summary = (!groups.is_empty()).then(|| Box::new(Ranked { groups, changes: Vec::new() }));

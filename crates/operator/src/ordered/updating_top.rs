@@ -7,15 +7,14 @@
 use super::ranking_state::{RankingState, RowsOfKey};
 use crate::rows::Bytes;
 use crate::rows::encoded_changes::EncodedChanges;
-use crate::rows::key_table::are_plain_keys;
 use crate::rows::ranked_rows::RankedRows;
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::TopStep;
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{ReduceStep, TopStep};
 use std::ops::Range;
 
 /// The Top-N operator for an input with retractions.
@@ -28,11 +27,6 @@ pub struct UpdatingTop {
 }
 
 impl UpdatingTop {
-    /// `spec` as a Top-N, if the operator can run it over rows of `input`.
-    pub fn ranking_of(spec: &ReduceStep, input: &Schema) -> Option<TopStep> {
-        spec.as_top().filter(|top| are_plain_keys(input, &top.keys))
-    }
-
     /// Makes the operator of `spec` over rows of `input`, which a weight may follow. The output has the columns of `schema` and the weight.
     pub fn new(spec: TopStep, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
         let state = RankingState::new(input, &spec.keys, &spec.order, None, schema)?;

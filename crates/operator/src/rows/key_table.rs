@@ -20,16 +20,6 @@ pub struct KeyTable<T> {
     checked: usize,
 }
 
-/// True if a hash table and an arrangement agree on which keys of this type are equal. They do not for -0.0 and NaN.
-pub fn is_plain_key(of: &DataType) -> bool {
-    !of.is_floating() && !of.is_nested() && !of.is_null()
-}
-
-/// True if all columns `keys` of `input` are [plain keys](is_plain_key).
-pub fn are_plain_keys(input: &Schema, keys: &[usize]) -> bool {
-    keys.iter().all(|key| is_plain_key(input.field(*key).data_type()))
-}
-
 /// An interner for the columns `keys` of `input`. It uses 64-bit offsets, as all distinct keys are one array, which may exceed 2 GiB.
 pub fn key_numbers(input: &Schema, keys: &[usize]) -> Result<Groups> {
     let field = |key: &usize| {

@@ -1,9 +1,7 @@
 //! Proves that no two rows have the same positions. Their values would decide between them, and an update changes those.
 
 use super::{has_position_type, with_positions};
-use crate::{
-    Action, Grouping, JoinStep, KeyFit, Reduction, Stage, Step, StepId, Transform, key_fit, retraction_origin,
-};
+use crate::{Action, Grouping, JoinStep, Reduction, Stage, StepId, Steps, Transform};
 
 /// The positions of a row that are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,14 +12,14 @@ enum Compared {
 }
 
 /// The upstream step that drops the positions of the rows of step `id`, or makes them non-unique. None if they are unique.
-pub fn origin_of_ties(steps: &[Step], id: StepId) -> Option<StepId> {
+pub fn origin_of_ties(steps: &Steps, id: StepId) -> Option<StepId> {
     ties_in(steps, id, Compared::All)
 }
 
-fn ties_in(steps: &[Step], id: StepId, compared: Compared) -> Option<StepId> {
+fn ties_in(steps: &Steps, id: StepId, compared: Compared) -> Option<StepId> {
     let step = &steps[id];
     if !has_position_type(step) {
-        return Some(retraction_origin(steps, id));
+        return Some(steps.properties(id).changelog.origin);
     }
     let of_input = |compared: Compared| ties_in(steps, step.inputs[0].from, compared);
     let keeps_apart = |stage: &Stage| match stage.transform {
@@ -60,12 +58,12 @@ fn ties_in(steps: &[Step], id: StepId, compared: Compared) -> Option<StepId> {
     }
 }
 
-fn ties_in_join(steps: &[Step], id: StepId, join: &JoinStep, compared: Compared) -> Option<StepId> {
+fn ties_in_join(steps: &Steps, id: StepId, join: &JoinStep, compared: Compared) -> Option<StepId> {
     let input = |side: usize| steps[id].inputs[side].from;
     let ties = [0, 1].map(|side| ties_in(steps, input(side), compared));
     let has_one_partner = |side: usize| {
         let other = 1 - side;
-        !join.kind.pads(other) && key_fit(steps, input(other), &join.sides[other].keys) == KeyFit::Unique
+        !join.kind.pads(other) && steps.properties(input(other)).keys.is_unique(&join.sides[other].keys)
     };
     if !join.kind.gives_pairs() {
         ties[0]

@@ -47,14 +47,14 @@ use highwater_operator::ordered::sort::Sort;
 use highwater_operator::ordered::top::Top;
 use highwater_operator::ordered::top_within_ttl::TopWithinTtl;
 use highwater_operator::ordered::updating_over::UpdatingOver;
-use highwater_operator::ordered::updating_rank::{Ranks, UpdatingRank};
+use highwater_operator::ordered::updating_rank::UpdatingRank;
 use highwater_operator::ordered::updating_top::UpdatingTop;
 use highwater_operator::processing_time::ProcessingTime;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
-    Action, CollectionInputStep, Emit, Expiry, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, RetractionMatching,
-    Step, StepId, WindowShape, bound_on_last_column, copies,
+    Action, AggregateAlgorithm, Aggregation, CollectionInputStep, Emit, Expiry, JoinAlgorithm, JoinScope, JoinStep,
+    Plan, PresentEpochs, ReduceAlgorithm, RetractionMatching, Step, StepId, copies,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -126,12 +126,12 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 /// Input `side` of a `join` that forgets.
 fn forgetting_join_input<'a>(plan: &'a Plan, join: &Step, side: usize) -> JoinInput<'a> {
     let from = join.inputs[side].from;
-    let mut before = highwater_plan::upstream(&plan.steps, from, |step| &step.inputs);
-    let may_miss_retractions = plan.steps[from].emit == Emit::Updating && before.any(|id| plan.steps[id].forgets());
+    let properties = plan.steps.properties(from);
+    let may_miss_retractions = properties.changelog.retracts && properties.retention.may_forget;
     JoinInput {
         schema: &plan.steps[from].schema,
         stamps: plan.unmatched_stamps(from),
-        unique_key: highwater_plan::unique_key(&plan.steps, from).filter(|_| may_miss_retractions),
+        unique_key: properties.keys.first_unique().filter(|_| may_miss_retractions),
         ttl: forgets_after(join)[side],
         order: order_of_changes(plan, from),
     }
@@ -140,7 +140,7 @@ fn forgetting_join_input<'a>(plan: &'a Plan, join: &Step, side: usize) -> JoinIn
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     // the planner defers matching only where all other retractions are of older rows
-    if highwater_plan::retracts_only_older_rows(&plan.steps, id) || !plan.unmatched_stamps(id).is_empty() {
+    if plan.steps.properties(id).changelog.retracts_only_older_rows || !plan.unmatched_stamps(id).is_empty() {
         ChangeOrder::RetractionsFirst
     } else {
         ChangeOrder::Net
@@ -167,47 +167,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Ok(Some(StepOperator { operator: Box::new(OneInput(operator)), inputs: vec![input] }))
     };
     match &step.action {
-        Action::Aggregate(_) if let Some(keep) = step.row_ttl() => {
-            let Action::PreAggregate(in_panes) = &plan.steps[step.inputs[0].from].action else {
-                return Err(Error::internal("an aggregate has no partial half"));
-            };
-            one(Box::new(ExpiringAggregate::new(Arc::clone(in_panes), keep, &step.schema)?), input(0))
-        }
-        Action::Aggregate(spec)
-            if let Grouping::Windowed { windows, .. } = spec.grouping
-                && windows.shape == WindowShape::Cumulate
-                && windows.overlap() =>
-        {
-            let operator = Box::new(CumulateAggregate::new(Arc::clone(spec), windows, Arc::clone(&step.schema)));
-            Ok(Some(StepOperator { operator, inputs: vec![spec.partial_schema()?] }))
-        }
-        Action::Aggregate(spec) if let Some(windows) = HopAggregate::windows_of(spec) => {
-            let operator = Box::new(HopAggregate::new(Arc::clone(spec), windows, Arc::clone(&step.schema)));
-            Ok(Some(StepOperator { operator, inputs: vec![spec.partial_schema()?] }))
-        }
-        Action::Aggregate(spec) => {
-            let direct = merges_rows_directly(plan, step.inputs[0].from, workers);
-            let feed = if direct { Feed::Rows } else { Feed::Partials };
-            let schema = if direct { Arc::clone(&spec.input) } else { spec.partial_schema()? };
-            let spec = Arc::clone(spec);
-            let operator: Box<dyn Operator> = match spec.grouping {
-                _ if step.keeps_distinct_keys() => Box::new(DistinctKeys::new(spec, feed, Arc::clone(&step.schema))?),
-                Grouping::Updating => Box::new(
-                    UpdatingAggregate::new(spec, feed, &step.schema)?
-                        .with_empty_result(worker == 0, step.begins_with_result)
-                        .with_forgetting(
-                            plan.gets_unknown_retractions(id).then(|| order_of_changes(plan, step.inputs[0].from)),
-                        ),
-                ),
-                Grouping::Session { .. } => Box::new(SessionAggregate::new(spec, feed, Arc::clone(&step.schema))?),
-                _ => {
-                    let aggregate = Aggregate::new(spec, feed, Arc::clone(&step.schema));
-                    // without keys all rows go to worker 0
-                    Box::new(if worker == 0 { aggregate.with_empty_result() } else { aggregate })
-                }
-            };
-            one(operator, schema)
-        }
+        Action::Aggregate(spec) => aggregate_operator(plan, id, spec, worker, workers).map(Some),
         Action::LateRows { lateness, .. } => {
             let schema = input(0);
             one(late_rows(lateness, &schema, Arc::clone(&step.schema))?, schema)
@@ -238,7 +198,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
         }
         Action::OverWithinTtl(spec) => {
-            let ranks = bound_on_last_column(&plan.steps, id).and_then(|max| Ranks::of(&spec.reduce, &rows(0), max));
+            let ranks = plan.bounded_ranks(id, &spec.reduce);
             one(Box::new(OverWithinTtl::new(Arc::clone(spec), ranks, rows(0), &step.schema)?), input(0))
         }
         Action::TopWithinTtl(spec, ttl) => {
@@ -256,46 +216,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::ProcessingTime => {
             one(Box::new(ProcessingTime::new(edge_schema(plan, id), step.schema.fields().len() - 1)), input(0))
         }
-        Action::Join(spec) => {
-            let inputs = [input(0), input(1)];
-            let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());
-            let operator: Box<dyn MultiInputOperator> = match spec.scope {
-                JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
-                JoinScope::AsOf(as_of) => {
-                    let mut join =
-                        TemporalJoin::new(spec, as_of, of_inputs, edge_schema(plan, id))?.with_ttl(step.row_ttl());
-                    if step.joins_changes_with_versions() {
-                        join =
-                            join.with_changing_rows(plan.key_of_updates(id).as_deref(), plan.version_history(step))?;
-                    }
-                    Box::new(if plan.ends_versions_at_tombstones(step) { join.with_tombstones() } else { join })
-                }
-                JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
-                JoinScope::Always if is_append_join(plan, step, &spec) => {
-                    Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?)
-                }
-                JoinScope::Always if is_updating_join(plan, id, &spec) => {
-                    Box::new(UpdatingJoin::new(spec, [rows(0), rows(1)], output, step.emit == Emit::Updating)?)
-                }
-                JoinScope::Always => return Ok(None),
-                JoinScope::Interval(bounds) => Box::new(IntervalJoin::new(spec, bounds, of_inputs, output)?),
-                JoinScope::Remembered => {
-                    let sides = [0, 1].map(|side| forgetting_join_input(plan, step, side));
-                    Box::new(
-                        ForgettingJoin::new(
-                            spec,
-                            sides,
-                            &output,
-                            &plan.unmatched_stamps(id),
-                            step.emit == Emit::Updating,
-                        )?
-                        .with_repeats(is_forgotten_later(plan, id) || plan.infers_for_keyed_sink(id))
-                        .with_forgotten_rows(plan.forgotten_rows(id)),
-                    )
-                }
-            };
-            Ok(Some(StepOperator { operator, inputs: inputs.to_vec() }))
-        }
+        Action::Join(spec) => join_operator(plan, id, spec),
         Action::CollectionInput(keeping) => {
             let from = &plan.steps[step.inputs[0].from];
             let (updating, by) = (from.emit == Emit::Updating, routed_by(step));
@@ -348,22 +269,18 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let operator = NetChanges::new(spec, &step.schema)?.with_deletions_first(has_equivalent_keys);
             one(Box::new(operator.with_kept_additions(plan.keeps_additions(id))), input(0))
         }
-        Action::Reduce(spec) if let Some(ranking) = UpdatingTop::ranking_of(spec, &rows(0)) => {
-            one(Box::new(UpdatingTop::new(ranking, rows(0), &step.schema)?), input(0))
-        }
-        Action::Reduce(spec)
-            if let Some(ranks) =
-                bound_on_last_column(&plan.steps, id).and_then(|max| Ranks::of(spec, &rows(0), max)) =>
-        {
-            one(Box::new(UpdatingRank::new(spec, ranks, rows(0), &step.schema)?), input(0))
-        }
-        Action::Reduce(spec) if let Some(calls) = UpdatingOver::calls_of(spec, &rows(0)) => {
-            one(Box::new(UpdatingOver::new(spec, calls, rows(0), &step.schema)?), input(0))
+        Action::Reduce(spec) => {
+            let operator: Box<dyn Operator> = match plan.reduce_algorithm(id, spec) {
+                ReduceAlgorithm::Top(top) => Box::new(UpdatingTop::new(top, rows(0), &step.schema)?),
+                ReduceAlgorithm::Rank(ranks) => Box::new(UpdatingRank::new(spec, ranks, rows(0), &step.schema)?),
+                ReduceAlgorithm::Over(calls) => Box::new(UpdatingOver::new(spec, calls, rows(0), &step.schema)?),
+                ReduceAlgorithm::Differential => return Ok(None),
+            };
+            one(operator, input(0))
         }
         Action::Source(_)
         | Action::DeadLetters
         | Action::Lookup(_)
-        | Action::Reduce(_)
         | Action::Round
         | Action::Recurse { .. }
         | Action::Transform(_)
@@ -374,28 +291,84 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
     }
 }
 
-/// True if `step`, the join of `spec`, runs as an [`AppendJoin`]. Where nothing is ever retracted, a join needs no arrangements.
-pub fn is_append_join(plan: &Plan, step: &Step, spec: &JoinStep) -> bool {
-    let [left, right] = [0, 1].map(|n| &plan.steps[step.inputs[n].from]);
-    spec.scope == JoinScope::Always
-        && [left, right, step].iter().all(|step| step.emit != Emit::Updating)
-        && AppendJoin::supports(spec, [&left.schema, &right.schema])
+fn aggregate_operator(
+    plan: &Plan,
+    id: StepId,
+    spec: &Arc<Aggregation>,
+    worker: usize,
+    workers: usize,
+) -> Result<StepOperator> {
+    let step = &plan.steps[id];
+    let from = step.inputs[0].from;
+    let (feed, input) = if merges_rows_directly(plan, from, workers) {
+        (Feed::Rows, Arc::clone(&spec.input))
+    } else {
+        (Feed::Partials, spec.partial_schema()?)
+    };
+    let spec = Arc::clone(spec);
+    let output = Arc::clone(&step.schema);
+    let one = |operator: Box<dyn Operator>| -> Box<dyn MultiInputOperator> { Box::new(OneInput(operator)) };
+    let operator: Box<dyn MultiInputOperator> = match step.aggregate_algorithm(&spec) {
+        AggregateAlgorithm::Expiring(keep) => {
+            let Action::PreAggregate(in_panes) = &plan.steps[from].action else {
+                return Err(Error::internal("an aggregate has no partial half"));
+            };
+            let operator = one(Box::new(ExpiringAggregate::new(Arc::clone(in_panes), keep, &output)?));
+            return Ok(StepOperator { operator, inputs: vec![edge_schema(plan, from)] });
+        }
+        AggregateAlgorithm::Cumulate(windows) => Box::new(CumulateAggregate::new(spec, windows, output)),
+        AggregateAlgorithm::Hop(windows) => Box::new(HopAggregate::new(spec, windows, output)),
+        AggregateAlgorithm::Session => one(Box::new(SessionAggregate::new(spec, feed, output)?)),
+        AggregateAlgorithm::DistinctKeys => one(Box::new(DistinctKeys::new(spec, feed, output)?)),
+        AggregateAlgorithm::Updating => {
+            let aggregate = UpdatingAggregate::new(spec, feed, &output)?
+                .with_empty_result(worker == 0, step.begins_with_result)
+                .with_forgetting(plan.gets_unknown_retractions(id).then(|| order_of_changes(plan, from)));
+            one(Box::new(aggregate))
+        }
+        AggregateAlgorithm::Windowed | AggregateAlgorithm::Final => {
+            let aggregate = Aggregate::new(spec, feed, output);
+            // without keys all rows go to worker 0
+            one(Box::new(if worker == 0 { aggregate.with_empty_result() } else { aggregate }))
+        }
+    };
+    Ok(StepOperator { operator, inputs: vec![input] })
 }
 
-/// True if step `id`, the join of `spec`, runs as an [`UpdatingJoin`]. That has indexes of its own, so it is not for rows that another join
-/// reads by the same key: their arrangement is shared.
-fn is_updating_join(plan: &Plan, id: StepId, spec: &JoinStep) -> bool {
-    let indexes = |step: &Step| match &step.action {
-        Action::Join(join) if join.scope == JoinScope::Always => {
-            step.inputs.iter().zip(&join.sides).map(|(input, side)| (input.from, side.keys.clone())).collect()
+/// None for a join that differential dataflow runs.
+fn join_operator(plan: &Plan, id: StepId, spec: &Arc<JoinStep>) -> Result<Option<StepOperator>> {
+    let step = &plan.steps[id];
+    let inputs = [0, 1].map(|side| edge_schema(plan, step.inputs[side].from));
+    let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());
+    let operator: Box<dyn MultiInputOperator> = match spec.scope {
+        JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
+        JoinScope::AsOf(as_of) => {
+            let mut join = TemporalJoin::new(spec, as_of, of_inputs, edge_schema(plan, id))?.with_ttl(step.row_ttl());
+            if step.joins_changes_with_versions() {
+                join = join.with_changing_rows(plan.key_of_updates(id).as_deref(), plan.version_history(step))?;
+            }
+            Box::new(if plan.ends_versions_at_tombstones(step) { join.with_tombstones() } else { join })
         }
-        _ => Vec::new(),
+        JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
+        JoinScope::Always => match plan.join_algorithm(step) {
+            Some(JoinAlgorithm::Append) => Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?),
+            Some(JoinAlgorithm::Updating) => {
+                let rows = [0, 1].map(|side| Arc::clone(&plan.steps[step.inputs[side].from].schema));
+                Box::new(UpdatingJoin::new(spec, rows, output, step.emit == Emit::Updating)?)
+            }
+            Some(JoinAlgorithm::Differential) | None => return Ok(None),
+        },
+        JoinScope::Interval(bounds) => Box::new(IntervalJoin::new(spec, bounds, of_inputs, output)?),
+        JoinScope::Remembered => {
+            let sides = [0, 1].map(|side| forgetting_join_input(plan, step, side));
+            Box::new(
+                ForgettingJoin::new(spec, sides, &output, &plan.unmatched_stamps(id), step.emit == Emit::Updating)?
+                    .with_repeats(is_forgotten_later(plan, id) || plan.infers_for_keyed_sink(id))
+                    .with_forgotten_rows(plan.forgotten_rows(id)),
+            )
+        }
     };
-    let own = indexes(&plan.steps[id]);
-    let mut others =
-        plan.steps.iter().enumerate().filter(|(other, _)| *other != id).flat_map(|(_, step)| indexes(step));
-    let is_shared = own[0] == own[1] || others.any(|index| own.contains(&index));
-    !is_shared && UpdatingJoin::supports(spec, [0, 1].map(|side| plan.steps[own[side].0].schema.as_ref()))
+    Ok(Some(StepOperator { operator, inputs: inputs.to_vec() }))
 }
 
 /// The key columns by which the rows of a step with one input are exchanged; empty if all go to one worker.

@@ -3,9 +3,8 @@
 //!
 //! The plan keeps its exchanges, so fingerprints and the key groups of state do not depend on what is decided here.
 
-use super::operators::is_append_join;
 use highwater_connector::{Changes, Delivery, Sink};
-use highwater_plan::{Action, Input, Plan, Route, Stage, Step, StepId, Transform};
+use highwater_plan::{Action, Input, JoinAlgorithm, Plan, Route, Stage, Step, StepId, Transform};
 use std::sync::Arc;
 
 /// The route that input `n` of step `id` takes.
@@ -60,7 +59,7 @@ fn is_hash_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
             before.is_some_and(|before| arrives_at_owner(&step.inputs[0], &before))
         }
         Action::CollectionInput(_) => arrives_at_owner(&step.inputs[0], columns),
-        Action::Join(spec) if is_append_join(plan, step, spec) => (0..2).any(|side| {
+        Action::Join(spec) if plan.join_algorithm(step) == Some(JoinAlgorithm::Append) => (0..2).any(|side| {
             let (first, output) = (side * spec.sides[0].output.len(), &spec.sides[side].output);
             let before: Option<Vec<usize>> =
                 columns.iter().map(|column| output.get(column.checked_sub(first)?).copied()).collect();

@@ -7,7 +7,7 @@ use highwater_core::batch::Batch;
 use highwater_core::batch::display::values_of;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::expr::first_failure;
-use highwater_plan::{Action, Plan, StepId, unique_key};
+use highwater_plan::{Action, Plan, StepId};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl RowCheck {
         let columns = step.schema.fields().len();
         let key = match &step.action {
             Action::Sink(sink) if !sink.key.is_empty() => Some(sink.key.clone()),
-            _ => unique_key(&plan.steps, step.inputs[0].from).filter(|key| !key.is_empty()),
+            _ => plan.steps.properties(step.inputs[0].from).keys.first_unique().filter(|key| !key.is_empty()),
         };
         let key = key.unwrap_or_else(|| (0..columns.min(NAMED_COLUMNS)).collect());
         RowCheck { table: Arc::clone(&step.schema), key, stager: None }

@@ -5,7 +5,7 @@
 //! the sources that are joined by event time.
 
 use highwater_core::time::Watermark;
-use highwater_plan::{Action, JoinScope, Plan, StepId, sources_of};
+use highwater_plan::{Action, JoinScope, Plan, StepId};
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -69,12 +69,12 @@ impl Alignment {
             Action::Source(step) => step.time.is_some() && !step.by_processing_time(),
             _ => false,
         };
-        let joined = joins.map(|join| sources_of(&plan.steps, join)).filter(|sources| sources.contains(&source));
+        let joined = joins.map(|join| plan.sources_of(join)).filter(|sources| sources.contains(&source));
         let partners: Vec<StepId> =
             joined.flatten().filter(|other| *other != source && is_timed(other) && is_timed(&source)).collect();
         let is_read = |id: &StepId| plan.steps.iter().flat_map(|step| &step.inputs).any(|input| input.from == *id);
         let results = (0..plan.steps.len()).filter(|id| !partners.is_empty() && !is_read(id));
-        let results: Vec<_> = results.map(|id| sources_of(&plan.steps, id)).filter(|of| of.contains(&source)).collect();
+        let results: Vec<_> = results.map(|id| plan.sources_of(id)).filter(|of| of.contains(&source)).collect();
         let awaited =
             partners.iter().copied().filter(|partner| results.iter().all(|of| of.contains(partner))).collect();
         backlogs.0.borrow_mut().insert(source, (Watermark::END, activator));

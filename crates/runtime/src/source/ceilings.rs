@@ -6,7 +6,7 @@
 
 use crate::epochs::watermarks::{SourceMark, source_mark};
 use highwater_core::time::{Ceiling, Report, Watermark};
-use highwater_plan::{Plan, SourceStep, StepId, Tick, sources_of};
+use highwater_plan::{Plan, SourceStep, StepId, Tick};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub fn has_ceiling(plan: &Plan, step: &SourceStep) -> bool {
 /// The sources that share a step with source `id`, itself included.
 pub fn combined_sources(plan: &Plan, id: StepId) -> BTreeSet<StepId> {
     let combining = (0..plan.steps.len()).filter(|other| plan.steps[*other].inputs.len() > 1);
-    let combined = combining.map(|other| sources_of(&plan.steps, other)).filter(|sources| sources.contains(&id));
+    let combined = combining.map(|other| plan.sources_of(other)).filter(|sources| sources.contains(&id));
     combined.flatten().chain([id]).collect()
 }
 

@@ -1,6 +1,6 @@
 //! The steps whose state can be spilled, and the state that an epoch of each one needs.
 
-use crate::dataflow::operators::{is_append_join, merges_rows_directly, operator_of};
+use crate::dataflow::operators::{merges_rows_directly, operator_of};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
@@ -9,7 +9,7 @@ use highwater_core::batch::changes::weights;
 use highwater_core::batch::keys::hash_keys;
 use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
-use highwater_core::state::records::{GROUP_BITS, Token, token_of};
+use highwater_core::state::records::{Combine, GROUP_BITS, Token, token_of};
 use highwater_core::time::{Micros, Watermark};
 use highwater_operator::aggregate::panes::event_times;
 use highwater_operator::aggregate::{expiring, session};
@@ -19,8 +19,8 @@ use highwater_operator::join::{as_of, bounded_join, window_join};
 use highwater_operator::ordered::{earliest, earliest_by_time, keyed_function};
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
-    Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs,
-    RetractionMatching, Route, Step, StepId, TimeBounds, Ttl,
+    Action, AggregateAlgorithm, Aggregation, AsOf, CollectionInputStep, JoinAlgorithm, JoinKind, JoinScope, Past, Plan,
+    PresentEpochs, RetractionMatching, Route, Step, StepId, TimeBounds, Ttl,
 };
 use std::sync::Arc;
 
@@ -38,6 +38,13 @@ pub enum Access {
     Join,
     /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
     TableJoin { table: usize },
+}
+
+impl Access {
+    /// The meaning of a key that is in several runs.
+    pub fn combine(self) -> Combine {
+        if matches!(self, Access::Keyed { .. }) { Combine::Replace } else { Combine::Append }
+    }
 }
 
 /// The times at which the watermark makes a key due.
@@ -227,17 +234,23 @@ impl Scheme {
     }
 }
 
-fn access(plan: &Plan, step: &Step) -> Option<Access> {
+/// The way in which `step` uses spilled state; `None` if its kind of state stays in memory.
+pub fn access(plan: &Plan, step: &Step) -> Option<Access> {
     // partial results begin with the start and the end of their window
     const END_OF_PARTIALS: usize = 1;
     let windows = |end: usize| Access::Windows { ends: Some([end; 2]) };
     let cleanup = |time: usize, delay: Micros| Access::Keyed { timer: Some(Timer::Cleanup { time, delay }) };
     Some(match &step.action {
-        Action::Aggregate(spec) => match spec.grouping {
-            Grouping::Updating => Access::Keyed { timer: step.row_ttl().map(Timer::Panes) },
-            Grouping::Session { .. } => Access::Keyed { timer: Some(Timer::Column(session::TABLE, END_OF_PARTIALS)) },
-            Grouping::Windowed { .. } | Grouping::Attached { .. } => windows(END_OF_PARTIALS),
-            Grouping::Final => Access::Windows { ends: None },
+        Action::Aggregate(spec) => match step.aggregate_algorithm(spec) {
+            AggregateAlgorithm::Expiring(keep) => Access::Keyed { timer: Some(Timer::Panes(keep)) },
+            AggregateAlgorithm::Updating | AggregateAlgorithm::DistinctKeys => Access::Keyed { timer: None },
+            AggregateAlgorithm::Session => {
+                Access::Keyed { timer: Some(Timer::Column(session::TABLE, END_OF_PARTIALS)) }
+            }
+            AggregateAlgorithm::Windowed | AggregateAlgorithm::Hop(_) | AggregateAlgorithm::Cumulate(_) => {
+                windows(END_OF_PARTIALS)
+            }
+            AggregateAlgorithm::Final => Access::Windows { ends: None },
         },
         Action::Join(spec) => match spec.scope {
             JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
@@ -252,7 +265,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
                 }
             }
             JoinScope::Interval(bounds) => Access::Keyed { timer: Some(Timer::Interval(bounds, spec.kind)) },
-            JoinScope::Always if is_append_join(plan, step, spec) => Access::Join,
+            JoinScope::Always if plan.join_algorithm(step) == Some(JoinAlgorithm::Append) => Access::Join,
             JoinScope::Always | JoinScope::Remembered => Access::Keyed { timer: None },
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },

@@ -363,14 +363,16 @@ mod tests {
                 lateness: 0,
                 zone: None,
                 begins_with_result: false,
+                rules: Default::default(),
                 view: None,
                 expiry: None,
             };
             let plan = Plan {
                 settings: Default::default(),
-                steps: vec![step],
+                steps: vec![step].into(),
                 notes: Vec::new(),
                 warnings: Vec::new(),
+                choices: Default::default(),
                 view_planner: None,
             };
             let cells = Metrics::new(&plan, 0, 1, Arc::new(SystemClock::default())).counters(0, 0);

@@ -4,7 +4,6 @@ use super::pane::{Pane, Row};
 use crate::aggregate::panes::event_times;
 use crate::ordered::frames::{Frames, Run};
 use crate::ordered::group::GroupFunction;
-use crate::ordered::updating_rank::Ranks;
 use arrow::array::UInt32Array;
 use arrow::compute::take_arrays;
 use arrow::datatypes::SchemaRef;
@@ -13,7 +12,7 @@ use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows, with_types, with_weight};
 use highwater_core::error::Result;
 use highwater_plan::expr::FrameCall;
-use highwater_plan::{OverWithinTtlStep, Reduction};
+use highwater_plan::{OverWithinTtlStep, Ranks, Reduction};
 use std::sync::Arc;
 
 /// A pushed-down limit on the rows or the ranks of a partition.
