@@ -4,10 +4,10 @@ use super::keyed::keeps_first_rows;
 use crate::planner::stream::Stream;
 use crate::planner::{Planner, Target, connector_name};
 use crate::text::settings::Dialect;
-use arrow::datatypes::{Fields, Schema};
+use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, unique_key};
+use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -27,10 +27,7 @@ impl Planner<'_> {
         }
         let updating = stream.emit == Emit::Updating;
         let columns: Fields = stream.rows.fields()[..stream.columns.len()].into();
-        let is_written = |key: &Vec<usize>| key.iter().all(|column| *column < columns.len());
-        let unique_key = unique_key(&self.steps, stream.base).filter(is_written).unwrap_or_default();
-        let input = SinkInput { schema: Arc::new(Schema::new(columns.clone())), updating, unique_key };
-        let sink = self.connectors.sink(&table, &input)?;
+        let sink = self.env.sink(&table, &self.sink_input(&stream, &columns))?;
         if on_conflict.iter().any(|other| *other != on_conflict[0]) {
             return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")
                 .help("write the same clause in each: it applies to the rows of all of them"));
@@ -38,34 +35,59 @@ impl Planner<'_> {
         let sorted = self.order_rows_of_keys(&mut stream, &table, sink.as_ref(), on_conflict.first().copied())?;
         self.project_to(&mut stream, &columns)?;
         self.materialize(&mut stream)?;
-        let keyed = updating || matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
-        let settled = self.net_changes(&mut stream, sink.as_ref(), &table)?;
-        let route = match sink.single() {
-            true => Route::Single,
-            false if settled || sorted => Route::Forward,
-            false if keyed && !table.primary_key.is_empty() => Route::Key(table.primary_key.clone()),
-            false => Route::Forward,
-        };
-        let route = self.consolidate(&mut stream, route);
-        let connector = connector_name(&table).to_owned();
-        let delivery = self.delivery(&table, sink.as_ref())?;
-        if updating
-            && delivery == Delivery::AtLeastOnce
-            && sink.staging().is_some()
-            && self.settings.checkpoint_store.is_some()
-        {
-            self.warnings.push(format!(
-                "table '{}' gets changes at least once: a row that was written before a crash stays if the restart finds its change undone. Leave \
-                 the delivery option out, and only committed changes are written; a shorter 'checkpoint_interval' lets them come sooner",
-                table.name
-            ));
+        let route = self.route_to_sink(&mut stream, &table, sink.as_ref(), sorted, updating)?;
+        let sink = self.sink_step(&table, sink)?;
+        if updating {
+            self.warn_of_uncommitted_changes(&sink);
         }
+        let schema = self.written_schema(&stream, &table);
+        let input = Input { from: stream.base, route };
+        self.step(format!("sink {}", table.name), Action::Sink(sink), vec![input], schema, stream.emit);
+        Ok(())
+    }
+
+    /// Describes the written `columns` of `stream` for a connector.
+    fn sink_input(&self, stream: &Stream, columns: &Fields) -> SinkInput {
+        let is_written = |key: &Vec<usize>| key.iter().all(|column| *column < columns.len());
+        let unique_key = self.steps.properties(stream.base).keys.first_unique().filter(is_written).unwrap_or_default();
+        SinkInput {
+            schema: Arc::new(Schema::new(columns.clone())),
+            updating: stream.emit == Emit::Updating,
+            unique_key,
+        }
+    }
+
+    /// Adds the consolidation that `sink` needs, and returns the route into it. `sorted` says that the rows of each key are already in
+    /// order on one worker, and `updating` that the query retracts rows.
+    fn route_to_sink(
+        &mut self,
+        stream: &mut Stream,
+        table: &connector::Table,
+        sink: &dyn Sink,
+        sorted: bool,
+        updating: bool,
+    ) -> Result<Route> {
+        let keyed = updating || matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
+        let netted = self.net_changes(stream, sink, table)?;
+        let route = if sink.single() {
+            Route::Single
+        } else if keyed && !netted && !sorted && !table.primary_key.is_empty() {
+            Route::Key(table.primary_key.clone())
+        } else {
+            Route::Forward
+        };
+        Ok(self.consolidate(stream, route))
+    }
+
+    /// Checks the options that all sinks have, and returns the parameters of the step.
+    fn sink_step(&self, table: &connector::Table, sink: Arc<dyn Sink>) -> Result<SinkStep> {
+        let delivery = self.delivery(table, sink.as_ref())?;
         let sink = SinkStep {
             table: table.name.clone(),
-            connector,
+            connector: connector_name(table).to_owned(),
             sink,
             key: table.primary_key.clone(),
-            target: highwater_plan::Target::of(&table),
+            target: highwater_plan::Target::of(table),
             options: table
                 .options
                 .all()
@@ -82,22 +104,31 @@ impl Planner<'_> {
             return Err(wrong.help("leave the option out"));
         }
         self.refuse_shared_files(&sink)?;
+        Ok(sink)
+    }
+
+    /// Warns if `sink`, which gets changes, could wait for checkpoints but is told not to.
+    fn warn_of_uncommitted_changes(&mut self, sink: &SinkStep) {
+        let could_wait = sink.sink.staging().is_some() && self.env.settings.checkpoint_store.is_some();
+        if could_wait && sink.delivery == Delivery::AtLeastOnce {
+            self.warnings.push(format!(
+                "table '{}' gets changes at least once: a row that was written before a crash stays if the restart finds its change undone. Leave \
+                 the delivery option out, and only committed changes are written; a shorter 'checkpoint_interval' lets them come sooner",
+                sink.table
+            ));
+        }
+    }
+
+    /// The columns of `stream`, with the NOT NULL constraints of `table`.
+    fn written_schema(&self, stream: &Stream, table: &connector::Table) -> SchemaRef {
         // in Flink the columns of a PRIMARY KEY are NOT NULL, whether or not they say so
-        let keys_are_required = self.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect);
+        let keys_are_required = self.env.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect);
         let is_nullable = |column: usize| {
             table.schema.field(column).is_nullable() && !(keys_are_required && table.primary_key.contains(&column))
         };
         let written = stream.rows.fields().iter().enumerate();
         let written = written.map(|(column, row)| Arc::new(row.as_ref().clone().with_nullable(is_nullable(column))));
-        let written = Arc::new(Schema::new(written.collect::<Fields>()));
-        self.step(
-            format!("sink {}", table.name),
-            Action::Sink(sink),
-            vec![Input { from: stream.base, route }],
-            written,
-            stream.emit,
-        );
-        Ok(())
+        Arc::new(Schema::new(written.collect::<Fields>()))
     }
 
     /// Refuses `sink` if an earlier exactly-once file sink has the same path: their commit markers would collide.
@@ -140,7 +171,7 @@ impl Planner<'_> {
         match &step.action {
             Action::Union => true,
             // the columns of GROUP BY, which tell its results apart, are still there
-            Action::Transform(_) if highwater_plan::keeps_keys(&self.steps, id) => false,
+            Action::Transform(_) if self.steps.properties(id).keys.has_group_key => false,
             Action::Transform(_) => true,
             _ => false,
         }
@@ -149,11 +180,12 @@ impl Planner<'_> {
     /// The delivery guarantee of `sink`, which writes `table`.
     fn delivery(&self, table: &connector::Table, sink: &dyn Sink) -> Result<Delivery> {
         let options = &table.options;
-        let stored = self.settings.checkpoint_store.is_some();
+        let stored = self.env.settings.checkpoint_store.is_some();
         match options.if_given(&DELIVERY, Options::choice)? {
             Some("exactly-once") if sink.staging().is_none() => {
                 let wrong = options.wrong(&DELIVERY, "this connector writes rows as they come");
-                Err(wrong.help("write to a topic or to files, or leave the option out"))
+                Err(wrong
+                    .help("write to Kafka, files, PostgreSQL, MySQL, Iceberg or Delta Lake, or leave the option out"))
             }
             Some("exactly-once") if let Some(staging) = sink.staging().filter(|staging| staging.repeats()) => {
                 let wrong = options.wrong(&DELIVERY, "this connector may write a record again after a restart");
