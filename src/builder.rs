@@ -1,4 +1,4 @@
-//! A pipeline in Rust: the operators of a [graph], written as calls.
+//! A pipeline in Rust: the operators of a [graph](crate::graph), written as calls.
 //!
 //! ```
 //! use highwater::builder::{Pipeline, Table, aggregate, flat_map};
@@ -18,13 +18,16 @@
 //! Expressions are SQL. Errors in them are reported when the plan is made, all at once, each with the line of the program that made the
 //! step.
 
+use crate::resume::planner::Planner;
+use crate::resume::{Purpose, plan_for};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::Plan;
+use highwater_runtime::StartFrom;
 use highwater_sql::Text;
 use highwater_sql::fragment::{At, Fragment};
-use highwater_sql::graph::{self, Graph, Keep, Op, Sink, Step, Values, Windows};
+use highwater_sql::graph::{Graph, Keep, Op, Sink, Step, Values, Windows};
 use highwater_sql::relations::{self, Column, Columns, TrailingClauseText};
 use std::fmt;
 use std::panic::Location;
@@ -168,10 +171,15 @@ impl Pipeline {
             Some(caller) => error.moved_to(caller),
             None => error,
         };
-        let plan = graph::lower(&self.graph, text, connectors).map_err(|wrong| {
+        let joined = |wrong: Vec<Error>| {
             let wrong = wrong.iter().flat_map(Error::each).cloned().map(moved).collect();
             Error::join(wrong).unwrap_or_else(|| Error::internal("a pipeline was refused without a reason"))
-        })?;
+        };
+        let settings = self.graph.settings(text, &[], connectors)?;
+        let planner = Planner::new(settings, connectors, |choices, connectors| {
+            self.graph.plan(text, choices, connectors).map_err(joined)
+        });
+        let plan = plan_for(&planner, &StartFrom::Latest, Purpose::Inspect)?;
         plan.check()?;
         Ok(plan)
     }

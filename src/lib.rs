@@ -71,7 +71,8 @@
 
 pub mod builder;
 pub mod cli;
-mod revisions;
+mod legacy;
+mod resume;
 pub mod testing;
 
 #[doc(hidden)]
@@ -81,11 +82,17 @@ pub use highwater_core::{batch, error, state, time, tls};
 #[doc(hidden)]
 pub use {highwater_bench as bench, highwater_broker as broker, highwater_checkpoint as checkpoint};
 #[doc(inline)]
-pub use {highwater_format as format, highwater_plan as plan, highwater_sql::graph};
+pub use {highwater_format as format, highwater_plan as plan};
+
+/// An operator graph in YAML: sources, steps and sinks with names, and SQL expressions inside.
+pub mod graph {
+    pub use crate::resume::plan_graph as plan;
+    pub use highwater_sql::graph::*;
+}
 
 /// SQL: text to a [`Plan`](plan::Plan).
 pub mod sql {
-    pub use crate::revisions::plan;
+    pub use crate::resume::plan;
     pub use highwater_sql::*;
 }
 

@@ -19,8 +19,34 @@ use std::time::{Duration, Instant};
 /// The comment of a pipeline whose input does not end.
 const ENDLESS: &str = "-- It is stopped when";
 
+/// What a fresh run of added_queries.sql writes.
+const ADDED_ROWS: [&str; 6] = [
+    r#"1 newest {"status":"refunded"}"#,
+    r#"1 lateral {"id":1,"n":1}"#,
+    r#"1 lateral {"id":2,"n":1}"#,
+    r#"1 lateral {"id":3,"n":2}"#,
+    r#"1 lateral {"id":4,"n":2}"#,
+    r#"1 shared {"n":2,"total":"29.10"}"#,
+];
+
+/// The definition with which a store is resumed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Definition {
+    Unchanged,
+    /// With added_queries.sql. The first run is killed at its first checkpoint, so that a second one has to keep old and new queries apart.
+    Extended,
+}
+
+fn add_queries(file: &Path) {
+    let definition = read(file);
+    let table = definition.split("CREATE TABLE ").nth(1).unwrap().split(' ').next().unwrap();
+    let hint = if definition.contains("SET 'state_ttl'") { "/*+ STATE_TTL('t' = '36500 d') */" } else { "" };
+    let added = include_str!("added_queries.sql").replace("EXISTING", table).replace("/* HINT */", hint);
+    std::fs::write(file, format!("{definition}\n{added}")).unwrap();
+}
+
 /// Goes on from `store` on so many workers. With a `state_memory` of "0" all state that can spill does so.
-fn check_store(store: &Path, workers: &str, state_memory: &str) {
+fn check_store(store: &Path, definition: Definition, workers: &str, state_memory: &str) {
     let what = format!("{} on {workers} workers, state_memory '{state_memory}'", store.display());
     let pipeline = name_of(store).split('.').next().unwrap();
     let answer = format!("whole/{pipeline}.tar.gz");
@@ -35,15 +61,20 @@ fn check_store(store: &Path, workers: &str, state_memory: &str) {
     let out = folder.path().join("out");
     let log = folder.path().join("log");
     assert_ne!(written_rows(&out), wanted, "{what}: nothing is left to do");
-    let mut run = Command::new(HIGHWATER)
+    let mut command = Command::new(HIGHWATER);
+    command
         .args(["run", "p.sql", "--no-progress", "--no-restart", "--workers", workers])
         // only the checkpoint knows which steps lack their earlier rows
         .args(name_of(store).contains(".from_now.").then_some("--recompute"))
         .env("HIGHWATER_STATE_MEMORY", state_memory)
         .current_dir(&folder)
-        .stderr(File::create(&log).unwrap())
-        .spawn()
-        .unwrap();
+        .stderr(File::create(&log).unwrap());
+    if definition == Definition::Extended {
+        add_queries(&folder.path().join("p.sql"));
+        let status = command.env("HIGHWATER_FAIL", "commit.recorded@1:kill").status().unwrap();
+        assert_eq!(status.code(), None, "{what}: {}", read(&log));
+    }
+    let mut run = command.env_remove("HIGHWATER_FAIL").spawn().unwrap();
     if read(&folder.path().join("p.sql")).contains(ENDLESS) {
         let deadline = Instant::now() + Duration::from_secs(120);
         while run.try_wait().unwrap().is_none() {
@@ -55,7 +86,11 @@ fn check_store(store: &Path, workers: &str, state_memory: &str) {
         }
     }
     assert!(run.wait().unwrap().success(), "{what}: {}", read(&log));
+    let what = format!("{what}: {}", read(&log));
     assert_same_rows(&written_rows(&out), &wanted, &what);
+    if definition == Definition::Extended {
+        assert_same_rows(&written_rows(&folder.path().join("added")), &ADDED_ROWS.map(str::to_owned).into(), &what);
+    }
 }
 
 /// Opens the stores of `release`. The `repetitions` are left to a soak, because other stores have the same forms of state.
@@ -66,8 +101,17 @@ fn check_release(release: &str, repetitions: &[&str]) {
     for (number, store) in stores.iter().filter(is_chosen).enumerate() {
         // most stores were written by two workers, so each variant rescales
         for (workers, state_memory) in rotate(number, [("1", ""), ("1", "0"), ("3", "")]) {
-            check_store(store, workers, state_memory);
+            check_store(store, Definition::Extended, workers, state_memory);
         }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn all_stores_open_with_and_without_added_queries() {
+    for store in of_each_release("stores").iter().flat_map(|stores| list(stores)) {
+        check_store(&store, Definition::Unchanged, "2", "");
+        check_store(&store, Definition::Extended, "2", "");
     }
 }
 
@@ -79,6 +123,21 @@ fn stores_of_7cd9b95_open_whole() {
 #[test]
 fn the_first_stores_with_sorted_runs_open_whole() {
     check_release("runs", &["numbers", "updating", "windows"]);
+}
+
+#[test]
+fn check_names_the_queries_with_old_rules_until_they_are_reprocessed() {
+    let folder = unpack(&releases().join("f470350/stores/revised.tar.gz"));
+    let messages = |arguments: &[&str]| {
+        let output = Command::new(HIGHWATER).args(arguments).current_dir(&folder).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let warning = messages(&["check", "p.sql"]);
+    assert!(warning.contains("the queries of 'divided', 'seen', 'totals' keep plan revision 1"), "{warning}");
+    assert!(warning.contains("--reprocess beginning"), "{warning}");
+    messages(&["run", "p.sql", "--no-progress", "--no-restart", "--reprocess", "beginning"]);
+    assert!(!messages(&["check", "p.sql"]).contains("revision"));
 }
 
 /// f470350 could not spill these steps: first rows by processing time, `OVER` and `ORDER BY` by time, and `current_watermark`.
@@ -94,7 +153,12 @@ fn stores_of_f470350_open_whole() {
 #[test]
 fn state_that_f470350_kept_in_memory_can_spill() {
     for name in UNSPILLED {
-        check_store(&releases().join(format!("f470350/stores/{name}.tar.gz")), depth("1", "2"), "0");
+        check_store(
+            &releases().join(format!("f470350/stores/{name}.tar.gz")),
+            Definition::Unchanged,
+            depth("1", "2"),
+            "0",
+        );
     }
 }
 

@@ -1,6 +1,8 @@
 //! The definition that a command is given: reads its file, plans it, and finds its checkpoints.
 
-use crate::revisions::{earlier_graph_plans, earlier_sql_plans, fit_to_state};
+use crate::resume::planner::Planner;
+pub use crate::resume::planner::all;
+use crate::resume::{Purpose, plan_for};
 use clap::Args;
 use highwater_builtin::extensions::Extensions;
 use highwater_checkpoint::log::{Log, Origin};
@@ -49,7 +51,7 @@ impl Definition {
 
     /// Reads and plans the definition.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
-        self.planned_for(&StartFrom::Latest, connectors).map(|planned| planned.plan)
+        self.planned_to(Purpose::Inspect, &StartFrom::Latest, connectors).map(|planned| planned.plan)
     }
 
     /// Reads and plans the definition under the name that its checkpoints have.
@@ -73,24 +75,22 @@ impl Definition {
         Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_for(from, connectors)? }))
     }
 
-    /// Reads and plans the definition, with the plan revision that fits the checkpoint which `from` restores.
+    /// Reads and plans the definition to restore the checkpoint `from`.
     pub fn planned_for(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
+        self.planned_to(Purpose::Restore, from, connectors)
+    }
+
+    /// As [`Definition::planned_for`], for any `purpose`.
+    pub fn planned_to(&self, purpose: Purpose, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
         let name = self.file.display().to_string();
         let text = read(&self.file)?;
         let text = sql::Text { name: &name, sql: &text };
-        let (plan, named) = if graph::is_graph(&name) {
-            let newest = graph::plan(text, &self.set, connectors).map_err(all);
-            (
-                fit_to_state(newest, from, |newest| earlier_graph_plans(newest, text, &self.set, connectors))?,
-                graph::is_named(text),
-            )
+        let (planner, named) = if graph::is_graph(&name) {
+            (Planner::of_graph(text, &self.set, connectors)?, graph::is_named(text))
         } else {
-            let newest = sql::plan(text, &self.set, connectors);
-            (
-                fit_to_state(newest, from, |newest| earlier_sql_plans(newest, text, &self.set, connectors))?,
-                sql::is_named(text),
-            )
+            (Planner::of_sql(text, &self.set, connectors)?, sql::is_named(text))
         };
+        let plan = plan_for(&planner, from, purpose)?;
         let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
         Ok(Planned { plan, origin: self.origin(named) })
     }
@@ -136,11 +136,6 @@ impl Definition {
         log.expect_definition(&planned.origin).map_err(within)?;
         Ok((store, log))
     }
-}
-
-/// Joins all errors of a graph into one.
-pub fn all(wrong: Vec<Error>) -> Error {
-    Error::join(wrong).unwrap_or_else(|| Error::internal("a graph was refused without a reason"))
 }
 
 /// Reads a definition, or another text file that a user has written. `-` is standard input.

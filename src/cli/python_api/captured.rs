@@ -41,6 +41,7 @@ fn append(plan: &mut Plan, name: String, action: Action, input: Input) -> StepId
         expiry: None,
         zone: None,
         begins_with_result: false,
+        rules: Default::default(),
         view: None,
     });
     plan.steps.len() - 1

@@ -3,6 +3,7 @@
 use crate::cli::local::definition::{Definition, Planned};
 use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
+use crate::resume::Purpose;
 use clap::Args;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
@@ -80,16 +81,16 @@ pub struct PreviewArguments {
 
 impl Arguments {
     /// The plan as the server runs it: always with checkpoints.
-    fn planned(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
+    fn planned(&self, purpose: Purpose, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
         watch_supervisor()?;
         let needs_store = |error: &Error| error.advice().is_some_and(|hint| hint.contains("SET 'checkpoint_store'"));
-        let planned = match self.definition.planned_for(from, connectors) {
+        let planned = match self.definition.planned_to(purpose, from, connectors) {
             Ok(planned) if planned.plan.settings.checkpoint_store.is_some() => planned,
             Err(error) if !error.each().all(needs_store) => return Err(error),
             _ => {
                 let mut definition = self.definition.clone();
                 definition.set.push(("checkpoint_store".to_owned(), self.default_store.clone()));
-                definition.planned_for(from, connectors)?
+                definition.planned_to(purpose, from, connectors)?
             }
         };
         planned.plan.check()?;
@@ -99,7 +100,8 @@ impl Arguments {
 
 /// Plans a definition and prints the metadata that a server needs.
 pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Result<()> {
-    let (planned, read) = bundle::record(|| arguments.inspected.planned(&StartFrom::Latest, connectors));
+    let (planned, read) =
+        bundle::record(|| arguments.inspected.planned(Purpose::Inspect, &StartFrom::Latest, connectors));
     let Planned { plan, origin } = planned?;
     let tolerant = plan.sources().filter(|(_, source)| source.bad.on_bad.is_tolerant());
     print_json(&Inspection {
@@ -117,7 +119,7 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
 /// Compares a definition with the state that it would restore, and prints the result.
 pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Result<()> {
     let from = arguments.from_savepoint.clone().map_or(StartFrom::Latest, StartFrom::Savepoint);
-    let plan = arguments.inspected.planned(&from, connectors)?.plan;
+    let plan = arguments.inspected.planned(Purpose::Restore, &from, connectors)?.plan;
     let store = Store::open(
         plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
         &plan.settings.name,
@@ -140,7 +142,7 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
 
 /// Previews a definition and prints the results.
 pub fn preview(arguments: &PreviewArguments, connectors: &dyn Connectors) -> Result<()> {
-    let plan = arguments.inspected.planned(&StartFrom::Latest, connectors)?.plan;
+    let plan = arguments.inspected.planned(Purpose::Inspect, &StartFrom::Latest, connectors)?.plan;
     let limits = PreviewLimits { seconds: arguments.seconds, rows: arguments.rows };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     print_json(&preview::run(plan, limits, std::env::var(BROKER_ENV).ok(), &clock)?)

@@ -7,10 +7,11 @@
 //! |---|---|
 //! | `HIGHWATER_SOAK=1` | Plans every revision, and not only one of those that share a plan. Use it after a change of the planner. |
 //! | `UPDATE_GOLDEN_PLANS=1` | Records new and edited definitions. Another plan for the same text still fails. |
-//! | `UPDATE_GOLDEN_PLANS=all` | Accepts other plans, too. Read the diff: a changed `state` line needs a new plan revision. |
+//! | `UPDATE_GOLDEN_PLANS=all` | Accepts other plans, too. Read the diff: a changed `state` line loses the state of released stores. |
 
 mod connectors;
 mod definitions;
+mod matching;
 mod summary;
 
 use definitions::Definition;

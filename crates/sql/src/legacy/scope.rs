@@ -84,7 +84,8 @@ impl Session<'_> {
         let rules = self.catalog.rules;
         let name = normal(&view.name);
         let is_skipped = self.is_declared(&name) && !view.or_replace;
-        if !rules.is_old() || self.choices.queries.is_empty() || is_skipped {
+        let are_all_old = self.choices.rules.is_old() && self.choices.queries.is_empty();
+        if !rules.is_old() || are_all_old || is_skipped {
             return self.create_view(view, start);
         }
         self.catalog.set_rules(Rules::default());

@@ -106,7 +106,7 @@ const PLAN_REVISION: OptionSpec = OptionSpec::both(
     "plan_revision",
     Takes::Choice(&["1", "2", "3"]),
     Preset::None("the newest that fits the pipeline's state"),
-    "the revision of the rules by which queries are planned; lower numbers are those of earlier releases",
+    "the revision of the rules by which all queries are planned; without it, only queries from earlier releases keep lower numbers",
 );
 
 /// This and the next are not among the [`SETTINGS`]: they are documented with Flink's keys.

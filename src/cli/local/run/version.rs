@@ -5,6 +5,7 @@
 use super::POLL_INTERVAL;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::local::definition::{Definition, Planned, read};
+use crate::resume::Purpose;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::worked::VersionDigest;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -52,7 +53,7 @@ pub fn plan_with_retries(definition: &Definition, from: &StartFrom, connectors: 
     let mut timer = refusal_timer(definition);
     let mut pause = Duration::ZERO;
     loop {
-        match definition.planned_for(from, connectors) {
+        match definition.planned_to(Purpose::Supervise, from, connectors) {
             Err(error) if may_pass(&error) && has_worked(definition, connectors).unwrap_or(false) => {
                 if timer.gives_up(true, Duration::ZERO, clock.monotonic()) {
                     return Err(error);

@@ -1,0 +1,226 @@
+//! Decides which queries keep the planning rules of an earlier release (ADR 49).
+//!
+//! A checkpoint from before 0.4.0 has no [`Choices`], so [`search`] finds them by trying plans. From then on they are stored, and only an
+//! edit of a pipeline with old rules needs another look, in [`follow_edits`].
+
+mod narrow;
+
+use crate::resume::fit::{Fit, Misfit};
+use crate::resume::planner::Planner;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId};
+use highwater_sql::{has_decimals, table_of_source};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A plan, and how it fits the checkpoint.
+struct Candidate {
+    plan: Plan,
+    fit: Fit,
+}
+
+/// Tries plans of a definition against a checkpoint.
+struct Search<'a> {
+    planner: &'a Planner<'a>,
+    checkpoint: &'a Manifest,
+}
+
+impl Search<'_> {
+    /// None if the definition is refused with `choices`. An outage is an error, because it must not decide which plan is chosen.
+    fn attempt(&self, choices: &Choices) -> Result<Option<Candidate>> {
+        match self.planner.plan(choices) {
+            Ok(plan) => Ok(Some(self.candidate(plan))),
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    fn candidate(&self, mut plan: Plan) -> Candidate {
+        if self.planner.settings.plan_revision.is_none() {
+            // The old queries are stored by name, so that later ones get the current rules.
+            let rules = outputs(&plan).map(|(id, name)| (name.to_owned(), plan.steps[id].rules));
+            plan.choices.queries = rules.filter(|(_, rules)| rules.is_old()).collect();
+            plan.choices.rules = Rules::default();
+        }
+        Candidate { fit: Fit::new(&plan, self.checkpoint), plan }
+    }
+
+    /// Of `first` and the plans with the `others` choices, the earliest that fits best. If `first` is an error, another plan must be
+    /// `acceptable` to replace it.
+    fn best(
+        &self,
+        first: Result<Plan>,
+        others: Vec<Choices>,
+        acceptable: impl Fn(&Candidate) -> bool,
+    ) -> Result<Candidate> {
+        let mut best = first.map(|plan| self.candidate(plan));
+        for choices in others {
+            match &best {
+                Ok(best) if best.fit.misfit == Misfit::default() => break,
+                Err(error) if error.kind() == ErrorKind::Unavailable => break,
+                _ => {}
+            }
+            let Some(other) = self.attempt(&choices)? else { continue };
+            if best.as_ref().map_or_else(|_| acceptable(&other), |best| other.fit.misfit < best.fit.misfit) {
+                best = Ok(other);
+            }
+        }
+        best
+    }
+
+    /// The tables and views that the checkpoint lists as written, each with its `rules`. Before 0.3.0 it lists only exactly-once sinks.
+    fn listed_queries(&self, rules: impl Fn(&str) -> Rules) -> BTreeMap<String, Rules> {
+        let steps = self.checkpoint.lineages.keys().chain(self.checkpoint.sinks.iter().map(|sink| &sink.step));
+        let names = steps.filter_map(|step| step.strip_prefix("sink ").or_else(|| step.strip_prefix("view ")));
+        names.map(|name| (name.to_owned(), rules(name))).collect()
+    }
+}
+
+impl Candidate {
+    /// True if old rules serve only to continue what the checkpoint has. They may then accept what the current rules refuse.
+    fn only_continues(&self) -> bool {
+        let mut old = self.plan.outputs().map(|id| &self.plan.steps[id]).filter(|step| step.rules.is_old());
+        self.fit.misfit.dropped_states == 0
+            && !self.fit.misfit.alters_results
+            && old.all(|step| self.fit.unchanged.contains(&step.name) || self.fit.states.contains_key(&step.name))
+    }
+}
+
+/// False if `stored` has the rules that `plan_revision` demanded, and that setting is gone. It is then unknown which queries need them.
+pub(crate) fn can_follow(planner: &Planner, stored: &Choices) -> bool {
+    !stored.rules.is_old() || planner.settings.plan_revision.is_some()
+}
+
+/// The plan with the newest rules that fits `checkpoint`, whose choices are unknown.
+pub(crate) fn search(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
+    let search = Search { planner, checkpoint };
+    let is_demanded = planner.settings.plan_revision.is_some();
+    let fresh = planner.plan(&Choices::default());
+    let mut rules = old_rules(planner);
+    // An edited definition may fit rules by chance that are older than the checkpoint.
+    rules.retain(|rules| is_demanded || checkpoint.revision.is_none_or(|stored| rules.revision.number() >= stored));
+    let listed = search.listed_queries(|_| Rules::default());
+    let lists_all = fresh.as_ref().is_ok_and(|plan| outputs(plan).all(|(_, name)| listed.contains_key(name)));
+    let mut others = Vec::new();
+    for rules in rules {
+        others.push(Choices { queries: search.listed_queries(|_| rules), ..Choices::default() });
+        others.extend((!lists_all).then(|| Choices { rules, ..Choices::default() }));
+    }
+    others.extend(fresh.iter().flat_map(unbounded_choices));
+    let best = search.best(fresh, others, Candidate::only_continues)?;
+    if best.plan.choices.queries.is_empty() {
+        return Ok(best.plan);
+    }
+    let best = search.update_edited_queries(best)?;
+    let best = search.update_unaffected_queries(best)?;
+    Ok(search.update_relations(best)?.plan)
+}
+
+/// Corrects the `stored` rules for a definition that has changed since `checkpoint`. `planned` is its plan with those rules.
+pub(crate) fn follow_edits(
+    planner: &Planner,
+    checkpoint: &Manifest,
+    stored: &Choices,
+    planned: Result<Plan>,
+) -> Result<Plan> {
+    let rules = stored.oldest();
+    if !rules.is_old() || planner.settings.plan_revision.is_some() {
+        return planned;
+    }
+    let search = Search { planner, checkpoint };
+    let mut others = Vec::new();
+    if planned.is_err() {
+        // An edited query may need the current rules.
+        let without = |name: &String| {
+            let mut choices = Choices { relations: BTreeMap::new(), ..stored.clone() };
+            choices.queries.remove(name);
+            choices
+        };
+        others.extend(stored.queries.keys().map(without));
+        others.push(Choices { unbounded: stored.unbounded.clone(), ..Choices::default() });
+    }
+    if planned.as_ref().map_or(true, |plan| Fit::new(plan, checkpoint).misfit.dropped_states > 0) {
+        // A query with a new name may be a renamed old one, or be unable to share an old view otherwise.
+        others.push(Choices { rules, queries: search.listed_queries(|name| stored.of_query(name)), ..stored.clone() });
+    }
+    let adds_no_old_query =
+        |other: &Candidate| other.plan.choices.queries.keys().all(|name| stored.queries.contains_key(name));
+    let best = search.best(planned, others, |other| adds_no_old_query(other) || other.only_continues())?;
+    let best = search.update_edited_queries(best)?;
+    Ok(if best.plan.choices.queries == stored.queries { best.plan } else { search.update_relations(best)?.plan })
+}
+
+/// `plan` with a warning that names its queries with old rules, unless the definition asks for those.
+pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
+    let rules = plan.choices.oldest();
+    if !rules.is_old() || planner.settings.plan_revision.is_some() {
+        return plan;
+    }
+    plan.settings.plan_revision = Some(rules.revision);
+    let names: Vec<String> = plan.choices.queries.keys().map(|name| format!("'{name}'")).collect();
+    let subject = match names.as_slice() {
+        [] => return plan,
+        [name] => format!("the query of {name} keeps"),
+        _ => format!("the queries of {} keep", names.join(", ")),
+    };
+    plan.warnings.push(format!(
+        "{subject} plan revision {} from an earlier release, without later corrections. To get them, run with \
+         --reprocess beginning; or, after this release has taken a checkpoint, run once with --set plan_revision=3 --allow-dropped-state",
+        rules.revision.number()
+    ));
+    plan
+}
+
+/// True if other choices would give the definition other states than its `fresh` plan has.
+pub(crate) fn state_depends_on_choices(planner: &Planner, fresh: &Plan) -> bool {
+    let states = |plan: &Plan| plan.identities().iter().map(|identity| identity.stored()).collect::<Vec<_>>();
+    let own = states(fresh);
+    let old = old_rules(planner).into_iter().map(|rules| Choices { rules, ..Choices::default() });
+    old.chain(unbounded_choices(fresh)).any(|choices| planner.plan(&choices).is_ok_and(|plan| states(&plan) != own))
+}
+
+/// True if old rules may accept a definition that the current ones refuse with `error`.
+pub(crate) fn may_accept(planner: &Planner, error: &Error) -> bool {
+    // Where old and new queries are mixed, each set of rules may refuse another query.
+    let differs = |rules| {
+        !planner
+            .plan(&Choices { rules, ..Choices::default() })
+            .is_err_and(|other| other.each().any(|other| other.has_same_message(error)))
+    };
+    error.kind() != ErrorKind::Unavailable && old_rules(planner).into_iter().any(differs)
+}
+
+/// The rules that a release may have chosen in place of those that the definition asks for, the newest first.
+fn old_rules(planner: &Planner) -> Vec<Rules> {
+    let demanded = planner.settings.plan_revision;
+    let revisions = [Revision::Second, Revision::First].into_iter().filter(|_| demanded.is_none());
+    let doubles = Rules { revision: demanded.unwrap_or(Revision::First), doubles: true };
+    let doubles = (doubles.revision.is_first() && planner.sql.is_some_and(has_decimals)).then_some(doubles);
+    revisions.map(|revision| Rules { revision, doubles: false }).chain(doubles).collect()
+}
+
+/// The bounded tables of `plan` that may have been unbounded: each one before a join or an OVER, all of those, or those with event time.
+fn unbounded_choices(plan: &Plan) -> Vec<Choices> {
+    let depends_on_end = |action: &Action| matches!(action, Action::Join(_) | Action::Reduce(_) | Action::OverTime(_));
+    let steps = (0..plan.steps.len()).filter(|id| depends_on_end(&plan.steps[*id].action));
+    let read: BTreeSet<_> = steps.flat_map(|id| plan.sources_of(id)).collect();
+    let bounded = || plan.sources().filter(|(id, source)| read.contains(id) && source.source.bounded());
+    let all: BTreeSet<&str> = bounded().map(|(_, source)| table_of_source(&source.table)).collect();
+    let timed = bounded().filter(|(_, source)| source.time.is_some()).map(|(_, source)| table_of_source(&source.table));
+    let mut choices: BTreeSet<BTreeSet<&str>> = all.iter().map(|table| BTreeSet::from([*table])).collect();
+    choices.extend([all, timed.collect()]);
+    let with_unbounded = |tables: BTreeSet<&str>| Choices {
+        unbounded: tables.into_iter().map(str::to_owned).collect(),
+        ..Choices::default()
+    };
+    choices.into_iter().filter(|tables| !tables.is_empty()).map(with_unbounded).collect()
+}
+
+/// The steps of the sinks and materialized views, with their names in the definition.
+fn outputs(plan: &Plan) -> impl Iterator<Item = (StepId, &str)> {
+    plan.steps.iter().enumerate().filter_map(|(id, step)| match &step.action {
+        Action::Sink(sink) => Some((id, sink.table.as_str())),
+        Action::View(name) => Some((id, name.as_str())),
+        _ => None,
+    })
+}

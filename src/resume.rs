@@ -1,0 +1,129 @@
+//! Plans a definition for the checkpoint that it resumes.
+//!
+//! The settings name the store, the checkpoint has the planner's [`Choices`], and the definition is planned once with them. The result
+//! follows from the definition and the checkpoint alone, so all processes of a run arrive at the same plan.
+
+pub(crate) mod fit;
+pub(crate) mod planner;
+
+use crate::legacy;
+use fit::Fit;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::{Choices, Connectors, Plan};
+use highwater_runtime::{StartFrom, checkpoint_to_restore};
+use highwater_sql::{Text, graph, table_of_source};
+use planner::{Planner, all};
+use std::cell::OnceCell;
+
+/// What a plan is for. This decides whether planning waits for the checkpoint store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// To restore state. An unavailable store is an error.
+    Restore,
+    /// To be checked or shown. An object store is read only if the state depends on choices, and an unavailable one is a warning.
+    Inspect,
+    /// For a supervisor, which needs only settings and tables. The store is read only if the definition is refused without it.
+    Supervise,
+}
+
+/// The pipeline that `text` describes. If it has checkpoints, it is planned so that they fit.
+///
+/// `overrides` are settings that win over SET, as `--set key=value` gives them.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`] for all independent problems, each with its place and advice; and any error that a connector returns.
+pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
+    plan_for(&Planner::of_sql(text, overrides, connectors)?, &StartFrom::Latest, Purpose::Inspect)
+}
+
+/// The pipeline that `text`, a YAML document, describes. If it has checkpoints, it is planned so that they fit.
+///
+/// `overrides` are settings that win over the file's, as `--set key=value` gives them.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`] for every problem, with its place and advice; and any error of a connector.
+pub fn plan_graph(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
+    let settings = graph::settings_of(text, overrides, connectors).map_err(|error| vec![error])?;
+    let first_errors = OnceCell::new();
+    let planner = Planner::new(settings, connectors, |choices, connectors| {
+        graph::plan_with(text, overrides, choices, connectors)
+            .inspect_err(|errors| _ = first_errors.set(errors.clone()))
+            .map_err(all)
+    });
+    plan_for(&planner, &StartFrom::Latest, Purpose::Inspect)
+        .map_err(|error| first_errors.get().cloned().unwrap_or_else(|| vec![error]))
+}
+
+/// The plan that resumes the checkpoint `from`.
+pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) -> Result<Plan> {
+    let fresh = || planner.plan(&Choices::default());
+    let Some(location) = planner.settings.checkpoint_store.as_ref().filter(|_| !matches!(from, StartFrom::Input(_)))
+    else {
+        return fresh();
+    };
+    let is_remote = location.contains("://") && !location.starts_with("file://");
+    if purpose == Purpose::Supervise || (purpose == Purpose::Inspect && is_remote) {
+        match fresh() {
+            Ok(plan) if purpose == Purpose::Supervise || !legacy::state_depends_on_choices(planner, &plan) => {
+                return Ok(plan);
+            }
+            Err(error) if !legacy::may_accept(planner, &error) => return Err(error),
+            _ => {}
+        }
+    }
+    // A pipeline whose store does not exist yet may begin with the savepoint of another.
+    let name = &planner.settings.name;
+    let store = match Store::existing(location, name) {
+        Err(error) if error.kind() != ErrorKind::Unavailable => Ok(Store::in_memory(name)),
+        store => store,
+    };
+    let error = match store.and_then(|store| checkpoint_to_restore(&store, from)) {
+        Ok(Some(checkpoint)) => return resume(planner, &checkpoint),
+        Ok(None) => return fresh(),
+        Err(error) => error.within(format!("checkpoint store {}/{name}", location.trim_end_matches('/'))),
+    };
+    if purpose != Purpose::Inspect && error.kind() == ErrorKind::Unavailable {
+        return Err(error);
+    }
+    // Other errors are reported, with their advice, by the command that uses the store.
+    let mut plan = fresh()?;
+    plan.choices.is_guess = true;
+    if purpose == Purpose::Inspect {
+        plan.warnings.push(format!("the pipeline is planned as if it had no state: {error}"));
+    }
+    Ok(plan)
+}
+
+fn resume(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
+    let plan = match checkpoint.choices.as_ref().filter(|choices| legacy::can_follow(planner, choices)) {
+        Some(choices) => match planner.plan(choices) {
+            Ok(plan) if checkpoint.is_of_plan(&plan) => plan,
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+            edited => {
+                let edited = prefer_bounded(planner, checkpoint, choices, edited);
+                legacy::follow_edits(planner, checkpoint, choices, edited)?
+            }
+        },
+        None => legacy::search(planner, checkpoint)?,
+    };
+    Ok(legacy::with_warning(planner, plan))
+}
+
+/// Plans the tables that have become bounded as such, unless the state fits `planned` better, in which they are still unbounded.
+fn prefer_bounded(planner: &Planner, checkpoint: &Manifest, choices: &Choices, planned: Result<Plan>) -> Result<Plan> {
+    let has_such_tables = |plan: &Plan| {
+        plan.sources()
+            .any(|(_, step)| step.source.bounded() && choices.unbounded.contains(table_of_source(&step.table)))
+    };
+    if !planned.as_ref().map_or(!choices.unbounded.is_empty(), has_such_tables) {
+        return planned;
+    }
+    let misfit = |plan: &Plan| Fit::new(plan, checkpoint).misfit;
+    match (planned, planner.plan(&Choices { unbounded: Default::default(), ..choices.clone() })) {
+        (Ok(plan), Ok(bounded)) if misfit(&plan) < misfit(&bounded) => Ok(plan),
+        (Ok(plan), Err(error)) if error.kind() != ErrorKind::Unavailable => Ok(plan),
+        (_, bounded) => bounded,
+    }
+}

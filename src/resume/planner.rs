@@ -1,0 +1,125 @@
+//! A definition that can be planned with given [`Choices`], whatever its front end.
+
+use arrow::datatypes::SchemaRef;
+use highwater_connector::{Context, Sink, SinkInput, Source, Split, SplitStart, Table};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Action, Choices, Connectors, Plan, Settings};
+use highwater_sql::{self as sql, Text, graph};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+type FrontEnd<'a> = Box<dyn Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a>;
+
+/// Plans one definition.
+pub(crate) struct Planner<'a> {
+    /// The settings of the definition, which are known without planning it.
+    pub settings: Settings,
+    /// The definition, if it is in SQL.
+    pub sql: Option<Text<'a>>,
+    connectors: &'a dyn Connectors,
+    front_end: FrontEnd<'a>,
+}
+
+impl<'a> Planner<'a> {
+    pub fn new(
+        settings: Settings,
+        connectors: &'a dyn Connectors,
+        front_end: impl Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a,
+    ) -> Self {
+        Planner { settings, sql: None, connectors, front_end: Box::new(front_end) }
+    }
+
+    pub fn of_sql(text: Text<'a>, overrides: &'a [(String, String)], connectors: &'a dyn Connectors) -> Result<Self> {
+        let settings = sql::settings_of(text, overrides, connectors)?;
+        let planner = Planner::new(settings, connectors, move |choices, connectors| {
+            sql::plan_with(text, overrides, choices, connectors)
+        });
+        Ok(Planner { sql: Some(text), ..planner })
+    }
+
+    pub fn of_graph(text: Text<'a>, overrides: &'a [(String, String)], connectors: &'a dyn Connectors) -> Result<Self> {
+        let settings = graph::settings_of(text, overrides, connectors)?;
+        Ok(Planner::new(settings, connectors, move |choices, connectors| {
+            graph::plan_with(text, overrides, choices, connectors).map_err(all)
+        }))
+    }
+
+    pub fn plan(&self, choices: &Choices) -> Result<Plan> {
+        let unbounded =
+            Unbounded { connectors: self.connectors, tables: &choices.unbounded, sources: RefCell::default() };
+        (self.front_end)(choices, &unbounded).map(|plan| unbounded.with_own_sources(plan))
+    }
+}
+
+/// Joins all errors of a graph into one.
+pub fn all(wrong: Vec<Error>) -> Error {
+    Error::join(wrong).unwrap_or_else(|| Error::internal("a graph was refused without a reason"))
+}
+
+/// Connectors that tell the planner that `tables` are unbounded. Joins and OVER then get other steps, which also run over bounded input.
+struct Unbounded<'a> {
+    connectors: &'a dyn Connectors,
+    tables: &'a BTreeSet<String>,
+    sources: RefCell<Vec<Arc<UnboundedSource>>>,
+}
+
+impl Unbounded<'_> {
+    /// `plan` with the sources as they are, so that a run ends with them.
+    fn with_own_sources(&self, mut plan: Plan) -> Plan {
+        for wrapper in self.sources.take() {
+            for step in plan.steps.iter_mut() {
+                if let Action::Source(step) = &mut step.action
+                    && std::ptr::addr_eq(Arc::as_ptr(&step.source), Arc::as_ptr(&wrapper))
+                {
+                    step.source = Arc::clone(&wrapper.0);
+                }
+            }
+        }
+        plan
+    }
+}
+
+impl Connectors for Unbounded<'_> {
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(self.connectors)
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        let source = self.connectors.source(table, columns)?;
+        if !self.tables.contains(&table.name) || !source.bounded() {
+            return Ok(source);
+        }
+        let wrapper = Arc::new(UnboundedSource(source));
+        self.sources.borrow_mut().push(Arc::clone(&wrapper));
+        Ok(wrapper)
+    }
+
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        self.connectors.sink(table, input)
+    }
+}
+
+struct UnboundedSource(Arc<dyn Source>);
+
+impl Source for UnboundedSource {
+    fn wrapped(&self) -> Option<&dyn Source> {
+        Some(self.0.as_ref())
+    }
+
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn bounded(&self) -> bool {
+        false
+    }
+
+    fn splits(&self, context: &Context) -> Result<Vec<String>> {
+        self.0.splits(context)
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        self.0.open(splits, context)
+    }
+}
