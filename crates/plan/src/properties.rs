@@ -92,12 +92,6 @@ impl Steps {
         self.properties.pop();
         self.list.pop()
     }
-
-    /// Removes all but the first `len` steps.
-    pub fn truncate(&mut self, len: usize) {
-        self.properties.truncate(len);
-        self.list.truncate(len);
-    }
 }
 
 impl From<Vec<Step>> for Steps {
