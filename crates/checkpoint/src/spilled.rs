@@ -23,7 +23,7 @@ pub struct SpilledState<S = SsTableRef> {
     pub since: Epoch,
     /// The next watermark at which all keys are due, such as the end of the first open window.
     pub due: Option<Micros>,
-    /// The operator's tables; empty if the state is in memory again.
+    /// The operator's tables; empty if the state is in memory, and was stored whole after a spill or a migration.
     pub tables: Vec<SpilledTable<S>>,
 }
 

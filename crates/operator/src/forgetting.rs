@@ -28,8 +28,8 @@ use std::sync::Arc;
 pub const FORGET_AT: &str = "forget at";
 
 /// Names of its own tables in a delta.
-const DUE: &str = "due";
-const FORGOTTEN: &str = "forgotten";
+pub(crate) const DUE: &str = "due";
+pub(crate) const FORGOTTEN: &str = "forgotten";
 
 /// The time of a key that has none yet.
 const UNSET: Micros = Micros::MAX;

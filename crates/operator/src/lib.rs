@@ -7,6 +7,7 @@ pub mod changes;
 pub mod current_watermark;
 pub mod forgetting;
 pub mod join;
+pub mod migration;
 pub mod ordered;
 pub mod processing_time;
 pub mod rows;

@@ -8,6 +8,9 @@
 //! State: the distinct rows of each input, in the order of their keys. A delta has the newest entry of each row that changed; one without
 //! copies removes the row.
 
+#[doc(hidden)]
+pub mod merged_entries;
+
 use super::window_join::TABLES;
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;

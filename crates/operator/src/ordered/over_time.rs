@@ -6,7 +6,7 @@
 //!
 //! State: the waiting rows, and of each key the past rows that sliding frames may still contain; the watermark tells them apart. Running
 //! functions need no rows but their totals. A delta has the rows that came, those that no frame contains any more, and the totals that
-//! changed. A key without totals, as in a store of plan revision 1, has all its past rows, and gets its totals from them.
+//! changed. A key without totals, as in a store of release 0.2.0, has all its past rows, and gets its totals from them.
 
 mod past_rows;
 
@@ -35,7 +35,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Name of the state table with the running totals of each key: the accumulators of functions over `UNBOUNDED PRECEDING`.
-const TOTALS: &str = "totals";
+pub(crate) const TOTALS: &str = "totals";
 
 /// The operator. Its output has the columns of its input and one for each function. If its schema has another, that is the
 /// [`Position`] of the row in the order in which it was computed.

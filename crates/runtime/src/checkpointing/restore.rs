@@ -1,13 +1,17 @@
 //! Reads the deltas of a checkpoint into operators, one object at a time: to begin a run, and to fold deltas into bases.
 
+use super::key_log::{compact_key_logs, passes_for_key_logs};
+use super::migration::read_migrated;
 use super::restore_point::{Beginning, Checkpoints};
+use super::stored_state::{StoredState, visible_groups};
 use crate::checkpointing::custom_state::{check_divisible, is_partitioned_custom};
 use crate::checkpointing::joined_deltas::{is_joined, join_deltas, split_deltas};
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::operator_of;
+use crate::legacy::partition_keys::with_stored_key;
 use crate::metrics::startup::Startup;
 use crate::spill::operator_state::OperatorState;
-use highwater_checkpoint::decide::{parts_of, without_groups};
+use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::Gives;
@@ -20,7 +24,7 @@ use highwater_plan::{Action, Input, Plan, Route, StepId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// A fold takes about this many times the size of its objects in memory.
 const FOLD_MEMORY_FACTOR: u64 = 16;
@@ -47,6 +51,19 @@ pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>>
     let report = |done, total| local.metrics.set_startup(local.worker, Startup::Loading { done, total });
     if !saved.is_empty() {
         report(0, 0);
+    }
+    for (id, step) in plan.steps.iter().enumerate() {
+        if let Some((manifest, entry)) = beginning.manifest.as_ref().zip(beginning.state_of(&step.name))
+            && let Some(migration) = with_stored_key(step, entry, beginning.migrations.get(&step.name).cloned())
+            && let Some(state) = saved.remove(&id)
+        {
+            if local.worker == 0 && local.takes_checkpoints() {
+                info!(step = step.name, "migrating state to a new layout");
+            }
+            let stored = StoredState::new(&checkpoints.store, manifest, &entry.name);
+            read_migrated(local, id, &stored, &migration, &mut |delta| state.restore(delta)).map_err(within(id))?;
+            state.finish_migration(entry.watermark).map_err(within(id))?;
+        }
     }
     saved.iter_mut().try_for_each(|(id, state)| state.open_runs(checkpoints).map_err(within(*id)))?;
     let deltas = Deltas { plan, checkpoints, objects: &beginning.state(), spilled: beginning.spilled() };
@@ -127,10 +144,7 @@ impl Deltas<'_> {
     }
 
     fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
-        let visible = |state: &str| {
-            let shadowing = self.spilled.iter().filter(|spilled| spilled.hides(object, state));
-            shadowing.fold(parts.to_vec(), |parts, spilled| without_groups(parts, &spilled.groups))
-        };
+        let visible = |state: &str| visible_groups(object, parts, state, self.spilled);
         let mut deltas: BTreeMap<StepId, Delta> = BTreeMap::new();
         if object.sections.iter().all(|section| section.kind != SectionKind::State || visible(&section.step).is_empty())
         {
@@ -207,7 +221,8 @@ impl FoldJob {
         let (own, generation) = (groups_of(worker, workers), checkpoints.beginning.generation);
         let deltas = Deltas { plan, checkpoints, objects: &self.objects, spilled: &self.spilled };
         if self.compaction == Compaction::Merge {
-            let sections = self.merged_sections(&deltas, &own)?;
+            let mut sections = self.merged_sections(&deltas, &own)?;
+            sections.extend(compact_key_logs(plan, checkpoints, &self.objects, &own, false)?);
             let path = format!("g{generation}/e{}/merged-w{worker}.hw", self.epoch);
             let groups = (own.start, own.end);
             let write = || object::write(&checkpoints.store, &path, &sections, self.epoch, generation, groups, false);
@@ -216,13 +231,14 @@ impl FoldJob {
         let bytes: u64 = self.objects.iter().map(|object| object.bytes).sum();
         // the state of a program's own operator need not be divisible by key
         let is_divisible = !plan.steps.iter().any(|step| matches!(step.action, Action::Custom(_)));
-        let passes = (bytes * FOLD_MEMORY_FACTOR)
-            .div_ceil(memory.max(1))
-            .clamp(1, if is_divisible { FOLD_PASSES_MAX } else { 1 });
+        let of_steps = (bytes * FOLD_MEMORY_FACTOR).div_ceil(memory.max(1)).clamp(1, FOLD_PASSES_MAX);
+        let of_logs = passes_for_key_logs(plan, checkpoints, &self.objects, memory);
+        let passes = if is_divisible { of_steps.max(of_logs) } else { 1 };
         let width = own.len().div_ceil(passes as usize).max(1);
         let base = |(pass, start): (usize, usize)| {
             let end = own.end.min(start + width);
-            let sections = self.sections(&deltas, &(start..end), worker, workers)?;
+            let mut sections = self.sections(&deltas, &(start..end), worker, workers)?;
+            sections.extend(compact_key_logs(plan, checkpoints, &self.objects, &(start..end), true)?);
             let suffix = if pass == 0 { String::new() } else { format!("-{pass}") };
             let path = format!("g{generation}/e{}/base-w{worker}{suffix}.hw", self.epoch);
             object::write(&checkpoints.store, &path, &sections, self.epoch, generation, (start, end), true)

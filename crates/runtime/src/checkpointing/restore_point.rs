@@ -12,6 +12,7 @@ use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
 use highwater_core::time::{Epoch, Rewind, Watermark};
+use highwater_plan::state::Migration;
 use highwater_plan::{SourceStep, StepId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ pub struct Beginning {
     pub generation: u64,
     /// See [`ShardName::incarnation`](highwater_connector::ShardName::incarnation).
     pub incarnation: String,
-    /// The fingerprint of the plan as it was submitted, before it takes stored partition keys. Empty if no checkpoint is taken.
+    /// The fingerprint of the plan. Empty if no checkpoint is taken.
     pub(crate) fingerprint: String,
     /// The first epoch of the run; higher than any that was ever committed.
     pub first: Epoch,
@@ -34,6 +35,9 @@ pub struct Beginning {
     pub(crate) manifest: Option<Manifest>,
     /// Maps each stateful step to the name of its state in checkpoints. Empty without a `manifest`.
     pub(crate) states: BTreeMap<String, String>,
+    /// For each step whose state was stored with another layout, how it is converted.
+    #[serde(default)]
+    pub(crate) migrations: BTreeMap<String, Migration>,
     /// True if the input had ended in an earlier run: nothing is left to do.
     pub finished: bool,
     /// Rows to leave out, from the pipeline's log.
@@ -67,6 +71,7 @@ impl Beginning {
             first,
             manifest,
             states,
+            migrations: BTreeMap::new(),
             finished: false,
             skips,
             skip_refused: false,
@@ -263,6 +268,12 @@ pub fn retain_taken(manifest: &mut Manifest, matches: &[Match]) {
     manifest.spilled.retain(|spilled| manifest.steps.iter().any(|state| state.name == spilled.step));
 }
 
+/// The migrations of the states that `matches` keep, by the names of their steps.
+pub fn migrations(matches: &[Match]) -> BTreeMap<String, Migration> {
+    let kept = matches.iter().filter(|matched| matched.takes.is_some());
+    kept.filter_map(|matched| Some((matched.step.clone(), matched.migration.clone()?))).collect()
+}
+
 /// For each step of `matches`, the name that checkpoints will use for its state. A step that takes over existing state keeps
 /// that state's name. Any other gets a name that no state in `manifest` has, because objects contain dropped state until they
 /// are folded.
@@ -271,7 +282,7 @@ pub fn state_names(manifest: &Manifest, matches: &[Match]) -> BTreeMap<String, S
     let states = sections.filter(|section| section.kind == SectionKind::State).map(|section| &section.step);
     let mut taken: BTreeSet<String> = states.chain(manifest.steps.iter().map(|state| &state.name)).cloned().collect();
     let mut names = BTreeMap::new();
-    for Match { step, takes, verdict } in matches.iter().filter(|matched| matched.verdict != Verdict::Dropped) {
+    for Match { step, takes, verdict, .. } in matches.iter().filter(|matched| matched.verdict != Verdict::Dropped) {
         debug_assert_eq!(takes.is_some(), *verdict == Verdict::Kept);
         let free = || {
             let numbered = (2..).map(|number| format!("{step} #{number}"));

@@ -1,7 +1,6 @@
 //! One worker: the loop that steps its dataflow until it ends.
 
 use super::io_thread::Offload;
-use crate::checkpointing::partition_keys::with_stored_keys;
 use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
 use crate::checkpointing::startup::{StartFrom, StartOptions, agree, expect_targets, record_end, use_pins};
 use crate::dataflow::build;
@@ -72,9 +71,6 @@ pub fn run(
     }
     if let Some(replay) = &local.replay {
         local.checkpoints = Some(Arc::new(replay.checkpoints()));
-    }
-    if let Some(checkpoints) = &local.checkpoints {
-        local.plan = with_stored_keys(&local.plan, &checkpoints.beginning);
     }
     let built = worker.dataflow::<Epoch, _, _>(|scope| build(scope, &local).map_err(|error| local.control.fail(error)));
     if let Some(peers) = peers {

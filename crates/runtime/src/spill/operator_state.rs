@@ -6,7 +6,7 @@ use super::scheme::{Access, Scheme};
 use crate::checkpointing::custom_state::check_first_delta;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
-use crate::dataflow::operators::StepOperator;
+use crate::dataflow::operators::{StepOperator, operator_of};
 use crate::metrics::{StateGauge, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::spilled::SpilledState;
@@ -47,6 +47,8 @@ pub struct OperatorState {
     tracked: bool,
     /// True once a delta with rows was taken or restored.
     has_deltas: bool,
+    /// The state after a migration, until a checkpoint or the disk has it.
+    migrated: Option<Delta>,
     /// For a [log](OperatorState::is_log): the memory that a restore or a fold of its deltas takes, in bytes.
     logged: i64,
     gauge: StateGauge,
@@ -93,6 +95,7 @@ impl OperatorState {
             spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
             tracked,
             has_deltas: false,
+            migrated: None,
             logged: 0,
             gauge: StateGauge::new(local.counters(id)),
             settled: usize::MAX,
@@ -176,6 +179,36 @@ impl OperatorState {
             self.spill(Watermark::NONE, None)?;
         }
         Ok(())
+    }
+
+    /// Ends the restore of migrated deltas at the step's watermark `mark`. The next checkpoint replaces all that is stored of the state.
+    pub fn finish_migration(&mut self, mark: Watermark) -> Result<()> {
+        let mark = self.local.plan.steps[self.id].operator_mark(mark);
+        self.operator().restored(mark)?;
+        // state that has spilled during a restore replaces its deltas in any case
+        if !self.tracked || matches!(self.place, Place::Disk(_)) {
+            return Ok(());
+        }
+        // not every operator can take a snapshot later, and none can be used after one
+        let snapshot = self.operator().snapshot()?;
+        self.place = Place::Memory(self.new_operator()?);
+        self.operator().track();
+        self.operator().restore(snapshot.clone())?;
+        self.migrated = Some(snapshot);
+        self.operator().restored(mark)
+    }
+
+    fn new_operator(&self) -> Result<Box<dyn MultiInputOperator>> {
+        let made = operator_of(&self.local.plan, self.id, self.local.worker, self.local.context.workers)?;
+        Ok(made.ok_or_else(|| Error::internal("a stateful step has no operator"))?.operator)
+    }
+
+    /// Folds `deltas` into a snapshot at the step's watermark `mark`.
+    fn fold(&self, deltas: [Delta; 2], mark: Watermark) -> Result<Delta> {
+        let mut operator = self.new_operator()?;
+        deltas.into_iter().try_for_each(|delta| operator.restore(delta))?;
+        operator.restored(self.local.plan.steps[self.id].operator_mark(mark))?;
+        operator.snapshot()
     }
 
     /// Bytes on disk that have to be replayed after a restore.
@@ -269,7 +302,7 @@ impl OperatorState {
             Ok(())
         } else if self.must_spill() {
             // the operator of a log has only the rows since its last delta, so the deltas stay valid
-            self.spill(mark, self.is_log().then_some(0))
+            self.spill(mark, (self.is_log() && self.migrated.is_none()).then_some(0))
         } else if self.tracked {
             Ok(())
         } else {
@@ -291,7 +324,11 @@ impl OperatorState {
                 check_first_delta(&self.local.plan, self.id, &delta)?;
             }
             self.count_logged(&delta);
-            return Ok((self.expiring_in_utc(delta), None));
+            let Some(migrated) = self.migrated.take() else { return Ok((self.expiring_in_utc(delta), None)) };
+            // an entry without runs hides the deltas and replaces the runs that have the old layout
+            let groups = self.local.groups();
+            let hiding = SpilledState { step: step.to_owned(), groups, since: epoch, due: None, tables: Vec::new() };
+            return Ok((self.expiring_in_utc(self.fold([migrated, delta], mark)?), Some(hiding)));
         };
         let (since, (due, tables)) = (*disk.since.get_or_insert(epoch), disk.operator.runs());
         let runs = SpilledState { step: step.to_owned(), groups: self.local.groups(), since, due, tables };
@@ -345,6 +382,10 @@ impl OperatorState {
         let snapshot = self.operator().snapshot()?;
         // frees the operator before the snapshot is sorted
         self.place = Place::Memory(empty);
+        // the operator of a log has not kept its restored rows
+        if let Some(migrated) = self.migrated.take().filter(|_| self.is_log()) {
+            operator.take_over(migrated)?;
+        }
         operator.take_over(snapshot)?;
         let (return_below, has_large_keys) =
             (operator.disk_bytes() / 2, is_keyed && operator.key_bytes() > KEY_BYTES_MAX);

@@ -12,12 +12,12 @@ use highwater_core::batch::batch_of;
 use highwater_core::batch::coder::Coder;
 use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
-use highwater_core::state::records::{Combine, Records};
+use highwater_core::state::records::Records;
 use highwater_core::time::Watermark;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-/// The name and the columns of a table. Where a new definition changes the columns, old and new rows are in two tables of one name.
+/// The name and the columns of a table. Where a new definition renames the columns, old and new rows are in two tables of one name.
 #[derive(PartialEq, Eq)]
 pub struct Header {
     /// The name in deltas.
@@ -41,6 +41,23 @@ impl Header {
         let schema =
             schema.ok_or_else(|| Error::corrupt(format!("the columns of table \"{}\" cannot be read", stored.name)))?;
         Ok(Header { name: stored.name.clone(), schema: Arc::new(schema), keys: stored.keys.clone() })
+    }
+
+    /// The encoding of the table's rows.
+    pub fn coder(&self) -> Result<Coder> {
+        Coder::new(&self.schema, (0..self.schema.fields().len()).collect())
+    }
+
+    /// As [`Codec::decode`], with the table's [`Header::coder`].
+    pub fn decode(&self, coder: &Coder, records: &Records) -> Result<Option<Table>> {
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let Header { name, schema, keys } = self;
+        // Arrow panics at rows that it has not encoded
+        let columns = catch_unwind(AssertUnwindSafe(|| coder.decode(records.iter().map(|(_, record)| record))));
+        let columns = columns.map_err(|_| Error::corrupt(format!("the rows of table \"{name}\" cannot be read")))??;
+        Ok(Some(Table::new(name, batch_of(Arc::clone(schema), columns, records.tokens().len())?, keys.clone())))
     }
 }
 
@@ -66,14 +83,7 @@ impl Codec {
 
     /// The table of `records`, which has no tombstones; `None` if there are none.
     pub fn decode(&self, records: &Records) -> Result<Option<Table>> {
-        if records.is_empty() {
-            return Ok(None);
-        }
-        let Header { name, schema, keys } = &self.header;
-        // Arrow panics at rows that it has not encoded
-        let columns = catch_unwind(AssertUnwindSafe(|| self.coder.decode(records.iter().map(|(_, record)| record))));
-        let columns = columns.map_err(|_| Error::corrupt(format!("the rows of table \"{name}\" cannot be read")))??;
-        Ok(Some(Table::new(name, batch_of(Arc::clone(schema), columns, records.tokens().len())?, keys.clone())))
+        self.header.decode(&self.coder, records)
     }
 
     /// Sums up `records` by an operator, as the deltas of checkpoints are folded.
@@ -100,16 +110,16 @@ pub struct DiskTable {
 impl DiskTable {
     /// An empty table of a step with this `scheme`.
     pub fn new(header: Header, scheme: &Arc<Scheme>, budget: &Arc<Budget>) -> Result<Self> {
-        let coder = Coder::new(&header.schema, (0..header.schema.fields().len()).collect())?;
+        let coder = header.coder()?;
         let codec = Arc::new(Codec { header, coder, scheme: Arc::clone(scheme) });
         let folding = Arc::clone(&codec);
         let fold: Fold = Arc::new(move |records| folding.fold(&records));
-        let (combine, for_lookups, fold) = match scheme.access {
-            Access::Keyed { .. } => (Combine::Replace, true, None),
-            Access::Windows { .. } => (Combine::Append, false, Some(fold)),
-            Access::Changelog { ttl } => (Combine::Append, ttl.is_some(), Some(fold)),
-            Access::Join | Access::TableJoin { .. } => (Combine::Append, true, None),
+        let (for_lookups, fold) = match scheme.access {
+            Access::Windows { .. } => (false, Some(fold)),
+            Access::Changelog { ttl } => (ttl.is_some(), Some(fold)),
+            Access::Keyed { .. } | Access::Join | Access::TableJoin { .. } => (true, None),
         };
+        let combine = scheme.access.combine();
         Ok(DiskTable { codec, tree: Tree::new(TreeOptions { combine, for_lookups, fold }, budget) })
     }
 

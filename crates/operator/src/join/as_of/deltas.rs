@@ -23,7 +23,7 @@ pub const VERSIONS: &str = "versions";
 /// The table of new versions, which a restore appends to the lists of their keys.
 const APPENDED: &str = "appended versions";
 /// The table of keys without versions.
-const DELETED: &str = "gone";
+pub(crate) const DELETED: &str = "gone";
 
 /// Name of the last column of [`VERSIONS`] in a join that reads tombstones or changing rows.
 pub const DELETED_AT: &str = "__deleted_at";

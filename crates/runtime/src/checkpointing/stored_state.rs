@@ -1,0 +1,80 @@
+//! Reads the tables of one state as a checkpoint has them, without the operator that wrote them.
+
+use super::joined_deltas::split_deltas;
+use crate::spill::stored_runs::read_runs;
+use highwater_checkpoint::decide::{parts_of, without_groups};
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::Result;
+use highwater_core::state::Delta;
+use highwater_core::state::records::{Combine, TokenRange};
+use std::ops::Range;
+
+/// One state of a checkpoint.
+pub(crate) struct StoredState<'a> {
+    store: &'a Store,
+    manifest: &'a Manifest,
+    name: &'a str,
+}
+
+impl<'a> StoredState<'a> {
+    /// The state that is called `name` in `manifest`.
+    pub(crate) fn new(store: &'a Store, manifest: &'a Manifest, name: &'a str) -> Self {
+        StoredState { store, manifest, name }
+    }
+
+    /// The size of its tables in the store, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        let sections = self.manifest.state_objects().flat_map(|object| &object.sections);
+        sections.filter(|section| section.step == self.name).map(|section| section.bytes).sum()
+    }
+
+    /// Calls `consume` with the tables of the key `groups`, in the order of a restore: first the spilled runs, a few keys at a time, and
+    /// then each delta. `combine` says how the operator's runs add up.
+    pub(crate) fn read(
+        &self,
+        groups: &Range<usize>,
+        combine: Combine,
+        consume: &mut dyn FnMut(Delta) -> Result<()>,
+    ) -> Result<()> {
+        for spilled in self.manifest.spilled.iter().filter(|spilled| spilled.overlaps(self.name, groups)) {
+            read_runs(self.store, spilled, TokenRange::of_groups(groups), combine, consume)?;
+        }
+        for (object, parts) in parts_of(&self.manifest.state, groups) {
+            let visible = visible_groups(object, &parts, self.name, &self.manifest.spilled);
+            let has_state = object.sections.iter().any(|of| of.kind == SectionKind::State && of.step == self.name);
+            if has_state && !visible.is_empty() {
+                split_deltas(self.read_object(object, &visible)?)?.into_iter().try_for_each(&mut *consume)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_object(&self, object: &ObjectRef, visible: &[Range<usize>]) -> Result<Delta> {
+        let mut tables = Delta::new();
+        for section in object::read(self.store, object)? {
+            let table = match section {
+                Section::State { step, table } if step == self.name => table,
+                _ => continue,
+            };
+            for groups in visible {
+                tables.push(table.share(groups)?);
+            }
+        }
+        tables.retain(|table| table.rows.num_rows() > 0);
+        Ok(tables)
+    }
+}
+
+/// The key groups of `parts` in which no `spilled` state hides the rows that `object` has of `state`.
+pub(super) fn visible_groups(
+    object: &ObjectRef,
+    parts: &[Range<usize>],
+    state: &str,
+    spilled: &[SpilledState],
+) -> Vec<Range<usize>> {
+    let shadowing = spilled.iter().filter(|spilled| spilled.hides(object, state));
+    shadowing.fold(parts.to_vec(), |parts, spilled| without_groups(parts, &spilled.groups))
+}
