@@ -60,7 +60,7 @@ impl Database<'_> {
         run.stop();
     }
 
-    /// Widens a value, the key and a decimal in turn, and does what each refusal advises.
+    /// Widens a value, the key and a decimal in turn, which needs no flag. Then makes other changes, and does what each refusal advises.
     pub fn check_advice_after_type_changes(&self) {
         let sinks = [
             ("wide_copy", "SELECT id AS k, n + price AS v FROM wide"),
@@ -83,17 +83,30 @@ impl Database<'_> {
             self.execute(&format!(
                 "DELETE FROM wide WHERE g = {group}; UPDATE wide SET {column} = {value} WHERE id = 5 + {group}"
             ));
+            if column == "id" {
+                Program::run(folder, "", Some("commit.manifest@1:kill")).dies();
+            }
+            self.catch_up(folder, flags, &sinks);
+        }
+        let expect_refusal = |texts: &[&str]| {
             let mut refused = Program::run(folder, "", None);
             assert!(!refused.wait().success());
-            assert!(refused.log().contains(&format!("column \"{column}\" of table \"wide\" has changed from")));
-            assert!(refused.log().contains("then start with --allow-dropped-state"));
-            if column == "id" {
-                Program::run(folder, "--allow-dropped-state", Some("commit.manifest@1:kill")).dies();
-            }
-            self.catch_up(folder, &format!("--allow-dropped-state {flags}"), &sinks);
-        }
+            assert!(texts.iter().all(|text| refused.log().contains(text)), "{}", refused.log());
+        };
+        self.execute(&format!(
+            "ALTER TABLE wide {}; DELETE FROM wide WHERE g = 4",
+            (self.change_type)("g", "smallint")
+        ));
+        expect_refusal(&["column \"g\" of table \"wide\" has changed from", "then start with --allow-dropped-state"]);
+        self.catch_up(folder, "--allow-dropped-state", &sinks);
         self.execute("DELETE FROM wide WHERE id = 9");
         self.catch_up(folder, "", &sinks);
+
+        self.execute("ALTER TABLE wide RENAME COLUMN id TO code; DELETE FROM wide WHERE g = 5");
+        self.define(folder, "wide", &sinks[1..2]);
+        expect_refusal(&["empty the sinks and start with --reprocess beginning"]);
+        self.execute("DELETE FROM wide_counts");
+        self.catch_up(folder, "--reprocess beginning", &sinks[1..2]);
     }
 
     /// Lets sinks read a column that the state lacks, while rows are deleted, leave a filter, or move to another group.
@@ -101,6 +114,8 @@ impl Database<'_> {
         let queries = [
             // it fails for a row that lacks the column
             ("refill_copy", "SELECT id AS k, 100 % coalesce(a.?, 0) AS v FROM refill a WHERE g < 8"),
+            // its key is not known to be unique, so it reads the arrival order
+            ("refill_last", "SELECT id % 1000 AS k, ? AS v FROM refill"),
             ("refill_sums", "SELECT g AS k, sum(?) AS v FROM refill GROUP BY g"),
             ("refill_pairs", "SELECT a.id AS k, b.? AS v FROM refill a JOIN refill b ON b.id = a.g"),
         ];
@@ -116,6 +131,6 @@ impl Database<'_> {
         self.execute(
             "DELETE FROM refill WHERE g = 1; UPDATE refill SET g = 9 WHERE g = 2; UPDATE refill SET n = n + 7",
         );
-        read("n", "--recompute --allow-dropped-state --workers 2");
+        read("n", "--workers 2");
     }
 }

@@ -71,10 +71,10 @@ test("a view is added, seen in a diff, submitted, and has the whole past", async
   await page.getByRole("button", { name: "Dry run" }).click();
   await page
     .getByRole("region", { name: "Dry run" })
-    .getByText('is backfilled from the state of step "sum by who"')
+    .getByText("is backfilled from the state of GROUP BY who")
     .first()
     .waitFor();
-  await page.getByRole("region", { name: "Dry run" }).getByText(/totals.*: GROUP BY who/).waitFor();
+  await page.getByRole("region", { name: "Dry run" }).getByRole("row", { name: 'kept view "totals"' }).waitFor();
   await page.getByRole("button", { name: "Diff" }).click();
   await page.getByRole("group", { name: "Examples of most" }).getByRole("cell", { name: "105" }).waitFor();
   await page.getByRole("button", { name: "Submit the new version" }).click();

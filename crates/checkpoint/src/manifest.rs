@@ -1,12 +1,16 @@
 //! The manifest of a checkpoint: its objects, source positions, watermarks, and what the sinks have published.
 
+use crate::legacy::digests::Digests;
 use crate::object::{ObjectRef, checked};
 use crate::seal::{checksum, seal, unseal};
+use crate::sink_keys::SinkKeys;
 use crate::spilled::SpilledState;
 use crate::store::Store;
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::state::{Formula, StateDescriptor};
+use highwater_plan::{LeavingOut, Plan};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -29,6 +33,9 @@ pub struct Manifest {
     pub workers: u32,
     /// The plan's fingerprint, in hex digits.
     pub fingerprint: String,
+    /// False if 0.3.0 or earlier has written it, until it is [translated](crate::legacy::translate()).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_descriptors: bool,
     /// The steps that have a state or a watermark.
     pub steps: Vec<StepState>,
     /// Positions of the sources.
@@ -51,7 +58,13 @@ pub struct Manifest {
     /// The targets of the sinks. Empty where an older program has written the manifest.
     #[serde(default, skip_serializing_if = "Targets::is_empty")]
     pub targets: Targets,
-    /// The number of the plan's revision. None where an older program has written the manifest.
+    /// The keys that sinks have, by the names of their steps. A sink is missing if they are unknown.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sink_keys: BTreeMap<String, SinkKeys>,
+    /// The choices with which the plan was made. None before 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choices: Option<highwater_plan::Choices>,
+    /// What 0.3.0 reads and writes instead of `choices`: the number of the oldest rules in the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
     /// Time of the checkpoint, by the wall clock.
@@ -59,19 +72,17 @@ pub struct Manifest {
 }
 
 /// A step's [lineage](highwater_plan::Lineage). A digest is empty if no query is known that gives exactly those rows or keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredLineage {
     /// Digest of the rows.
+    #[serde(default, rename = "lineage")]
     pub rows: String,
     /// Of a sink: digest of its keys.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, rename = "key_lineage", skip_serializing_if = "String::is_empty")]
     pub keys: String,
     /// Of a sink: digest of the way in which its keys follow from state.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, rename = "key_lineage_from_state", skip_serializing_if = "String::is_empty")]
     pub keys_of_state: String,
-    /// Of the newest rows of a table: the digest of each column outside the key, by its name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub columns: BTreeMap<String, String>,
     /// Of the newest rows of a table: the columns that some lack, because no query had read them then or they were computed otherwise.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub null_columns: BTreeSet<String>,
@@ -82,11 +93,29 @@ pub struct StoredLineage {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub outputs: BTreeSet<String>,
     /// Digest of the step's query at this checkpoint. Set only if the state is outdated, when `rows` is empty.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, rename = "latest_lineage", skip_serializing_if = "String::is_empty")]
     pub latest_query: String,
     /// True if the step was filled from a source that no longer had all rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_gap: bool,
+    /// True if `rows` is empty only because the step, or one of its aggregates, started without the earlier input.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub began_late: bool,
+    /// True if the rows follow from the states upstream, or from a database's snapshot. None before 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_derived: Option<bool>,
+    /// The step in the words of its definition, for messages about a definition that no longer has it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub caption: String,
+    /// Of a sink: digest of its rows without their columns.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sink_rows: String,
+    /// Of a sink: the digest of each column, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sink_columns: BTreeMap<String, String>,
+    /// The digests that 0.3.0 reads.
+    #[serde(flatten)]
+    pub legacy: Digests,
 }
 
 impl StoredLineage {
@@ -151,7 +180,7 @@ impl StoredTarget {
     }
 
     /// True if it has a name, and no sink of `plan` writes it.
-    pub fn is_left_by(&self, plan: &highwater_plan::Plan) -> bool {
+    pub fn is_left_by(&self, plan: &Plan) -> bool {
         !self.name.is_empty() && !plan.sinks().any(|(_, sink)| self.is_written_by(sink))
     }
 }
@@ -164,6 +193,9 @@ pub struct FailingRows {
     /// True if some may have passed with NULL for a value.
     pub made_null: bool,
     /// The expressions whose TRY_CAST or NULLIF may have let some pass with NULL, in this or an earlier definition.
+    #[serde(default)]
+    pub guards: BTreeSet<Formula>,
+    /// Their texts, which 0.3.0 reads.
     pub guarded: BTreeSet<String>,
 }
 
@@ -172,6 +204,9 @@ pub struct FailingRows {
 pub struct LeftOutRows {
     /// Name of the step.
     pub step: String,
+    /// The [digest](LeavingOut::canonical_digest) of its expressions.
+    #[serde(default)]
+    pub expressions: String,
     /// The net number of these rows; never 0.
     pub count: i64,
 }
@@ -181,11 +216,12 @@ impl FailingRows {
         *self == FailingRows::default()
     }
 
-    /// Adds `count` rows, or takes them away if it is negative, for the step called `step` whose expressions have `digest`.
-    pub fn add(&mut self, digest: &str, step: &str, count: i64) {
-        let count = count + self.left_out.remove(digest).map_or(0, |rows| rows.count);
+    /// Adds `count` rows, or takes them away if it is negative, for `step`, which is called `name`.
+    pub fn add(&mut self, step: &LeavingOut, name: &str, count: i64) {
+        let count = count + self.left_out.remove(&step.digest).map_or(0, |rows| rows.count);
         if count != 0 {
-            self.left_out.insert(digest.to_owned(), LeftOutRows { step: step.to_owned(), count });
+            let rows = LeftOutRows { step: name.to_owned(), expressions: step.canonical_digest(), count };
+            self.left_out.insert(step.digest.clone(), rows);
         }
     }
 }
@@ -195,13 +231,27 @@ impl FailingRows {
 pub struct StepState {
     /// Name of the step in the plan.
     pub name: String,
-    /// Identity, in hex digits: decides whether a step of another plan can restore this state.
+    /// Decides whether and how a step of another plan can restore this state.
+    #[serde(default, skip_serializing_if = "StateDescriptor::is_unknown")]
+    pub descriptor: StateDescriptor,
+    /// The step for which the translation of an older manifest has described this state.
+    #[serde(skip)]
+    pub successor: Option<String>,
+    /// The digests that 0.3.0 and earlier have in place of a descriptor.
     pub identity: String,
     /// The step's watermark.
     pub watermark: Watermark,
     /// The columns by which a collection's input is hash-partitioned. None for other steps, and in manifests of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition_key: Option<Vec<usize>>,
+}
+
+impl StepState {
+    /// A state without a descriptor, a watermark and a partition key.
+    pub fn new(name: String, identity: String) -> StepState {
+        let descriptor = StateDescriptor::default();
+        StepState { name, descriptor, successor: None, identity, watermark: Watermark::NONE, partition_key: None }
+    }
 }
 
 /// Position of a source that has been read.
@@ -255,6 +305,11 @@ pub struct ManifestRef {
 }
 
 impl Manifest {
+    /// True if a run of `plan` has written it.
+    pub fn is_of_plan(&self, plan: &Plan) -> bool {
+        self.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().as_str()
+    }
+
     /// The distinct objects with state: deltas, bases and SSTables.
     pub fn state_objects(&self) -> impl Iterator<Item = &ObjectRef> {
         // workers share SSTables after their number has changed
@@ -301,7 +356,7 @@ impl Manifest {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest> {
         let manifest: Manifest = unseal(bytes)?;
         match manifest.version {
-            VERSION | VERSION_WITH_RUNS => Ok(manifest),
+            VERSION | VERSION_WITH_RUNS => Ok(manifest.with_old_digests()),
             other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION_WITH_RUNS}"))),
         }
     }

@@ -95,13 +95,13 @@ pub struct Arguments {
     /// Save the latest checkpoint as the savepoint before-change-EPOCH before reading any input
     #[arg(long, help_heading = "Checkpoints")]
     save_first: bool,
-    /// Allow dropping the state of operators that are no longer in the definition
+    /// Allow dropping state that neither other state nor a snapshot can give again
     #[arg(long, help_heading = "Checkpoints")]
     allow_dropped_state: bool,
-    /// Do not read sources again to backfill new queries
+    /// Do not read sources again to backfill new queries, and do not recompute changed ones
     #[arg(long, help_heading = "Checkpoints")]
     from_now: bool,
-    /// Recompute the steps that hold results of an older query, and correct their sinks
+    /// Recompute all results of older queries, also over append-only input, and correct their sinks
     #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     recompute: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted

@@ -1,6 +1,7 @@
 //! Commands about pipelines of a server: `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
 
 use super::client::{Client, OLDER_SERVER, ServerArguments};
+use super::effects::warn_of_outdated;
 use crate::cli::local::tables::{Table, table};
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
@@ -34,13 +35,13 @@ pub(super) struct FirstStartArguments {
     /// Drop all state and process the input again into the same sinks, from `beginning` or from a timestamp
     #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with = "from_savepoint")]
     reprocess: Option<Rewind>,
-    /// Allow dropping the state of operators that are no longer in the definition
+    /// Allow dropping state that neither other state nor a snapshot can give again
     #[arg(long, help_heading = "Checkpoints")]
     allow_dropped_state: bool,
-    /// Do not read sources again to backfill new queries
+    /// Do not read sources again to backfill new queries, and do not recompute changed ones
     #[arg(long, help_heading = "Checkpoints")]
     from_now: bool,
-    /// Recompute the steps that hold results of an older query, and correct their sinks
+    /// Recompute all results of older queries, also over append-only input, and correct their sinks
     #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     recompute: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
@@ -188,7 +189,9 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
         let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
         table.trim_fmt() + failed.chain(rolled_back).collect::<String>().trim_end()
-    })
+    })?;
+    warn_of_outdated(all.iter().map(|summary| (&summary.name, &summary.outdated_outputs)));
+    Ok(())
 }
 
 /// The verdict on a pipeline, or the name of the cause that makes it unhealthy.
@@ -239,7 +242,9 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         }
         parts.extend([attempt_table, defined].iter().filter(|table| table.row_count() > 0).map(Table::trim_fmt));
         parts.join("\n\n")
-    })
+    })?;
+    warn_of_outdated([(&details.summary.name, &details.summary.outdated_outputs)]);
+    Ok(())
 }
 
 /// The time between two moments in RFC 3339.

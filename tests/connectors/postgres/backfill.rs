@@ -30,7 +30,7 @@ fn a_new_query_gets_a_column_that_none_has_read_and_a_changed_one_corrects_its_t
     let sums = ("sums", "SELECT id % 3, sum(x) FROM a GROUP BY 1");
     run("", &[counts]);
     run("--workers 2", &[counts, sums]);
-    run("--recompute", &[("counts", &counts.1.replace("> 0", "> 55")), sums]);
+    run("", &[("counts", &counts.1.replace("> 0", "> 55")), sums]);
 }
 
 #[test]
@@ -74,11 +74,7 @@ fn a_new_temporal_join_needs_consent_to_join_earlier_rows_with_the_newest_versio
     define(folder.path(), &with_join);
     let mut run = Program::run(folder.path(), "--accept-gap", None);
     run.until(|_| sql(&url, "SELECT x FROM priced WHERE id = 2") == "2");
-    assert!(
-        run.log().contains("from the state of step \"newest rows of orders\" and only the newest versions in"),
-        "{}",
-        run.log()
-    );
+    assert!(run.log().contains("from the state of table \"orders\" and only the newest versions in"), "{}", run.log());
 }
 
 #[test]
@@ -127,6 +123,14 @@ fn following_the_advice_after_a_type_change_gives_right_results() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_diff_equals_the_except_of_both_queries() {
+    let objects = "SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND NOT temporary
+        UNION ALL SELECT pubname FROM pg_publication UNION ALL SELECT tablename FROM pg_publication_tables ORDER BY 1";
+    with_database("diffs", |database| crate::diffs::check_diffs(database, objects));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn rows_deleted_during_a_stop_leave_a_refilled_sink() {
     with_database("refilled_sinks", |database| database.check_deletions_from_refilled_sinks());
 }
@@ -156,4 +160,79 @@ fn a_type_change_repeats_no_closed_window_and_loses_no_open_one() {
     run_with("INT", "");
     sql(&url, "ALTER TABLE events ALTER n TYPE bigint; INSERT INTO events VALUES (11, 11, '2026-01-01 00:05')");
     run_with("BIGINT", "--allow-dropped-state");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_keyed_table_is_renamed_or_removed_without_a_flag_unless_a_changelog_would_get_its_rows_twice() {
+    let tables = ["a", "a_copy"].map(|name| format!("CREATE TABLE {name} (id int PRIMARY KEY, x bigint);")).concat();
+    let url = database("renamed_source", &format!("{tables} INSERT INTO a SELECT n, n FROM generate_series(1, 9) n"));
+    let folder = folder_with("");
+    let start = |name: &str, more: &str| {
+        let source = table(&url, "a", "").replace("TABLE a", &format!("TABLE {name}"));
+        let copy = format!("{} INSERT INTO a_copy SELECT * FROM {name};", table(&url, "a_copy", ""));
+        define(folder.path(), &format!("{source} {copy} {}", more.replace('@', name)));
+        Program::run(folder.path(), "", None)
+    };
+    let catch_up = |name: &str, more: &str| {
+        sql(&url, "DELETE FROM a WHERE id = (SELECT max(id) FROM a)");
+        let mut run = start(name, more);
+        run.until(|_| sql(&url, "TABLE a ORDER BY id") == sql(&url, "TABLE a_copy ORDER BY id"));
+        run.stop();
+    };
+    let changelog =
+        "CREATE TABLE changes (x BIGINT) WITH ('connector' = 'print'); INSERT INTO changes SELECT x FROM @;";
+    catch_up("former", changelog);
+    let mut refused = start("renamed", changelog);
+    assert!(!refused.wait().success() && refused.log().contains("keep the old name"), "{}", refused.log());
+    catch_up("renamed", "");
+
+    let ticks =
+        "CREATE TABLE ticks (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1'); SELECT * FROM ticks;";
+    define(folder.path(), ticks);
+    let slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
+    Program::run(folder.path(), "", None).until(|_| sql(&url, slots) == "0");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn following_the_advice_about_another_target_fills_it() {
+    let tables = "CREATE TABLE first (id int PRIMARY KEY); CREATE TABLE second (id int PRIMARY KEY); CREATE TABLE third (id int);
+        CREATE ROLE appender LOGIN; GRANT INSERT ON third TO appender";
+    let url = database("other_targets", tables);
+    let folder = folder_with("");
+    std::fs::write(folder.path().join("ids.csv"), "1\n2\n").unwrap();
+    let start = |name: &str, url: &str, target: &str, flags: &str| {
+        let key = if target == "third" { "" } else { ", PRIMARY KEY (id) NOT ENFORCED" };
+        let text = format!(
+            "CREATE TABLE ids (id INT) WITH ('connector' = 'file', 'path' = 'ids.csv', 'format' = 'csv', 'scan.follow' = 'true');
+             CREATE TABLE {name} (id INT{key})
+             WITH ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = '{target}', 'delivery' = 'at-least-once');
+             INSERT INTO {name} SELECT * FROM ids;"
+        );
+        define(folder.path(), &text);
+        Program::run(folder.path(), flags, None)
+    };
+    let fills = |mut run: Program, target: &str| {
+        run.until(|_| sql(&url, &format!("SELECT count(*) FROM {target}")) == "2");
+        run.stop();
+    };
+    let warns = |mut run: Program, advice: &str| {
+        run.until(|run| run.log().contains(advice) && run.log().contains("resuming from a checkpoint"));
+        run.stop();
+    };
+    fills(start("a", &url, "first", ""), "first");
+    warns(start("a", &url, "second", ""), "--recompute corrects it");
+    fills(start("a", &url, "second", "--recompute"), "second");
+
+    sql(&url, "TRUNCATE second");
+    let other_address = url.replace("postgres://", "postgresql://");
+    warns(start("a", &other_address, "second", ""), "rename the table, too");
+    fills(start("b", &other_address, "second", ""), "second");
+
+    let as_appender = url.replace("postgres@", "appender@");
+    let mut refused = start("c", &as_appender, "third", "");
+    assert!(!refused.wait().success() && refused.log().contains("such as SELECT on a table"), "{}", refused.log());
+    sql(&url, "GRANT SELECT ON third TO appender");
+    fills(start("c", &as_appender, "third", ""), "third");
 }

@@ -63,7 +63,7 @@ fn five_lines_mirror_a_schema_and_follow_its_changes() {
     run.until(|_| is_mirrored(&from, &into));
     sql(
         &from,
-        "UPDATE t3 SET v = 'c'; ALTER TABLE t3 ADD w int DEFAULT 7; INSERT INTO t3 VALUES (9, 'd', 8); CREATE TABLE later AS SELECT 1 AS id; \
+        "UPDATE t3 SET v = 'c'; ALTER TABLE t3 ADD w int DEFAULT 7, ADD z int NOT NULL DEFAULT 0; INSERT INTO t3 VALUES (9, 'd', 8); CREATE TABLE later AS SELECT 1 AS id; \
         ALTER TABLE later ADD PRIMARY KEY (id)",
     );
     run.until(|_| is_mirrored(&from, &into));
@@ -86,6 +86,11 @@ fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
     sql(&from, "ALTER TABLE t ADD w int; INSERT INTO t VALUES (2, 'b', 3)");
     let mut run = Program::run(folder.path(), "", None);
     run.until(|_| is_mirrored(&from, &into));
+    assert!(
+        !["written again", "--recompute", "lack these columns"].iter().any(|text| run.log().contains(text)),
+        "{}",
+        run.log()
+    );
     run.stop();
     sql(&into, "DROP TABLE shop.t");
     for flags in ["", "--workers 2"] {
@@ -150,6 +155,7 @@ fn a_mirror_changes_no_value() {
     assert!(!run.wait().success() && run.log().contains("more digits than are read"), "{}", run.log());
     assert_eq!(sql(&into, "SELECT price FROM shop.t WHERE id = 1"), "1.25");
     assert!(run.log().contains("alter the column in the copy too, and start with --allow-dropped-state"));
+    assert!(refusal(folder.path(), "run pipeline.sql --no-restart").contains("alter the columns of the sinks"));
     sql(&into, "ALTER TABLE shop.t ALTER price TYPE numeric(8, 4)");
     // the kept rows lack the new column, and must not reach the copy without it
     for (url, table) in [(&from, "t"), (&into, "shop.t")] {

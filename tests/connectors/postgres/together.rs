@@ -386,7 +386,14 @@ fn a_snapshot_for_a_new_column_needs_consent_if_it_hides_the_order_of_changes() 
     run.stop();
     define(folder, &format!("{last_changed} INSERT INTO a_copy SELECT * FROM a;"));
     let mut run = Program::run(folder, "", None);
-    assert!(!run.wait().success() && run.log().contains("goes by the order or the times"), "{}", run.log());
+    assert!(!run.wait().success() && run.log().contains("depends on the order or the times"), "{}", run.log());
+    let again = table(&url, "a", "").replace("TABLE a", "TABLE again");
+    define(folder, &format!("{last_changed} {again} INSERT INTO a_copy SELECT * FROM again;"));
+    let mut run = Program::run(folder, "", None);
+    run.until(|_| are_copied(&url, &["a"]));
+    run.stop();
+    sql(&url, "TRUNCATE a_copy");
+    define(folder, &format!("{last_changed} INSERT INTO a_copy SELECT * FROM a;"));
     Program::run(folder, "--accept-gap", None).until(|_| are_copied(&url, &["a"]));
     assert_eq!(sql(&url, "SELECT x FROM total"), "7");
 }

@@ -1,5 +1,8 @@
 //! Queries that are added to a pipeline or changed in it, against a run that has had them from the beginning.
 
+mod edits;
+mod keyed_sinks;
+
 use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{for_seeds, random_state_memory, texts};
 use arrow::array::{AsArray, RecordBatch};
@@ -10,7 +13,7 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::connector::{Changes, Context, Shard, Sink};
 use highwater::error::{Error, Result};
-use highwater::runtime::{Environment, StartOptions};
+use highwater::runtime::{Environment, Maintenance, StartOptions};
 use highwater::time::SystemClock;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -24,11 +27,15 @@ use tempfile::TempDir;
 
 /// A table of two columns whose rows replace each other by the first.
 #[derive(Clone, Default)]
-struct KeyedTable(Arc<Mutex<BTreeMap<String, String>>>);
+struct KeyedTable {
+    rows: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The key of each deletion that it got.
+    deletions: Arc<Mutex<Vec<String>>>,
+}
 
 impl KeyedTable {
     fn rows(&self) -> Vec<String> {
-        let mut rows: Vec<String> = self.0.lock().unwrap().values().cloned().collect();
+        let mut rows: Vec<String> = self.rows.lock().unwrap().values().cloned().collect();
         rows.sort();
         rows
     }
@@ -56,9 +63,10 @@ impl Shard for KeyedTable {
     fn write(&mut self, batch: RecordBatch) -> Result<()> {
         let weights = batch.columns().get(2).map(|weights| weights.as_primitive::<Int64Type>());
         let (keys, rows) = (texts(&batch.project(&[0]).unwrap()), texts(&batch.project(&[0, 1]).unwrap()));
-        let mut table = self.0.lock().unwrap();
+        let mut table = self.rows.lock().unwrap();
         for (n, (key, row)) in keys.into_iter().zip(rows).enumerate() {
             _ = if weights.is_some_and(|weights| weights.value(n) < 0) {
+                self.deletions.lock().unwrap().push(key.clone());
                 table.remove(&key)
             } else {
                 table.insert(key, row)
@@ -80,6 +88,7 @@ struct World {
     log: MemorySink,
     settings: String,
     workers: usize,
+    maintenance: Maintenance,
 }
 
 impl World {
@@ -93,6 +102,7 @@ impl World {
             log: MemorySink::new(),
             settings: String::new(),
             workers: 2,
+            maintenance: Maintenance::default(),
         }
     }
 
@@ -136,17 +146,26 @@ impl World {
         )
     }
 
-    /// Starts `statements`, which write the keyed `tables` that are called `t…`.
-    fn start(&mut self, statements: &str, start_options: StartOptions) -> Run {
+    fn connectors(&mut self, statements: &str) -> Builtin {
         let mut connectors = Builtin::default().with_sink("log", Arc::new(self.log.clone()));
         for name in keyed_tables(statements) {
             connectors = connectors.with_sink(name, Arc::new(self.tables.entry(name.to_owned()).or_default().clone()));
         }
+        connectors
+    }
+
+    /// Starts `statements`, which write the keyed `tables` that are called `t…`.
+    fn start(&mut self, statements: &str, start_options: StartOptions) -> Run {
+        let connectors = self.connectors(statements);
         let store = format!(
             "SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';",
             self.folder.path().display()
         );
-        let environment = Environment { start_options, ..Environment::new(Arc::new(SystemClock::default())) };
+        let environment = Environment {
+            start_options,
+            maintenance: self.maintenance,
+            ..Environment::new(Arc::new(SystemClock::default()))
+        };
         Run::start_in(&self.text(&format!("{store}{statements}"), true), connectors, self.workers, environment)
     }
 
@@ -410,7 +429,7 @@ fn a_past_that_is_gone_is_refused_unless_the_step_may_begin_now() {
     fs::rename(&path, &moved).unwrap();
     let added = format!("{COPY}{}", view("v", TOTALS));
     let error = world.start(&added, StartOptions::default()).error();
-    let needs = "the new step \"sum by user_id\" needs the rows that were read so far, but table \"events\" no longer has all of them";
+    let needs = "GROUP BY user_id for view \"v\" needs the rows that were read so far, but table \"events\" no longer has all of them";
     assert!(error.to_string().starts_with(needs) && error.to_string().contains("events.csv"), "{error}");
     fs::rename(&moved, &path).unwrap();
     let run = world.run(&added, with(|options| options.from_now = true), &[(1, 4)]);
@@ -696,7 +715,7 @@ fn a_column_that_no_query_has_read_is_never_null_for_one_that_is_new_or_computed
         run.stop();
         let changed = old.replace("team FROM", "age FROM");
         if !is_new {
-            world.start(&changed, StartOptions::default()).stop();
+            world.start(&changed, with(|options| options.from_now = true)).stop();
         }
         let statements = if is_new { old + &keyed("t2", by_age) } else { changed };
         world.start(&statements, with(|options| options.recompute = !is_new)).stop();
@@ -828,6 +847,7 @@ fn a_changed_computed_column_is_filled_again_but_not_under_a_query_that_holds_it
     wait_for_rows(&run, "source ranked", 2);
     run.stop();
     let places = keyed("t2", "SELECT id, place FROM ranked");
+    world.start(&statements(2, ""), with(|options| options.from_now = true)).stop();
     let error = world.start(&statements(2, &places), StartOptions::default()).error();
     assert!(error.to_string().ends_with("the state of table \"ranked\" lacks columns (place)"), "{error}");
     world.start(&statements(2, &places), with(|options| options.recompute = true)).stop();
@@ -1052,7 +1072,7 @@ fn a_view_that_leaves_a_shared_state_loses_its_results_only_if_state_may_be_drop
     world.run(&with_query(TOTALS), StartOptions::default(), &[(1, 10), (2, 20)]).stop();
     let changed = with_query("SELECT user_id, sum(amount) AS spent FROM events WHERE amount > 1 GROUP BY user_id");
     let error = world.start(&changed, with(|options| options.from_now = true)).error().to_string();
-    assert!(error.starts_with("step \"view v\" would lose its results so far"), "{error}");
+    assert!(error.starts_with("view \"v\" would lose its results so far"), "{error}");
     let run = world.run(&changed, with(|options| (options.from_now, options.drop_state) = (true, true)), &[(1, 4)]);
     run.wait_until("the new group alone", || rows_of_view(&run, "v") == ["1 4"]);
     run.stop();
@@ -1106,7 +1126,9 @@ fn a_copy_deletes_a_row_from_before_its_changes_began() {
     for others in ["", counts] {
         let mut world = World::new();
         let filled = [("1", "1 5"), ("2", "2 5"), ("3", "3 5")].map(|(key, row)| (key.to_owned(), row.to_owned()));
-        world.tables.insert("t".into(), KeyedTable(Arc::new(Mutex::new(filled.into()))));
+        world
+            .tables
+            .insert("t".into(), KeyedTable { rows: Arc::new(Mutex::new(filled.into())), ..KeyedTable::default() });
         world.change_users(&[(1, None), (2, Some((6, 0))), (2, None), (4, Some((7, 0)))]);
         // Debezium fills a deletion's other columns with blank values
         world.append("users.json", "{\"op\":\"d\",\"before\":{\"id\":5,\"team\":0}}\n");

@@ -1,142 +1,79 @@
-//! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
+//! Decides which steps of a changed plan are backfilled, which keep rows of the former query, and which sinks are corrected.
+//!
+//! ```text
+//! find the edits ─ choose what to recompute ─ decide for each step, in the plan's order ─ find what is lost
+//! ```
 
+mod columns;
+mod edits;
 mod input_states;
+mod key_records;
+mod losses;
+mod recompute;
+mod sinks;
 mod snapshots;
 
+use super::captions::describe_steps;
 use super::decision::Decision;
-use super::empty_targets::EmptyTarget;
+use super::dropped_tables::DroppedTable;
+use super::inexact::find_inexact;
 use super::kept_inputs::kept_inputs;
-use super::roles::{FormerStates, KnownKeys, back_to_state, holds_rows, input_states};
+use super::roles::{KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
-use crate::checkpointing::changed_sinks::{STOP_FIRST, SinkChange, SinkChanges, has_unpublished};
+use crate::checkpointing::changed_sinks::{SinkChange, SinkChanges};
 use crate::checkpointing::upgrade::Comparison;
+use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
-use highwater_connector::{Changes, Context};
+use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_plan::copies::source_of;
-use highwater_plan::{Action, Emit, Lineage, Plan, Position, SinkStep, SourceStep, StepId, is_volatile, upstream};
+use highwater_plan::{Action, Lineage, Plan, StepId, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
+const EARLIER_RELEASE: &str = "the checkpoint is of an earlier release";
+
 impl Decision {
-    /// Decides for `plan`, which `comparison` has compared with `manifest`.
+    /// Decides how `plan` starts from `manifest`, which has been [translated](highwater_checkpoint::legacy::translate) for it.
     ///
     /// # Errors
-    /// Those of a source that is asked whether it still has its rows.
-    pub fn new(
-        manifest: &Manifest,
-        plan: &Plan,
-        comparison: &Comparison,
-        options: BackfillOptions,
-        context: &Context,
-    ) -> Result<Decision> {
-        Decision::showing(manifest, plan, comparison, options, context, false)
+    /// Those of [`Comparison::new`], and of a source that is asked whether it still has its rows.
+    pub fn new(manifest: &Manifest, plan: &Plan, options: BackfillOptions, context: &Context) -> Result<Decision> {
+        Decision::showing(manifest, plan, options, context, false)
     }
 
     /// As [`Decision::new`]. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
     pub(crate) fn showing(
         manifest: &Manifest,
         plan: &Plan,
-        comparison: &Comparison,
         options: BackfillOptions,
         context: &Context,
         shows_keyed_sinks: bool,
     ) -> Result<Decision> {
-        let id_of = |name: &str| plan.steps.iter().position(|step| step.name == name);
-        let taken =
-            comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
-        let states: BTreeMap<StepId, String> = taken.collect();
-        let lineages = lineages_with(plan, &states);
-        let null_columns = null_columns(manifest, plan, comparison, &states, &lineages);
-        if manifest.lineages.is_empty() {
-            let mut decision = Decision::without_lineages(manifest, plan, &states, options);
-            decision.backfill.null_columns = null_columns;
-            return Ok(decision);
-        }
-        let manifest = &comparison.without_former_inputs(manifest);
-        let (empty, known, held) = Default::default();
-        let stored = stored_lineages(manifest, plan, &states, &comparison.sinks);
-        let up_to_date = stored
-            .iter()
-            .filter(|(id, stored)| stored.is_exact() && stored.rows == lineages[id].rows)
-            .map(|(id, _)| *id)
-            .collect();
-        let kept_by = kept_inputs(plan, &lineages, &up_to_date);
-        let dropped_tables = &comparison.dropped_tables;
-        let mut suppliers =
-            Suppliers { plan, manifest, options, context, null_columns, held, empty, kept_by, dropped_tables, known };
-        let stays_outdated = |output: &StepId| {
-            !options.recompute && stored.get(output).is_some_and(|stored| stored.rows != lineages[output].rows)
-        };
-        plan.outputs().filter(stays_outdated).for_each(|output| suppliers.note_held_columns(output));
-        let mut decider = Decider {
-            plan,
-            options,
-            suppliers,
-            states,
-            stored,
-            up_to_date,
-            filled: BTreeSet::new(),
-            completed: BTreeSet::new(),
-            decision: Decision::default(),
-        };
-        for (id, lineage) in &lineages {
-            match &plan.steps[*id].action {
-                Action::Sink(sink) => decider.sink(*id, sink, lineage, comparison.sinks.of(*id))?,
-                _ if holds_rows(&plan.steps[*id]) => decider.state(*id, lineage)?,
-                _ => {}
+        let mut comparison = Comparison::new(manifest, plan, context)?;
+        let mut manifest = manifest.clone();
+        comparison.drop_former_inputs(&mut manifest);
+        let captions = describe_steps(plan);
+        // whether a table can keep its state shows only when the backfills are known; each round takes at least one state away
+        loop {
+            let mut decider = Decider::new(&manifest, plan, &comparison, &captions, options, context);
+            decider.decide(shows_keyed_sinks)?;
+            let mut unfit = decider.tables_with_placeholders();
+            unfit.extend(decider.states_with_stale_readers());
+            if unfit.is_empty() {
+                let mut decision = decider.finish(&comparison);
+                decision.comparison = comparison;
+                return Ok(decision);
             }
+            take_states_away(&mut comparison.matches, plan, unfit);
         }
-        decider.refuse_skipped_changes();
-        if options.from_now && !options.drop_state {
-            decider.refuse_lost_results();
-        }
-        for (id, _) in plan.sinks().filter(|(_, sink)| shows_keyed_sinks && sink.replaces_by_key()) {
-            let is_in_state = |before: StepId| {
-                !matches!(plan.steps[before].action, Action::Source(_))
-                    && (!holds_rows(&plan.steps[before]) || has_results_in_state(&plan.steps[before]))
-            };
-            if back_to_state(plan, id).all(is_in_state) {
-                let supplies = decider.suppliers.of_inputs(id)?;
-                decider.fill(id, &supplies, "is shown");
-            }
-        }
-        decider.finish();
-        decider.defer_sinks(&lineages, &comparison.sinks);
-        Ok(decider.decision)
     }
+}
 
-    /// A checkpoint without lineages does not tell a new sink from an old one, nor a new query from a step that a release has added.
-    fn without_lineages(
-        manifest: &Manifest,
-        plan: &Plan,
-        states: &BTreeMap<StepId, String>,
-        options: BackfillOptions,
-    ) -> Decision {
-        let mut decision = Decision::default();
-        let why = "the checkpoint is of an earlier release";
-        let is_new = |id: &StepId| {
-            let step = &plan.steps[*id];
-            holds_rows(step) && !states.contains_key(id) && !matches!(step.action, Action::Upsert { .. })
-        };
-        for id in (0..plan.steps.len()).filter(is_new) {
-            decision.pasts.insert(id, format!("begins now: {why}"));
-            decision.incomplete.insert(id);
-            decision.backfill.outdated.insert(id, KnownKeys::default());
-        }
-        // only a warning: such a checkpoint does not list the sinks that are written at least once, so a missing one need not be new
-        for (id, _) in plan.sinks().filter(|(_, sink)| manifest.sinks.iter().all(|saved| saved.table != sink.table)) {
-            let note = format!(
-                "gets no earlier rows if it is new: {why}; a table is backfilled if it is added after a run of the unchanged definition"
-            );
-            decision.outdated.insert(id, note);
-        }
-        if options.recompute {
-            let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {why}"));
-            decision
-                .refusals
-                .push(error.help("run the unchanged definition until it has a checkpoint, then change it"));
-        }
-        decision
+fn take_states_away(matches: &mut [Match], plan: &Plan, steps: impl IntoIterator<Item = StepId>) {
+    let names: BTreeSet<&String> = steps.into_iter().map(|id| &plan.steps[id].name).collect();
+    for matched in matches.iter_mut().filter(|matched| matched.takes.is_some() && names.contains(&matched.step)) {
+        matched.takes = None;
+        matched.migration = None;
+        matched.verdict = Verdict::Changed;
     }
 }
 
@@ -146,65 +83,46 @@ fn lineages_with(plan: &Plan, states: &BTreeMap<StepId, String>) -> BTreeMap<Ste
     plan.lineages(|step| state_of(&step.name).cloned().unwrap_or_default())
 }
 
-/// The columns that the states of `plan` lack in some rows: since this change, or an earlier one. `states` has their names in `manifest`.
-fn null_columns(
-    manifest: &Manifest,
-    plan: &Plan,
-    comparison: &Comparison,
-    states: &BTreeMap<StepId, String>,
-    lineages: &BTreeMap<StepId, Lineage>,
-) -> BTreeMap<StepId, BTreeSet<String>> {
-    let of_step = |(id, state): (&StepId, &String)| {
-        let step = &plan.steps[*id];
-        let stored = manifest.lineages.get(state);
-        let earlier = stored.into_iter().flat_map(|stored| &stored.null_columns);
-        let digests = stored.into_iter().flat_map(|stored| &stored.columns);
-        let computed_otherwise =
-            digests.filter(|(name, then)| lineages[id].columns.get(*name).is_some_and(|now| now != *then));
-        let new =
-            comparison.null_columns.iter().filter(|(name, _)| *name == step.name).flat_map(|(_, columns)| columns);
-        let columns: BTreeSet<String> = earlier
-            .chain(new)
-            .chain(computed_otherwise.map(|(name, _)| name))
-            .filter(|name| step.schema.index_of(name).is_ok())
-            .cloned()
-            .collect();
-        (!columns.is_empty()).then_some((*id, columns))
-    };
-    states.iter().filter_map(of_step).collect()
-}
-
-/// The lineages that `manifest` has of the steps of `plan`. `states` has the names of the states that they restore.
-fn stored_lineages(
-    manifest: &Manifest,
-    plan: &Plan,
-    states: &BTreeMap<StepId, String>,
-    sinks: &SinkChanges,
-) -> BTreeMap<StepId, StoredLineage> {
-    let mut names: BTreeMap<StepId, &String> = plan.outputs().map(|id| (id, &plan.steps[id].name)).collect();
+/// The names under which the checkpoint may have the sinks and views of `plan`.
+fn stored_output_names(plan: &Plan, sinks: &SinkChanges) -> BTreeMap<StepId, String> {
+    let mut names: BTreeMap<StepId, String> = plan.outputs().map(|id| (id, plan.steps[id].name.clone())).collect();
     for (id, sink) in plan.sinks() {
         match sinks.of(id) {
             SinkChange::Same | SinkChange::Readdressed | SinkChange::Moved(_) => {}
             // a table with a key takes no harm from being filled again, and may have been emptied for that
-            SinkChange::Renamed(former) if !sink.replaces_by_key() => _ = names.insert(id, former),
+            SinkChange::Renamed(former) if !sink.replaces_by_key() => _ = names.insert(id, former.clone()),
             SinkChange::Renamed(_) | SinkChange::Returned | SinkChange::New => _ = names.remove(&id),
         }
     }
-    let names = names.into_iter().chain(states.iter().map(|(id, name)| (*id, name)));
-    names.filter_map(|(id, name)| Some((id, manifest.lineages.get(name)?.clone()))).collect()
+    names
 }
 
 /// Decides step by step, in the order of the plan.
 struct Decider<'a> {
     plan: &'a Plan,
+    /// The name of each step in messages.
+    captions: &'a [String],
     options: BackfillOptions,
+    /// True if the user allows dropping state, or the plan drops some.
+    drops_state: bool,
     suppliers: Suppliers<'a>,
+    /// The match of each restored step.
+    matches: BTreeMap<StepId, &'a Match>,
     /// For each restored step: the name of its state in the checkpoint.
     states: BTreeMap<StepId, String>,
+    /// The lineages of the plan's steps.
+    lineages: BTreeMap<StepId, Lineage>,
+    sink_changes: &'a SinkChanges,
+    /// The names of the sinks and views in the checkpoint.
+    stored_names: BTreeMap<StepId, String>,
     /// The lineages in the checkpoint of the steps that are not new.
     stored: BTreeMap<StepId, StoredLineage>,
-    /// The restored steps whose query is unchanged and whose state is complete.
-    up_to_date: BTreeSet<StepId>,
+    /// The restored steps and the sinks whose queries have changed since the checkpoint, each with the difference in words.
+    edited: BTreeMap<StepId, String>,
+    /// The steps that need no `--recompute`.
+    recomputed_by_default: BTreeSet<StepId>,
+    /// The steps that replay the rows which they have emitted, only with wider or further columns.
+    with_same_rows: BTreeSet<StepId>,
     /// The steps that get some past.
     filled: BTreeSet<StepId>,
     /// The steps whose state gets the columns that it lacks.
@@ -212,198 +130,185 @@ struct Decider<'a> {
     decision: Decision,
 }
 
-impl Decider<'_> {
+impl<'a> Decider<'a> {
+    fn new(
+        manifest: &'a Manifest,
+        plan: &'a Plan,
+        comparison: &'a Comparison,
+        captions: &'a [String],
+        options: BackfillOptions,
+        context: &'a Context,
+    ) -> Self {
+        let id_of = |name: &str| plan.steps.iter().position(|step| step.name == name);
+        let kept = comparison.matches.iter().filter(|matched| matched.takes.is_some());
+        let matches: BTreeMap<StepId, &Match> =
+            kept.filter_map(|matched| Some((id_of(&matched.step)?, matched))).collect();
+        let states: BTreeMap<StepId, String> =
+            matches.iter().filter_map(|(id, matched)| Some((*id, matched.takes.clone()?))).collect();
+        let stored_names = stored_output_names(plan, &comparison.sinks);
+        let names = stored_names.iter().chain(&states);
+        let stored = names.filter_map(|(id, name)| Some((*id, manifest.lineages.get(name)?.clone()))).collect();
+        let dropped_tables = DroppedTable::find_all(manifest, plan, &states);
+        let is_dropped = |matched: &Match| matches!(matched.verdict, Verdict::Dropped | Verdict::Changed);
+        Decider {
+            plan,
+            captions,
+            options,
+            drops_state: options.drop_state || comparison.matches.iter().any(is_dropped),
+            suppliers: Suppliers {
+                plan,
+                captions,
+                manifest,
+                options,
+                context,
+                dropped_tables,
+                null_columns: BTreeMap::new(),
+                held: BTreeSet::new(),
+                empty: BTreeSet::new(),
+                kept_by: BTreeMap::new(),
+                known: BTreeMap::new(),
+            },
+            matches,
+            lineages: lineages_with(plan, &states),
+            sink_changes: &comparison.sinks,
+            states,
+            stored_names,
+            stored,
+            edited: BTreeMap::new(),
+            recomputed_by_default: BTreeSet::new(),
+            with_same_rows: BTreeSet::new(),
+            filled: BTreeSet::new(),
+            completed: BTreeSet::new(),
+            decision: Decision::default(),
+        }
+    }
+
+    fn decide(&mut self, shows_keyed_sinks: bool) -> Result<()> {
+        let plan = self.plan;
+        self.find_lacking_columns();
+        self.find_edits();
+        let up_to_date = self.states.keys().copied().filter(|id| self.is_up_to_date(*id)).collect();
+        self.suppliers.kept_by = kept_inputs(plan, &self.lineages, &up_to_date);
+        self.snapshot_widened_tables();
+        self.choose_recomputed()?;
+        for (id, step) in plan.steps.iter().enumerate() {
+            match &step.action {
+                Action::Sink(sink) => self.sink(id, sink)?,
+                _ if holds_rows(step) => self.state(id)?,
+                _ => {}
+            }
+        }
+        self.refuse_skipped_changes();
+        if self.options.from_now && !self.options.drop_state {
+            self.refuse_lost_results();
+        }
+        if self.suppliers.manifest.predates_lineages() {
+            self.note_unknown_queries();
+        }
+        if shows_keyed_sinks {
+            self.show_keyed_sinks()?;
+        }
+        self.note_completed_columns();
+        self.finish_sinks();
+        Ok(())
+    }
+
+    fn finish(self, comparison: &Comparison) -> Decision {
+        let losses = self.find_losses(&comparison.matches);
+        let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
+        decision.has_edits = !edited.is_empty();
+        // reading the sources again would not give the rows of a former input either
+        let has_gap = |id: &StepId| stored[id].has_gap || comparison.reads_other_input(plan, *id);
+        let earlier_gaps = stored.keys().filter(|id| has_gap(id) && !suppliers.empty.contains(id));
+        decision.backfill.with_gaps = earlier_gaps.chain(&decision.lossy).copied().collect();
+        let needs_former = decision.backfill.reads_former_output() || !decision.backfill.converted.is_empty();
+        decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
+        decision.matches.clone_from(&comparison.matches);
+        take_states_away(&mut decision.matches, plan, suppliers.empty);
+        decision.inexact = find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()));
+        let (dropped, refusal) = comparison.describe_losses(losses);
+        decision.dropped = dropped;
+        decision.refusal_of_losses = refusal.filter(|_| !options.drop_state);
+        decision
+    }
+
     /// Decides for step `id`, which holds rows.
-    fn state(&mut self, id: StepId, lineage: &Lineage) -> Result<()> {
-        let Some(stored) = self.stored.get(&id) else { return self.new_step(id) };
-        let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
-        let is_asked = is_outdated && self.options.recompute;
+    fn state(&mut self, id: StepId) -> Result<()> {
+        if self.is_new(id) {
+            return self.new_step(id);
+        }
+        let is_outdated = self.is_outdated(id);
+        let follows_new_changelog = self.follows_new_changelog(id);
+        let is_chosen = is_outdated && self.recomputes(id);
         // it has the state of a query that is gone
         let serves_only_new = is_outdated && self.outputs_of(id).all(|output| self.is_new(output));
-        let is_orphaned =
-            self.options.drop_state && (self.follows_only_empty_states(id) || self.follows_replaced_state(id));
-        if is_asked || follows_new_changelog || serves_only_new || is_orphaned {
+        let is_orphaned = self.drops_state && (self.follows_only_empty_states(id) || self.follows_replaced_state(id));
+        if is_chosen || follows_new_changelog || serves_only_new || is_orphaned {
             let supplies = self.suppliers.of_inputs(id)?;
             // the rows of its other inputs may exist nowhere else
             let loses_other_rows = back_to_state(self.plan, id)
                 .any(|before| supplies.by_step.get(&before).and_then(Supply::missing).is_some());
+            let may_lose_rows = self.options.from_now && self.options.drop_state;
             match supplies.gone() {
-                Some(gone) if is_asked => self.refuse_recomputing(id, gone),
-                Some(_) if !is_orphaned || (loses_other_rows && !self.options.from_now) => {}
+                Some(gone) if is_outdated && self.options.recompute => self.refuse_recomputing(id, gone),
+                Some(_) if !is_orphaned || (loses_other_rows && !may_lose_rows) => {}
                 _ => {
-                    self.decision.recomputed.insert(id);
                     self.fill(id, &supplies, "is computed again");
                     return Ok(());
                 }
             }
         }
-        if is_outdated || follows_new_changelog {
-            self.keep_outdated(id, KnownKeys::default(), "; --recompute computes it again");
-        }
-        Ok(())
-    }
-
-    fn sink(&mut self, id: StepId, sink: &SinkStep, lineage: &Lineage, change: &SinkChange) -> Result<()> {
-        let Some(stored) = self.stored.get(&id).cloned() else { return self.new_sink(id, sink, change) };
-        match change {
-            SinkChange::Readdressed => {
-                let note = "is at another address, and resumes as after a failover; to fill another system, rename the table, too";
-                self.decision.outdated.insert(id, note.to_owned());
-            }
-            SinkChange::Moved(former) if !sink.replaces_by_key() => return self.moved_sink(id, sink, former),
-            SinkChange::Renamed(former) => {
-                self.decision
-                    .pasts
-                    .insert(id, format!("is step \"{former}\" renamed: its target has the earlier rows"));
-            }
-            _ => {}
-        }
-        let is_outdated = stored.rows != lineage.rows || matches!(change, SinkChange::Moved(_));
-        // rows that were appended are history, whatever the query is now
-        if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {
-            let note = "has another query or target: it gets the rows to come, and no earlier ones";
-            self.decision.outdated.extend(is_outdated.then(|| (id, note.to_owned())));
-            return Ok(());
-        }
-        let has_same_keys = sink.replaces_by_key() && stored.keys == lineage.keys;
-        let follows_new_changelog = self.follows_new_changelog(id);
-        let former = ((is_outdated || follows_new_changelog) && self.can_delete_former_keys(id, sink))
-            .then(|| self.former_states(id, &stored));
-        let former = former.flatten();
-        if is_outdated && self.options.recompute {
-            let supplies = self.suppliers.of_inputs(id)?;
-            match (supplies.gone(), former) {
-                (Some(gone), _) => self.refuse_recomputing(id, gone),
-                (None, _) if has_same_keys => self.fill(id, &supplies, "is written again"),
-                (None, Some(states)) => {
-                    self.decision.backfill.corrected.insert(id, states);
-                    self.fill(id, &supplies, "loses the rows of the old query, and is written again");
-                }
-                (None, None) => self.refuse_correction(sink),
-            }
-            return Ok(());
-        }
-        // a changelog has the rows of a converted table already, and needs only the differences that the snapshot finds
-        let has_past = !sink.replaces_by_key() && self.converted_tables(id).next().is_some();
-        if follows_new_changelog && !has_past {
-            let supplies = self.suppliers.of_inputs(id)?;
-            // a changelog would have the same rows twice
-            let repeats_rows =
-                !sink.replaces_by_key() && (stored.is_of_query(&lineage.rows) || self.follows_other_state(id));
-            if let Some(states) = former.as_ref().filter(|_| repeats_rows) {
-                self.decision.backfill.corrected.insert(id, states.clone());
-                self.fill(id, &supplies, "has its rows retracted, and is written again");
-                return Ok(());
-            }
-            self.fill(id, &supplies, "is written again");
-            if has_same_keys {
-                return Ok(());
-            }
-        } else if !is_outdated {
-            return Ok(());
-        }
-        // a later --recompute can retract the sink's rows only if the same states go on feeding it
-        let is_restored = |(step, state)| self.states.get(step) == Some(state);
-        let keys_of_state =
-            !follows_new_changelog && former.as_ref().is_some_and(|former| former.iter().all(is_restored));
-        let remedy = match former {
-            _ if has_same_keys || keys_of_state => "; --recompute corrects it",
-            Some(_) => "; --recompute corrects it only together with this change",
-            None => "",
-        };
-        self.keep_outdated(id, KnownKeys { keys: has_same_keys, keys_of_state }, remedy);
-        Ok(())
-    }
-
-    /// Decides for sink `id`, which has no key and wrote the target `former`.
-    fn moved_sink(&mut self, id: StepId, sink: &SinkStep, former: &str) -> Result<()> {
-        let SinkStep { table, target, .. } = sink;
-        let step = &self.plan.steps[id];
-        let moved = format!("writes '{}' in place of '{former}'", target.name);
-        let is_in_doubt = has_unpublished(self.suppliers.manifest, &step.name);
-        if step.emit == Emit::Updating && (self.options.recompute || self.follows_new_changelog(id)) {
-            if is_in_doubt {
-                let error = Error::invalid(format!(
-                    "table \"{table}\" {moved}, but records for the old target may not be published yet"
-                ));
-                self.decision.refusals.push(error.help(STOP_FIRST));
-            }
-            let advice = format!(
-                "if '{former}' was moved there, change nothing but the target, without --recompute; otherwise empty it first"
-            );
-            self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
-            return self.new_step(id);
-        }
-        let mut note = format!("{moved}: it gets the rows to come");
-        if is_in_doubt {
-            note.push_str(", and those that the last run may not have published");
-        }
-        if step.emit == Emit::Updating {
-            note.push_str(", also retractions of earlier ones; --recompute fills an empty target, but only together with this change");
-            self.decision.backfill.outdated.insert(id, KnownKeys::default());
-        }
-        self.decision.outdated.insert(id, note);
-        Ok(())
-    }
-
-    fn new_sink(&mut self, id: StepId, sink: &SinkStep, change: &SinkChange) -> Result<()> {
-        let is_appended = !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating;
-        if is_appended && self.options.from_now {
-            // no backfill from operator state either: the target may already have those rows
-            let supplies = Supplies::none(id, "it gets only the rows to come");
+        let added = self.matches[&id].differences.added.join(", ");
+        let adds_aggregates = !added.is_empty() && matches!(self.plan.steps[id].action, Action::Aggregate(_));
+        if adds_aggregates && let Some(supplies) = self.past_for_added_aggregate(id)? {
             self.fill(id, &supplies, "is backfilled");
-            return Ok(());
+        } else if is_outdated || follows_new_changelog {
+            self.keep_outdated(id, KnownKeys::default(), self.remedy(id));
+        } else if adds_aggregates {
+            let note = format!("keeps its results, but {added} counts only the rows from now on{}", self.remedy(id));
+            self.decision.outdated.insert(id, note);
+            self.decision.backfill.outdated.insert(id, KnownKeys::default());
+            self.decision.backfill.began_late.insert(id);
         }
-        self.new_step(id)?;
-        if sink.replaces_by_key() || !self.filled.contains(&id) {
-            return Ok(());
-        }
-        let remedy = if is_appended { "--from-now gives it only the rows to come" } else { "name another target" };
-        if *change == SinkChange::Returned && !sink.always_backfills {
-            let SinkStep { table, target, .. } = sink;
-            let error = format!(
-                "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
-                target.name
-            );
-            self.decision.refusals.push(Error::invalid(error).help(format!(
-                "{remedy}; or delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again"
-            )));
-            return Ok(());
-        }
-        let advice = format!(
-            "{}{remedy}; or empty the target; the table's option 'backfill' = 'always' adds the earlier rows to the existing ones",
-            self.advice_on_moved_targets(sink)
-        );
-        self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
         Ok(())
     }
 
-    /// A prefix for the help text of the new `sink`. It names the removed sinks whose targets may have been renamed to this one.
-    fn advice_on_moved_targets(&self, sink: &SinkStep) -> String {
-        let left = self.suppliers.manifest.targets.present.iter().filter(|(_, old)| old.is_left_by(self.plan));
-        let left = left.filter(|(_, old)| old.connector == sink.connector);
-        let steps: Vec<String> = left.map(|(step, _)| format!("\"{step}\"")).collect();
-        if steps.is_empty() {
-            return String::new();
+    /// The end of a warning about the outdated state `id`. It advises `--recompute` unless that is certain to be refused.
+    fn remedy(&self, id: StepId) -> &'static str {
+        let is_lost = |before: StepId| match &self.plan.steps[before].action {
+            Action::Source(source) => !self.suppliers.can_reread(source) && self.suppliers.kept_by.is_empty(),
+            _ => false,
+        };
+        let mut outdated = self.upstream(id).filter(|step| *step == id || self.is_outdated(*step));
+        if outdated.any(|step| back_to_state(self.plan, step).any(is_lost)) {
+            ""
+        } else {
+            "; --recompute computes it again"
         }
-        format!(
-            "if the target of step {} was moved there, keep its SQL name in this change; otherwise ",
-            steps.join(" or ")
-        )
     }
 
     fn new_step(&mut self, id: StepId) -> Result<()> {
+        let feeds_old_output = self.outputs_of(id).any(|output| !self.is_new(output));
+        let is_unknown = self.suppliers.manifest.predates_lineages();
+        // a release may have added the step to an unchanged query, whose sink has its earlier rows
+        if is_unknown && feeds_old_output {
+            if !matches!(self.plan.steps[id].action, Action::Upsert { .. }) {
+                self.decision.pasts.insert(id, format!("begins now: {EARLIER_RELEASE}"));
+                self.note_incomplete(id);
+            }
+            return Ok(());
+        }
         let supplies = self.suppliers.of_inputs(id)?;
         self.fill(id, &supplies, "is backfilled");
         self.refuse_lookups_in_new_table(id);
         let Some(Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
         let is_allowed = self.options.from_now
+            || is_unknown
             || (self.options.drop_state && !self.outputs_of(id).any(|output| self.is_new(output)));
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
         if !is_allowed && !supplies.by_step.keys().any(is_reported) {
-            let name = &self.plan.steps[id].name;
             let error =
-                Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
+                Error::invalid(format!("{} needs the rows that were read so far, but {reason}", self.captions[id]));
             self.decision.refusals.push(error.help(match is_gap {
                 _ if self.suppliers.is_held(&supplies) => {
                     "--recompute fills them in for all queries; --from-now starts it with the values that state has"
@@ -415,11 +320,43 @@ impl Decider<'_> {
         Ok(())
     }
 
+    /// A checkpoint of 0.2.0 or earlier records neither its queries nor the sinks that are written at least once.
+    fn note_unknown_queries(&mut self) {
+        for (id, sink) in self.plan.sinks() {
+            if !self.is_new(id) && self.suppliers.manifest.sinks.iter().all(|saved| saved.table != sink.table) {
+                let note = format!(
+                    "gets no earlier rows if it is new: {EARLIER_RELEASE}; a table is backfilled if it is added after a run of the unchanged definition"
+                );
+                self.decision.outdated.insert(id, note);
+            }
+        }
+        if self.options.recompute {
+            let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {EARLIER_RELEASE}"));
+            let advice = "run the unchanged definition until it has a checkpoint, then change it";
+            self.decision.refusals.push(error.help(advice));
+        }
+    }
+
+    fn show_keyed_sinks(&mut self) -> Result<()> {
+        let plan = self.plan;
+        let is_in_state = |before: StepId| {
+            let step = &plan.steps[before];
+            !matches!(step.action, Action::Source(_)) && (!holds_rows(step) || has_results_in_state(step))
+        };
+        for (id, sink) in plan.sinks() {
+            if sink.replaces_by_key() && back_to_state(plan, id).all(is_in_state) {
+                let supplies = self.suppliers.of_inputs(id)?;
+                self.fill(id, &supplies, "is shown");
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses to look the past of step `id` up in a source table that is only read after the backfill.
     fn refuse_lookups_in_new_table(&mut self, id: StepId) {
-        let (tables, known) = (self.plan.build_sources_for(id), &self.suppliers.manifest.sources);
-        let mut sources = self.plan.sources().filter(|(source, _)| tables.contains(source));
-        let new = sources.find(|(_, source)| known.iter().all(|known| known.table != source.table));
+        let tables = self.plan.build_sources_for(id);
+        let new =
+            self.plan.sources().find(|(id, source)| tables.contains(id) && !self.suppliers.has_read(&source.table));
         if let Some((_, source)) = new.filter(|_| self.filled.contains(&id) && !self.options.from_now) {
             let error = Error::invalid(format!(
                 "the rows that were read so far would be looked up in the new table \"{}\" while it is still empty",
@@ -431,26 +368,31 @@ impl Decider<'_> {
         }
     }
 
-    /// Lets step `id` take its `supplies`. `what` says what that means for it.
+    /// Lets step `id` start empty and take its `supplies`. `what` says what that means for it.
     fn fill(&mut self, id: StepId, supplies: &Supplies, what: &str) {
-        let Decision { pasts, incomplete, lossy, backfill, snapshots, .. } = &mut self.decision;
         self.suppliers.empty.insert(id);
-        let origins = supplies.origins(self.plan);
+        if supplies.gone().is_some() {
+            self.note_incomplete(id);
+        }
+        let Decision { pasts, lossy, backfill, snapshots, .. } = &mut self.decision;
+        let origins = supplies.origins(self.captions);
         let past = match (supplies.gone(), origins.join(" and ")) {
-            (None, _) if origins.is_empty() => "has nothing to backfill".to_owned(),
+            (None, _) if origins.is_empty() => "reads its input from the start".to_owned(),
             (None, origins) => format!("{what} from {origins}"),
             (Some(gone), _) if origins.is_empty() => format!("begins now: {}", gone.reason),
             (Some(gone), origins) => format!("is partly backfilled from {origins}; {}", gone.reason),
         };
         pasts.insert(id, past);
-        incomplete.extend(supplies.gone().map(|_| id));
         lossy.extend(supplies.has_loss().then_some(id));
-        let is_outdated = |(from, supply): (&StepId, &Supply)| {
-            backfill.outdated.contains_key(from) && !matches!(supply, Supply::Repeated)
-        };
-        if supplies.gone().is_some() || supplies.by_step.iter().any(is_outdated) {
+        let given = supplies.by_step.iter().filter(|(_, supply)| !matches!(supply, Supply::Repeated));
+        let outdated: Vec<&StepId> =
+            given.map(|(from, _)| from).filter(|from| backfill.outdated.contains_key(from)).collect();
+        if supplies.gone().is_some() || !outdated.is_empty() {
             // its keys are those that it gets from here on
             backfill.outdated.insert(id, KnownKeys { keys: false, keys_of_state: true });
+            if outdated.iter().all(|from| backfill.began_late.contains(from)) {
+                backfill.began_late.insert(id);
+            }
         }
         if origins.is_empty() {
             return;
@@ -468,7 +410,7 @@ impl Decider<'_> {
                 Supply::StateAndSnapshot(table) => _ = snapshots.insert(table.clone()),
                 Supply::Snapshot(dropped) => {
                     snapshots.insert(dropped.table.clone());
-                    backfill.converted.extend(dropped.is_converted().then(|| (*from, dropped.clone())));
+                    backfill.converted.extend(dropped.is_converted().then(|| (*from, (**dropped).clone())));
                 }
                 Supply::KeptBy(state) => _ = backfill.kept_by.insert(*from, *state),
                 Supply::Repeated => _ = backfill.repeated.insert(*from),
@@ -478,133 +420,63 @@ impl Decider<'_> {
         }
     }
 
+    fn note_incomplete(&mut self, id: StepId) {
+        self.decision.incomplete.insert(id);
+        self.decision.backfill.outdated.insert(id, KnownKeys::default());
+        self.decision.backfill.began_late.insert(id);
+    }
+
     fn keep_outdated(&mut self, id: StepId, known: KnownKeys, remedy: &str) {
-        let what = match self.stored[&id].rows.is_empty() {
-            true => "holds rows of an older query, or was started without a backfill",
-            false if known.keys => "holds rows of the old query, or is another target",
-            false => "holds rows of the old query",
+        let stored = &self.stored[&id];
+        let what = match self.edited.get(&id) {
+            Some(edit) => format!("holds rows of the old query ({edit})"),
+            None if stored.began_late => {
+                self.decision.backfill.began_late.insert(id);
+                "lacks results for the input before it was added".to_owned()
+            }
+            None if stored.rows.is_empty() => "holds rows of an older query".to_owned(),
+            None if known.keys => {
+                self.decision.backfill.began_late.insert(id);
+                "has another target, which gets no earlier rows".to_owned()
+            }
+            None => "holds rows of the old query".to_owned(),
         };
         self.decision.outdated.insert(id, format!("{what}{remedy}"));
         self.decision.backfill.outdated.insert(id, known);
     }
 
-    /// The states that have produced the old rows of sink `id`, by the `stored` lineage. At most one step may map to a state that it does
-    /// not restore: a dropped one, or one that now belongs to another query.
-    fn former_states(&self, id: StepId, stored: &StoredLineage) -> Option<FormerStates> {
-        let (plan, states) = (self.plan, &self.suppliers.manifest.steps);
-        let last: BTreeSet<StepId> = input_states(plan, id).collect();
-        let own: FormerStates = last.iter().filter_map(|step| Some((*step, self.states.get(step)?.clone()))).collect();
-        let identities = plan.identities();
-        let others = identities.iter().filter(|identity| last.contains(&identity.step)).flat_map(|identity| {
-            let fitting = states.iter().filter(|state| identity.takes(&state.identity));
-            fitting.map(|state| own.clone().into_iter().chain([(identity.step, state.name.clone())]).collect())
-        });
-        [own.clone()].into_iter().chain(others).find(|former: &FormerStates| {
-            former.len() == last.len() && lineages_with(plan, former)[&id].keys_of_state == stored.keys_of_state
-        })
+    fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
+        let caption = &self.captions[id];
+        let error = format!("to be computed again, {caption} needs the rows that were read so far, but {reason}");
+        self.decision.refusals.push(Error::invalid(error).help(if *is_gap {
+            "--accept-gap computes it from the rows that are left; without --recompute it keeps its rows"
+        } else {
+            "without --recompute it keeps its rows"
+        }));
     }
 
-    /// True if `sink`, step `id`, can delete keys, and its rows follow from state alone.
-    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep) -> bool {
-        let gives_former_rows = |before: StepId| {
-            let step = &self.plan.steps[before];
-            match &step.action {
-                _ if holds_rows(step) => (has_results_in_state(step) || step.keeps_distinct_keys()) && !step.forgets(),
-                Action::Transform(stages) => !stages.iter().any(is_volatile),
-                Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } | Action::ProcessingTime => false,
-                _ => true,
-            }
-        };
-        let can_delete = match sink.sink.changes() {
-            Changes::Keyed => true,
-            Changes::All | Changes::Paired => self.plan.steps[id].emit == Emit::Updating,
-            Changes::Upsert | Changes::AppendOnly => false,
-        };
-        can_delete && back_to_state(self.plan, id).all(gives_former_rows)
+    /// Step `id` and all steps before it.
+    fn upstream(&self, id: StepId) -> impl Iterator<Item = StepId> {
+        upstream(&self.plan.steps, id, |step| &step.inputs)
     }
 
     /// The sinks and views that the rows of step `id` reach.
     fn outputs_of(&self, id: StepId) -> impl Iterator<Item = StepId> {
-        let reads_it =
-            move |output: &StepId| upstream(&self.plan.steps, *output, |step| &step.inputs).any(|before| before == id);
-        self.plan.outputs().filter(reads_it)
+        self.plan.outputs().filter(move |output| self.upstream(*output).any(|before| before == id))
     }
 
     fn is_new(&self, id: StepId) -> bool {
         !self.stored.contains_key(&id)
     }
 
-    /// Notes which states get their missing columns, which steps have to wait for those, and which have gaps.
-    fn finish(&mut self) {
-        let backfill = &self.decision.backfill;
-        let (mut awaited, mut null_columns) = (BTreeMap::new(), self.suppliers.null_columns.clone());
-        // rows that get no position now stay the oldest, since steps will hold them as such
-        null_columns.values_mut().for_each(|columns| columns.retain(|name| !Position::is_column(name)));
-        null_columns.retain(|id, columns| {
-            !columns.is_empty() && !self.suppliers.empty.contains(id) && !self.completed.contains(id)
-        });
-        for (id, step) in self.plan.steps.iter().enumerate().filter(|(id, _)| backfill.takers.contains(id)) {
-            let [input] = step.inputs.as_slice() else { continue };
-            let columns = self.suppliers.lacking_columns(id, input.from);
-            if self.completed.contains(&input.from) && !columns.is_empty() && self.feeds_only_filled(id) {
-                awaited.insert(id, columns);
-            }
-        }
-        let completed = self.completed.iter().map(|id| (*id, self.suppliers.columns_lacking_in(*id)));
-        self.decision.backfill.completed_columns = completed.collect();
-        (self.decision.backfill.awaited_columns, self.decision.backfill.null_columns) = (awaited, null_columns);
-        let earlier_gaps =
-            self.stored.iter().filter(|(id, stored)| stored.has_gap && !self.suppliers.empty.contains(id));
-        self.decision.backfill.with_gaps =
-            earlier_gaps.map(|(id, _)| id).chain(&self.decision.lossy).copied().collect();
+    /// True if step `id` has exactly the rows of a fresh run.
+    fn is_up_to_date(&self, id: StepId) -> bool {
+        !self.edited.contains_key(&id) && self.stored.get(&id).is_some_and(StoredLineage::is_exact)
     }
 
-    /// True if the rows of step `id` reach no step that has kept its own. That would take rows of the past for new ones, if they were held back.
-    fn feeds_only_filled(&self, id: StepId) -> bool {
-        let with_rows = (0..self.plan.steps.len()).filter(|later| holds_rows(&self.plan.steps[*later]));
-        let mut kept =
-            with_rows.chain(self.plan.sinks().map(|(id, _)| id)).filter(|later| !self.filled.contains(later));
-        self.filled.contains(&id) || !kept.any(|later| back_to_state(self.plan, later).any(|before| before == id))
-    }
-
-    /// Refuses a re-snapshot for new columns if an existing sink or view depends on the order, times or versions of the table's changes:
-    /// the snapshot skips the log since the checkpoint.
-    fn refuse_skipped_changes(&mut self) {
-        for &id in self.completed.iter().filter(|_| !self.options.accept_gap) {
-            let Some(step @ SourceStep { table, .. }) = source_of(self.plan, id) else { continue };
-            let mut kept = self.plan.outputs().filter(|output| !self.is_new(*output));
-            if self.decision.snapshots.contains(table)
-                && !self.suppliers.asks_for_snapshot(step)
-                && let Some(output) = kept.find(|output| self.suppliers.reads_arrival(*output, id))
-            {
-                let error = Error::invalid(format!(
-                    "table \"{table}\" needs a new snapshot for columns that were not read so far, but step \"{}\" goes by the order or the \
-                     times of its changes, and would miss those since the checkpoint",
-                    self.plan.steps[output].name
-                ));
-                self.decision.refusals.push(error.help(
-                    "--accept-gap takes the snapshot in their place; or declare the table a second time for the new query",
-                ));
-            }
-        }
-    }
-
-    fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
-        let name = &self.plan.steps[id].name;
-        let error = Error::invalid(format!(
-            "to be computed again, step \"{name}\" needs the rows that were read so far, but {reason}"
-        ));
-        self.decision.refusals.push(error.help(match is_gap {
-            true => "--accept-gap computes it from the rows that are left; without --recompute it keeps its rows",
-            false => "without --recompute it keeps its rows",
-        }));
-    }
-
-    fn refuse_correction(&mut self, SinkStep { table, .. }: &SinkStep) {
-        let error =
-            format!("table \"{table}\" cannot be corrected: no state tells which rows the old query has written to it");
-        self.decision.refusals.push(Error::invalid(error).help(
-            "declare an empty table under another name in the definition, and it is filled like any new one; without --recompute this one keeps its rows",
-        ));
+    /// True if a backfill would bring sink `id` the rows that it has, only with wider or further columns.
+    fn replays_same_rows(&self, id: StepId) -> bool {
+        let converted = &self.decision.backfill.converted;
+        self.upstream(id).any(|before| self.with_same_rows.contains(&before) || converted.contains_key(&before))
     }
 }

@@ -1,7 +1,11 @@
-//! The outcome of comparing a changed plan with its checkpoint: what is filled from where, and what is refused.
+//! The outcome of comparing a plan with its checkpoint. A start, the server's dry run and `diff` all follow it.
 
+use super::captions::describe_steps;
 use super::empty_targets::EmptyTarget;
+use super::inexact::InexactOutput;
 use super::roles::Backfill;
+use crate::checkpointing::restore_point::{retain_taken, state_names};
+use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Context;
@@ -10,16 +14,22 @@ use highwater_plan::{Plan, StepId};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
-/// The backfill of a plan that begins from a checkpoint.
+/// The way in which a plan starts from a checkpoint: what is restored, what is backfilled from where, and what is refused.
 #[derive(Default)]
 pub struct Decision {
+    /// The steps with state, of the plan and of the checkpoint. A step that is computed again takes no state.
+    pub matches: Vec<Match>,
+    /// Descriptions of the state that is lost, which needs `--allow-dropped-state`.
+    pub dropped: Vec<String>,
     /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
     pub pasts: BTreeMap<StepId, String>,
-    /// The steps whose stored state is replaced.
-    pub(super) recomputed: BTreeSet<StepId>,
     /// The steps that go on with other rows than their queries give, each with that in words.
     pub outdated: BTreeMap<StepId, String>,
-    /// The reasons why the plan may not run.
+    /// The views and sinks that will differ from those of a fresh run.
+    pub inexact: Vec<InexactOutput>,
+    /// The refusal to lose what is `dropped`, unless the user has allowed that.
+    pub(super) refusal_of_losses: Option<Error>,
+    /// The other reasons why the plan may not run.
     pub(super) refusals: Vec<Error>,
     /// The sinks that are filled only if their targets are empty.
     pub(super) empty_targets: BTreeMap<StepId, EmptyTarget>,
@@ -27,15 +37,23 @@ pub struct Decision {
     pub(super) incomplete: BTreeSet<StepId>,
     /// The steps whose past is what is left in a source.
     pub(super) lossy: BTreeSet<StepId>,
+    /// True if the query of a restored step or of a sink has changed since the checkpoint.
+    pub(crate) has_edits: bool,
+    pub(crate) comparison: Comparison,
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
     pub(crate) snapshots: BTreeSet<String>,
 }
 
 impl Decision {
-    /// Refuses a plan whose steps cannot get the past that they need.
+    /// Refuses a plan that would lose state, or whose steps cannot get the past that they need.
     pub fn expect_possible(&self) -> Result<()> {
+        self.expect_nothing_lost()?;
         Error::join(self.refusals.clone()).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn expect_nothing_lost(&self) -> Result<()> {
+        self.refusal_of_losses.clone().map_or(Ok(()), Err)
     }
 
     /// Asks the targets that are to be filled, and refuses those that may have their past already. Returns warnings for those that are
@@ -51,36 +69,50 @@ impl Decision {
         Error::join(refusals).map_or(Ok(warnings), Err)
     }
 
-    /// Takes their state from those of `matches` that are computed again. The sinks to correct and the tables to convert need it once more, from `manifest`.
-    pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
-        let needs_former = !self.backfill.corrected.is_empty() || !self.backfill.converted.is_empty();
-        self.backfill.former = needs_former.then(|| manifest.clone());
-        for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
-            if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {
-                (matched.takes, matched.verdict) = (None, Verdict::Changed);
-            }
-        }
+    /// Leaves `manifest` the states and positions that the run restores. Returns the name of each step's state in its checkpoints.
+    pub(crate) fn restore(&self, manifest: &mut Manifest) -> BTreeMap<String, String> {
+        self.comparison.drop_former_inputs(manifest);
+        let names = state_names(manifest, &self.matches);
+        retain_taken(manifest, &self.matches);
+        names
     }
 
-    /// Logs the decision. Outdated steps are named only if the plan `is_changed`.
-    pub(crate) fn report(&self, plan: &Plan, is_changed: bool) {
+    /// Logs the decision. A restart of the same definition repeats no warning.
+    pub(crate) fn report(&self, plan: &Plan, manifest: &Manifest) {
+        let captions = describe_steps(plan);
+        // an edit that the fingerprint does not cover shows in the lineages
+        let is_changed = !self.comparison.is_same_plan || self.has_edits;
+        for Match { step, verdict, .. } in self.matches.iter().filter(|_| is_changed) {
+            let planned = plan.steps.iter().position(|planned| planned.name == *step).map(|id| &captions[id]);
+            let (effect, of) = match verdict {
+                Verdict::Kept => ("kept", planned),
+                Verdict::New => ("new", planned),
+                Verdict::Changed => ("dropped: the step has changed", planned),
+                Verdict::Dropped => (
+                    "dropped: the pipeline has no such step any more",
+                    manifest.lineages.get(step).map(|stored| &stored.caption).filter(|caption| !caption.is_empty()),
+                ),
+            };
+            info!(step, "state {effect}{}", of.map(|caption| format!(" ({caption})")).unwrap_or_default());
+        }
         for (id, past) in &self.pasts {
-            match self.incomplete.contains(id) || self.lossy.contains(id) {
-                true => warn!(step = plan.steps[*id].name, "{past}"),
-                false => info!(step = plan.steps[*id].name, "{past}"),
+            if self.incomplete.contains(id) || self.lossy.contains(id) {
+                warn!(step = plan.steps[*id].name, "{} {past}", captions[*id]);
+            } else {
+                info!(step = plan.steps[*id].name, "{} {past}", captions[*id]);
             }
         }
         for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
-            warn!(step = plan.steps[*id].name, "{rows}");
+            warn!(step = plan.steps[*id].name, "{} {rows}", captions[*id]);
         }
         for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
-            let (step, columns) =
-                (&plan.steps[*id].name, Vec::from_iter(columns.iter().map(String::as_str)).join(", "));
             warn!(
-                step,
-                columns,
-                "the rows already in state lack these columns: they are NULL if no query has read them before, or else have their former values"
+                step = plan.steps[*id].name,
+                columns = Vec::from_iter(columns.iter().map(String::as_str)).join(", "),
+                "the stored rows of {} lack these columns: they are NULL if no query has read them before, or else have their former values",
+                captions[*id]
             );
         }
+        self.comparison.report(manifest, plan, &self.dropped);
     }
 }

@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What the user has allowed or asked for.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackfillOptions {
-    /// No source is read again, and new steps may begin without their past.
+    /// No source is read again, no changed query is recomputed, and new steps may begin without their past.
     pub from_now: bool,
-    /// Steps that hold rows of a former query are computed again.
+    /// All steps that hold rows of a former query are computed again, also those over append-only input.
     pub recompute: bool,
     /// The part of the past that sources still have is enough, and a snapshot may take the place of changes.
     pub accept_gap: bool,
-    /// Steps that take the place of dropped ones may begin without their past.
+    /// State may be lost, and steps that take the place of dropped ones may begin without their past.
     pub drop_state: bool,
 }
 
@@ -48,7 +48,7 @@ pub(super) enum Supply {
     /// It is a source, and reads these splits again.
     Reread { splits: Vec<PastSplit>, loss: Option<Loss> },
     /// It is the source of a table that has lost its state, and takes a new snapshot.
-    Snapshot(DroppedTable),
+    Snapshot(Box<DroppedTable>),
     /// It cannot.
     Gone(Gone),
 }
@@ -125,42 +125,47 @@ impl Supplies {
         self.newest_versions.is_some() || self.by_step.values().any(is_lossy)
     }
 
-    /// The places from which rows come, in words.
-    pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
-        let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
-            (Supply::State | Supply::Passed, step) if self.newest_versions == Some(*id) && self.gap.is_none() => {
-                Some(format!("only the newest versions in step \"{}\"", step.name))
-            }
-            (Supply::State | Supply::StateAndInput | Supply::PartOfState(_), step) => {
-                Some(format!("the state of step \"{}\"", step.name))
-            }
-            (Supply::KeptBy(state), _) => {
-                Some(format!("the state of step \"{}\", in no order", plan.steps[*state].name))
-            }
-            (Supply::Snapshot(dropped), _) if !dropped.is_converted() => Some(format!(
-                "a new snapshot of table \"{}\" (sinks keep the rows that were deleted since the checkpoint)",
-                dropped.table
-            )),
-            (Supply::StateAndSnapshot(table) | Supply::Snapshot(DroppedTable { table, .. }), _) => {
-                Some(format!("a new snapshot of table \"{table}\""))
-            }
-            (Supply::Reread { loss, .. }, Step { action: Action::Source(source), .. }) => {
-                let part = match loss {
-                    Some(Loss::Gap) => "what is left of ",
-                    Some(Loss::Compaction) => "what compaction has left of ",
-                    None => "",
-                };
-                Some(format!("{part}table \"{}\", read again", source.table))
-            }
-            _ => None,
+    /// True if no earlier row is missing.
+    pub(super) fn is_complete(&self) -> bool {
+        self.gone().is_none() && !self.has_loss()
+    }
+
+    /// The places from which rows come, in words. `captions` names each step.
+    pub(super) fn origins(&self, captions: &[String]) -> Vec<String> {
+        let origin = |(id, supply): (&StepId, &Supply)| {
+            let caption = &captions[*id];
+            Some(match supply {
+                Supply::State | Supply::Passed if self.newest_versions == Some(*id) && self.gap.is_none() => {
+                    format!("only the newest versions in {caption}")
+                }
+                Supply::State | Supply::StateAndInput | Supply::PartOfState(_) => format!("the state of {caption}"),
+                Supply::KeptBy(state) => format!("the state of {}, in no order", captions[*state]),
+                Supply::Snapshot(dropped) if !dropped.is_converted() => {
+                    format!(
+                        "a new snapshot of {caption} (sinks may keep the rows that were deleted since the checkpoint)"
+                    )
+                }
+                Supply::StateAndSnapshot(_) | Supply::Snapshot(_) => format!("a new snapshot of {caption}"),
+                Supply::Reread { loss: Some(Loss::Gap), .. } => format!("what is left of {caption}, read again"),
+                Supply::Reread { loss: Some(Loss::Compaction), .. } => {
+                    format!("what compaction has left of {caption}, read again")
+                }
+                Supply::Reread { loss: None, .. } => format!("{caption}, read again"),
+                Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Gone(_) => return None,
+            })
         };
-        self.by_step.iter().filter_map(origin).collect()
+        let mut origins: Vec<String> = self.by_step.iter().filter_map(origin).collect();
+        origins.dedup();
+        origins
     }
 }
 
 /// Works out the supply of each step once. Sources are asked only if a step needs them.
+#[derive(Clone)]
 pub(super) struct Suppliers<'a> {
     pub plan: &'a Plan,
+    /// The name of each step in messages.
+    pub captions: &'a [String],
     pub manifest: &'a Manifest,
     pub options: BackfillOptions,
     pub context: &'a Context,
@@ -173,7 +178,7 @@ pub(super) struct Suppliers<'a> {
     /// Maps a step to the restored step whose state holds its complete output.
     pub kept_by: BTreeMap<StepId, StepId>,
     /// The database tables that lose their state, by source step.
-    pub dropped_tables: &'a BTreeMap<StepId, DroppedTable>,
+    pub dropped_tables: BTreeMap<StepId, DroppedTable>,
     pub known: BTreeMap<StepId, Supply>,
 }
 
@@ -232,9 +237,9 @@ impl Suppliers<'_> {
         lacking
     }
 
-    /// Notes the tables of which `output`, a sink or view that keeps its rows, reads lacking columns.
-    pub(super) fn note_held_columns(&mut self, output: StepId) {
-        for reader in upstream(&self.plan.steps, output, |step| &step.inputs) {
+    /// Notes the tables of which `holder`, a step that keeps its old rows, reads lacking columns.
+    pub(super) fn note_held_columns(&mut self, holder: StepId) {
+        for reader in upstream(&self.plan.steps, holder, |step| &step.inputs) {
             let tables = self.plan.steps[reader].inputs.iter().map(|input| input.from);
             let held: Vec<StepId> = tables.filter(|table| !self.lacking_columns(reader, *table).is_empty()).collect();
             self.held.extend(held);
@@ -258,8 +263,20 @@ impl Suppliers<'_> {
         })
     }
 
-    /// True if the definition itself asks for a new snapshot of the table of `step`.
-    pub(super) fn asks_for_snapshot(&self, step: &SourceStep) -> bool {
+    /// True if the checkpoint has positions of `table`.
+    pub(super) fn has_read(&self, table: &str) -> bool {
+        self.manifest.sources.iter().any(|saved| saved.table == table)
+    }
+
+    /// False if the source of `step` cannot give its earlier rows a second time.
+    pub(super) fn can_reread(&self, step: &SourceStep) -> bool {
+        let saved = self.manifest.sources.iter().filter(|saved| saved.table == step.table);
+        saved.flat_map(|saved| &saved.splits).all(|split| step.source.can_reread(split.start.id()))
+    }
+
+    /// True if step `id` keeps the rows of a table that asks for a new snapshot by itself, as that of a mirror does for a new column.
+    pub(super) fn takes_snapshot_anyway(&self, id: StepId) -> bool {
+        let Some(step) = source_of(self.plan, id) else { return false };
         let saved = self.manifest.sources.iter().filter(|saved| saved.table == step.table);
         let open = saved.flat_map(|saved| &saved.splits).filter(|split| split.watermark != Watermark::END);
         step.source.wants_new_snapshot(&open.map(|split| split.start.clone()).collect::<Vec<_>>())
@@ -281,8 +298,11 @@ impl Suppliers<'_> {
             return Ok(known.clone());
         }
         let step = &self.plan.steps[id];
+        let caption = &self.captions[id];
         let supply = match &step.action {
-            Action::Source(_) if let Some(dropped) = self.table_to_snapshot(id) => Supply::Snapshot(dropped.clone()),
+            Action::Source(_) if let Some(dropped) = self.table_to_snapshot(id) => {
+                Supply::Snapshot(Box::new(dropped.clone()))
+            }
             Action::Source(source) => {
                 self.reread(source).map_err(|error| error.within(format!("table \"{}\"", source.table)))?
             }
@@ -290,22 +310,21 @@ impl Suppliers<'_> {
             Action::DeadLetters | Action::LateRows { .. } => Supply::Nothing,
             // the state before it no longer has the rows of the results that it has left alone
             Action::OfTouchedKeys if !self.is_behind_empty_state(step.inputs[0].from) => {
-                Supply::gone(forgets_rows(step))
+                Supply::gone(forgets_rows(caption))
             }
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
             Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions(_)
                 if step.forgets() && has_results_in_state(step) =>
             {
-                Supply::PartOfState(Gone { reason: forgets_rows(step), is_gap: false })
+                Supply::PartOfState(Gone { reason: forgets_rows(caption), is_gap: false })
             }
             Action::Upsert { every, .. } => self.of_newest_rows(id, *every)?,
             _ if has_results_in_state(step) => Supply::State,
             // later retractions would have to match the repeated rows
-            _ if step.emit == Emit::Updating => Supply::gone(format!("step \"{}\" keeps no results", step.name)),
-            _ if let Some(source) = self.source_by_processing_time(id) => Supply::gone(format!(
-                "step \"{}\" goes by the time at which table \"{}\" was read",
-                step.name, source.table
-            )),
+            _ if step.emit == Emit::Updating => Supply::gone(format!("{caption} keeps no results")),
+            _ if let Some(source) = self.source_by_processing_time(id) => {
+                Supply::gone(format!("{caption} depends on the time at which table \"{}\" was read", source.table))
+            }
             _ => self.if_inputs_are_whole(id, Supply::Repeated)?,
         };
         let supply = self.or_kept_rows(id, supply)?;
@@ -317,8 +336,8 @@ impl Suppliers<'_> {
     fn table_to_snapshot(&self, id: StepId) -> Option<&DroppedTable> {
         let dropped = self.dropped_tables.get(&id)?;
         // without positions the table is read as at a first start
-        let has_positions = self.manifest.sources.iter().any(|saved| saved.table == dropped.table);
-        (has_positions && dropped.recovery != Recovery::Impossible && !self.options.from_now).then_some(dropped)
+        (self.has_read(&dropped.table) && dropped.recovery != Recovery::Impossible && !self.options.from_now)
+            .then_some(dropped)
     }
 
     /// Falls back to restored state if the `supply` of step `id` is incomplete. Rereading is preferred, as it preserves row order.
@@ -326,7 +345,7 @@ impl Suppliers<'_> {
         let Some(&state) = self.kept_by.get(&id) else { return Ok(supply) };
         let mut all = self.of_inputs(id)?;
         all.by_step.insert(id, supply.clone());
-        Ok(if all.gone().is_some() || all.has_loss() { Supply::KeptBy(state) } else { supply })
+        Ok(if all.is_complete() { supply } else { Supply::KeptBy(state) })
     }
 
     fn is_behind_empty_state(&self, id: StepId) -> bool {
@@ -359,7 +378,7 @@ impl Suppliers<'_> {
     fn with_all_columns(&mut self, id: StepId) -> Result<Supply> {
         let (Some(SourceStep { table, source, .. }), Supply::State) = (source_of(self.plan, id), self.supply(id)?)
         else {
-            return Ok(Supply::gone(format!("step \"{}\" lacks columns", self.plan.steps[id].name)));
+            return Ok(Supply::gone(format!("the state of {} lacks columns", self.captions[id])));
         };
         if source.log().is_some() && !source.skips_earlier_rows() && !self.options.from_now {
             return Ok(Supply::StateAndSnapshot(table.clone()));
@@ -379,7 +398,7 @@ impl Suppliers<'_> {
         }))
     }
 
-    fn reread(&self, SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
+    fn reread(&self, step @ SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
         let saved = self.manifest.sources.iter().find(|saved| saved.table == *table);
         let splits = saved.map_or(&[][..], |saved| &saved.splits);
         // splits are numbered from 0, and a checkpoint forgets those that the source no longer has
@@ -393,7 +412,7 @@ impl Suppliers<'_> {
         if self.options.from_now {
             return Ok(Supply::gone(format!("table \"{table}\" is not read again")));
         }
-        if !splits.iter().all(|split| source.can_reread(split.start.id())) {
+        if !self.can_reread(step) {
             return Ok(Supply::gone(format!("table \"{table}\" cannot be read again")));
         }
         if has_forgotten && !self.options.accept_gap {
@@ -437,8 +456,8 @@ impl Suppliers<'_> {
     }
 }
 
-fn forgets_rows(step: &Step) -> String {
-    format!("step \"{}\" forgets rows, under 'table.exec.state.ttl'", step.name)
+fn forgets_rows(caption: &str) -> String {
+    format!("{caption} forgets rows, under 'table.exec.state.ttl'")
 }
 
 /// True if `step` may read `column` of its input.

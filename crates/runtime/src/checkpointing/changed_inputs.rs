@@ -10,7 +10,7 @@ use std::fmt;
 
 /// A table with positions in an input that it no longer names.
 pub(super) struct ChangedInput {
-    table: String,
+    pub table: String,
     former: String,
     present: String,
     /// The numbers of the splits of the former input.

@@ -2,6 +2,7 @@
 //!
 //! Staged records and the progress of publishing are stored by name, so they must not pass to another sink that takes that name.
 
+use crate::backfill::captions::describe_output;
 use highwater_checkpoint::manifest::{Manifest, StoredTarget, Targets};
 use highwater_checkpoint::object::SectionKind;
 use highwater_connector::Delivery;
@@ -34,6 +35,7 @@ pub(crate) enum SinkChange {
 }
 
 /// The change of each sink of a plan.
+#[derive(Default)]
 pub(crate) struct SinkChanges(BTreeMap<StepId, SinkChange>);
 
 impl SinkChanges {
@@ -104,8 +106,10 @@ impl SinkChanges {
         let is_in_doubt =
             |step: &&String| has_unpublished(manifest, step) && !manifest.targets.present[*step].waits_for_end;
         let Some(step) = former_steps.find(is_in_doubt) else { return Ok(()) };
-        let error =
-            format!("step \"{step}\" gets another name or target, but has records that may not be published yet");
+        let error = format!(
+            "{} gets another name or target, but has records that may not be published yet",
+            describe_output(step)
+        );
         Err(Error::invalid(error)
             .help(format!("{STOP_FIRST}; with --allow-dropped-state they may be lost or written twice")))
     }

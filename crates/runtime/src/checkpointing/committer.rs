@@ -8,13 +8,14 @@
 //! A generation also detects on append that a newer one has begun. But its next checkpoint may take long to complete,
 //! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
 
-use super::partition_keys::partition_key;
 use super::restore_point::{Checkpoints, Maintenance, SplitNames};
 use super::sweeper::Sweeper;
-use super::upgrade::continued_failing_rows;
 use super::writer::{Ack, Acks};
+use crate::backfill::captions::describe_step;
+use crate::backfill::sink_keys::describe_sink_keys;
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::{Watermarks, are_waking};
+use crate::legacy::partition_keys::partition_key;
 use crate::process::io_thread::{IoThread, Offload};
 use crate::source::Reports;
 use crate::source::follow::{Followers, Positions};
@@ -23,12 +24,14 @@ use crate::source::snapshots::limit_bindings;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::decide::{expired, superseded};
+use highwater_checkpoint::legacy::add_digests;
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{
     FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, VERSION,
     VERSION_WITH_RUNS,
 };
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::sweep::find_garbage;
@@ -36,7 +39,7 @@ use highwater_connector::SplitStart;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch, Report, Watermark};
-use highwater_plan::{Identity, Plan, StepId};
+use highwater_plan::{LeavingOut, Plan, Step, StepId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -332,9 +335,10 @@ struct ManifestBuilder {
     failing_rows: FailingRows,
     lineages: BTreeMap<String, StoredLineage>,
     targets: Targets,
-    revision: u32,
-    /// For each step that leaves out changes: the digest of its expressions, and its name.
-    leaving_out: BTreeMap<StepId, (String, String)>,
+    sink_keys: BTreeMap<String, SinkKeys>,
+    choices: highwater_plan::Choices,
+    /// For each step that leaves out changes: its name and its expressions.
+    leaving_out: BTreeMap<StepId, (String, LeavingOut)>,
     watermarks: Watermarks,
     bindings: Vec<Binding>,
     workers: u32,
@@ -346,22 +350,24 @@ impl ManifestBuilder {
     fn new(plan: &Plan, workers: usize, checkpoints: &Arc<Checkpoints>) -> Self {
         let beginning = &checkpoints.beginning;
         let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
-        let kept = |of: Identity| {
-            let (name, watermark) = (beginning.state_name(&of.name).to_owned(), beginning.mark_of(&of.name));
-            (
-                of.step,
-                StepState {
-                    name,
-                    identity: of.stored(),
-                    watermark,
-                    partition_key: partition_key(&plan.steps[of.step]),
-                },
-            )
-        };
+        let state_name = |step: &Step| beginning.state_name(&step.name).to_owned();
+        let states = plan.state_descriptors().into_iter().zip(plan.identities()).map(|((id, descriptor), identity)| {
+            let step = &plan.steps[id];
+            let state = StepState {
+                descriptor,
+                watermark: beginning.mark_of(&step.name),
+                partition_key: partition_key(step),
+                ..StepState::new(state_name(step), identity.stored())
+            };
+            (id, state)
+        });
+        let mut lineages = beginning.backfill.lineages(plan, state_name);
+        add_digests(&mut lineages, plan, &state_name);
+        let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
         let mut builder = ManifestBuilder {
             generation: beginning.generation,
             fingerprint: beginning.fingerprint.clone(),
-            steps: plan.identities().into_iter().map(kept).collect(),
+            steps: states.collect(),
             sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
             inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
             reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
@@ -374,14 +380,15 @@ impl ManifestBuilder {
             state: beginning.state(),
             spilled: beginning.spilled().to_vec(),
             outputs: beginning.outputs(),
-            failing_rows: continued_failing_rows(beginning.manifest.as_ref(), plan),
-            lineages: beginning.backfill.lineages(plan, |step| beginning.state_name(&step.name).to_owned()),
+            failing_rows: failing_rows.continued_by(plan),
+            lineages,
             targets: beginning.targets.clone(),
-            revision: plan.settings.revision().number(),
+            sink_keys: describe_sink_keys(plan, beginning),
+            choices: plan.choices.clone(),
             leaving_out: plan
                 .steps_leaving_out_changes()
                 .into_iter()
-                .map(|step| (step.step, (step.digest, plan.steps[step.step].name.clone())))
+                .map(|step| (step.step, (describe_step(plan, step.step), step)))
                 .collect(),
             watermarks: Watermarks::new(&sources, workers, 0),
             bindings: Vec::new(),
@@ -418,8 +425,8 @@ impl ManifestBuilder {
                 }
             }
             for (step, weight) in ack.left_out {
-                if let Some((digest, name)) = self.leaving_out.get(&step) {
-                    self.failing_rows.add(digest, name, weight);
+                if let Some((name, leaving_out)) = self.leaving_out.get(&step) {
+                    self.failing_rows.add(leaving_out, name, weight);
                 }
             }
             self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
@@ -564,6 +571,7 @@ impl ManifestBuilder {
             epoch,
             workers: self.workers,
             fingerprint: self.fingerprint.clone(),
+            has_descriptors: true,
             steps: self.steps.iter().map(|(_, state)| state.clone()).collect(),
             sources: sources.collect(),
             sinks: sinks.into_values().collect(),
@@ -573,7 +581,9 @@ impl ManifestBuilder {
             failing_rows: self.failing_rows.clone(),
             lineages: self.lineages.clone(),
             targets: self.targets.clone(),
-            revision: Some(self.revision),
+            sink_keys: self.sink_keys.clone(),
+            choices: Some(self.choices.clone()),
+            revision: Some(self.choices.oldest().revision.number()),
             created: wall,
         }
     }

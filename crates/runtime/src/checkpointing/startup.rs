@@ -7,11 +7,10 @@
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
 
 use super::changed_sinks::{SinkChanges, drop_outputs, targets_of};
-use super::partition_keys::read_missing_keys;
-use super::restore_point::{Beginning, Checkpoints, retain_taken, skips, state_names};
+use super::restore_point::{self, Beginning, Checkpoints, skips};
 use super::step_checkpoint::{Staged, holds_output};
 use super::sweeper::make_room;
-use super::upgrade::Comparison;
+use crate::backfill::captions::{describe_output, describe_step};
 use crate::backfill::roles::Backfill;
 use crate::backfill::{BackfillOptions, Decision};
 use crate::checkpointing::custom_state;
@@ -21,6 +20,7 @@ use crate::sink::publisher::{Refusals, check_history, publish_staged};
 use crate::sink::shared_commits::{commit_leftovers, shared_commits_of};
 use crate::source::resumption::resume_sources;
 use crate::source::suspect::Suspect;
+use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
 use highwater_checkpoint::manifest::{Manifest, StoredTarget, Targets};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
@@ -31,7 +31,7 @@ use highwater_connector::{Context, Delivery, Publisher, Releaser, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Rewind};
-use highwater_plan::{Plan, Revision, SinkStep};
+use highwater_plan::{Plan, SinkStep};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -82,13 +82,13 @@ pub struct StartOptions {
     pub from: StartFrom,
     /// Keeps the newest checkpoint as a savepoint before anything is read, because the definition has changed.
     pub save_first: bool,
-    /// Allows dropping the state of operators that the plan no longer has.
+    /// Allows dropping state that neither other state nor a snapshot can give again.
     pub drop_state: bool,
     /// Allows continuing although input that was not read yet is gone.
     pub accept_gap: bool,
-    /// New steps begin with the rows to come, and no source is read again for them.
+    /// No source is read again for new steps, and no changed query is recomputed.
     pub from_now: bool,
-    /// Computes the steps again that hold rows of a former query, and corrects their sinks.
+    /// Recomputes all steps that hold rows of a former query, also over append-only input, and corrects their sinks.
     pub recompute: bool,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
@@ -100,13 +100,6 @@ pub struct StartOptions {
     pub order: Order,
     /// Release the reservations of removed tables where no source of the plan can.
     pub releasers: Vec<Arc<dyn Releaser>>,
-}
-
-impl StartOptions {
-    fn of_backfill(&self) -> BackfillOptions {
-        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
-        BackfillOptions { from_now, recompute, accept_gap, drop_state }
-    }
 }
 
 /// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
@@ -183,27 +176,35 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         log.started_by(starter);
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
+    let decide = |manifest: &mut Manifest, has_ended: bool| {
+        translate(manifest, plan);
+        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *start_options;
+        // a pipeline that has finished reads no source again
+        let options = BackfillOptions { from_now: from_now || has_ended, recompute, accept_gap, drop_state };
+        Decision::new(manifest, plan, options, context)
+    };
     // a plan that does not fit is refused before anything is changed
-    if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
-        let comparison = Comparison::new(&found.manifest, plan, context)?;
-        if found.ended {
-            comparison.expect_same_inputs()?;
+    if let Some(mut found) = find(store, &log, &start_options.from).map_err(within)? {
+        if plan.choices.is_guess && !found.manifest.is_of_plan(plan) {
+            let error = Error::unavailable("it could not be read while the pipeline was planned");
+            return Err(within(error.help("plan and start the pipeline again")));
         }
-        comparison.report();
-        if !start_options.drop_state {
-            comparison.expect_nothing_dropped()?;
-        }
+        let decision = decide(&mut found.manifest, found.ended)?;
         if found.ended {
+            decision.comparison.expect_same_inputs()?;
+            decision.expect_nothing_lost()?;
+            if decision.has_edits || !decision.pasts.is_empty() && !found.manifest.predates_lineages() {
+                warn!("the pipeline has finished, so its changed queries have no effect without --reprocess beginning");
+            }
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
             let has_all_outputs = expect_no_new_output(plan, &found.manifest);
             // what it has committed is published in any case
             let beginning = end(local, store, &mut log, workers, found.manifest, start_options).map_err(within)?;
             return has_all_outputs.map(|()| beginning);
         }
-        let decision = Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?;
         decision.expect_possible()?;
         for (id, warning) in decision.check_targets(is_repeated(&log, &fingerprint), context)? {
-            warn!(step = plan.steps[id].name, "{warning}");
+            warn!(step = plan.steps[id].name, "{} {warning}", describe_step(plan, id));
         }
     }
     if matches!(start_options.from, StartFrom::Input(_))
@@ -246,18 +247,17 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     }
     let mut first = log.last_epoch().map_or(0, |epoch| epoch + 1);
     let (mut manifest, mut states, mut new_snapshots) = (None, BTreeMap::new(), BTreeSet::new());
+    let mut migrations = BTreeMap::new();
     let mut backfill = Backfill::default();
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let mut found = found.import(store, generation)?;
-        let comparison = Comparison::new(&found, plan, context)?;
-        let mut decision = Decision::new(&found, plan, &comparison, start_options.of_backfill(), context)?;
+        let decision = decide(&mut found, false)?;
         decision.expect_possible()?;
-        decision.report(plan, !comparison.is_same_plan);
-        comparison.sinks.apply(&mut found, plan);
+        decision.report(plan, &found);
+        decision.comparison.sinks.apply(&mut found, plan);
         targets.clone_from(&found.targets);
-        let mut matches = comparison.accept(start_options.drop_state, &mut found)?;
-        read_missing_keys(&mut found, plan, &matches, store).map_err(within)?;
-        decision.apply(plan, &found, &mut matches);
+        migrations = restore_point::migrations(&decision.matches);
+        states = decision.restore(&mut found);
         backfill = decision.backfill;
         first = first.max(found.epoch + 1) + backfill.epochs();
         if matches!(start_options.from, StartFrom::Latest) {
@@ -266,26 +266,14 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         expect_targets(plan, &found);
         // earlier releases chose the shard of a row by its exact key
         let moves_keys = workers > 1
-            && found.lineages.is_empty()
+            && found.predates_lineages()
             && plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
         if found.workers as usize != workers || moves_keys {
             publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
         }
-        states = state_names(&found, &matches);
-        retain_taken(&mut found, &matches);
         new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap, &decision.snapshots)?;
+        new_snapshots.extend(backfill.awaited_tables.iter().cloned());
         info!(generation, epoch = found.epoch, "resuming from a checkpoint");
-        if plan.settings.revision().is_first() {
-            warn!(
-                "the state fits plan revision 1, so the pipeline resumes without the corrections of later revisions; to get them, run with \
-                 --reprocess, or with --set plan_revision=3 --allow-dropped-state"
-            );
-        }
-        if plan.settings.revision() == Revision::Second {
-            info!(
-                "the pipeline resumes with plan revision 2, without the faster interval joins and the corrections of revision 3"
-            );
-        }
         manifest = Some(found);
     }
     targets.pins.extend(pins);
@@ -298,6 +286,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         first,
         manifest,
         states,
+        migrations,
         finished: false,
         skips,
         skip_refused,
@@ -310,9 +299,9 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
 
 /// Refuses a sink or view that a pipeline did not have when it finished with `manifest`: it would stay empty.
 fn expect_no_new_output(plan: &Plan, manifest: &Manifest) -> Result<()> {
-    let mut names = plan.outputs().map(|id| &plan.steps[id].name).filter(|_| !manifest.lineages.is_empty());
+    let mut names = plan.outputs().map(|id| &plan.steps[id].name).filter(|_| !manifest.predates_lineages());
     let Some(new) = names.find(|name| !manifest.lineages.contains_key(*name)) else { return Ok(()) };
-    Err(Error::invalid(format!("the pipeline has finished, so the new step \"{new}\" would get no rows"))
+    Err(Error::invalid(format!("the pipeline has finished, so the new {} would get no rows", describe_output(new)))
         .help("run it as a pipeline of its own, or rewrite all tables with --reprocess beginning"))
 }
 
@@ -376,6 +365,7 @@ fn end(
         first,
         manifest,
         states,
+        migrations: BTreeMap::new(),
         finished: true,
         skips,
         skip_refused,
@@ -488,7 +478,7 @@ fn has_stopped_cleanly(log: &Log) -> bool {
 pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
     // earlier releases did not stage such a sink, and so have no progress of it
     let was_unstaged = |sink: &SinkStep| {
-        manifest.lineages.is_empty() && sink.sink.staging().is_some_and(|staging| staging.is_required())
+        manifest.predates_lineages() && sink.sink.staging().is_some_and(|staging| staging.is_required())
     };
     let restored = plan
         .sinks()

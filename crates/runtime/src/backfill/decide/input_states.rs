@@ -17,7 +17,7 @@ impl Decider<'_> {
 
     /// True if a restored state feeds step `id` in place of one that had other rows.
     pub(super) fn follows_other_state(&self, id: StepId) -> bool {
-        let Some(stored) = self.stored.get(&id).filter(|_| !self.up_to_date.contains(&id)) else { return false };
+        let Some(stored) = self.stored.get(&id).filter(|_| !self.is_up_to_date(id)) else { return false };
         let exact_rows = |state: &String| {
             self.suppliers.manifest.lineages.get(state).filter(|stored| stored.is_exact()).map(|stored| &stored.rows)
         };
@@ -61,14 +61,14 @@ impl Decider<'_> {
         for output in self.plan.outputs().filter(|output| self.stored.contains_key(output)) {
             let loss = before(output).find_map(|id| {
                 let new = input_states(self.plan, id).find(|new| self.decision.incomplete.contains(new))?;
-                Some((&steps[new].name, self.lost_state(id, before(id))?))
+                Some((&self.captions[new], self.lost_state(id, before(id))?))
             });
             // a state that no step restores is refused as dropped
             let is_shared = |(_, old): &(_, &String)| self.states.values().any(|state| state == *old);
-            let Some((new, old)) = loss.filter(is_shared) else { continue };
+            let Some((new, _)) = loss.filter(is_shared) else { continue };
             let error = Error::invalid(format!(
-                "step \"{}\" would lose its results so far: it no longer shares the state of step \"{old}\", and step \"{new}\" starts without a backfill",
-                steps[output].name
+                "{} would lose its results so far: it no longer shares the state of another query, and {new} starts without a backfill",
+                self.captions[output]
             ));
             self.decision.refusals.push(error.help("remove --from-now to rebuild the results from the sources, if these still have the rows; or add --allow-dropped-state to discard the results"));
         }

@@ -97,6 +97,7 @@ impl Decider<'_> {
             _ if has_same_keys || keys_of_state || has_log => "; --recompute corrects it".to_owned(),
             _ if is_correctable => "; --recompute corrects it only together with this change".to_owned(),
             Some(key_change) => format!("; {key_change}, so {}", advise_refill(sink)),
+            None if sink.target.name.is_empty() => String::new(),
             None => format!("; to correct it, {}", advise_refill(sink)),
         };
         self.keep_outdated(id, KnownKeys { keys: has_same_keys, keys_of_state }, &remedy);
