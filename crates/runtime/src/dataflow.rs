@@ -48,6 +48,7 @@ use crate::steps::stateful::{Prelude, StepInput, StepOutputs, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use crate::views::serve::{ViewInput, serve};
 use arrow::datatypes::SchemaRef;
+use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::Delivery;
 use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
@@ -63,6 +64,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::{Concatenate, ConnectLoop, Exchange, Feedback, Inspect, Probe};
 use timely::dataflow::{Scope, Stream};
@@ -128,6 +130,8 @@ struct Dataflow<'scope, 'a> {
     screened: BTreeMap<StepId, Rows<'scope>>,
     collections: Collections<'scope>,
     step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
+    /// Brings the parts that key logs write early to the writer of checkpoints.
+    log_parts: (Sender<ObjectRef>, Receiver<ObjectRef>),
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
     written: Vec<Rows<'scope>>,
     staged: Vec<Rows<'scope>>,
@@ -174,6 +178,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             screened: BTreeMap::new(),
             collections: Collections::default(),
             step_deltas: Vec::new(),
+            log_parts: channel(),
             written: Vec::new(),
             staged: Vec::new(),
             publishing: Vec::new(),
@@ -519,8 +524,12 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         scope.concatenate(done).probe_with(&local.probe);
 
         let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else { return Ok(()) };
-        let inputs =
-            writer::Inputs { step_deltas: scope.concatenate(self.step_deltas), reports: reports(), done: written };
+        let inputs = writer::Inputs {
+            step_deltas: scope.concatenate(self.step_deltas),
+            reports: reports(),
+            done: written,
+            log_parts: self.log_parts.1,
+        };
         let reports = inputs.reports.clone();
         let outboxes = self.publishing.iter().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;

@@ -72,9 +72,10 @@ impl Chain {
         }
     }
 
-    /// Adds a written object. Returns the objects that the next manifest has to name in addition, and the paths of those that it must not.
-    pub fn add(&mut self, written: Option<ObjectRef>) -> (Vec<ObjectRef>, Vec<String>) {
-        if let Some(delta) = written.as_ref().filter(|object| holds_state(object)) {
+    /// Adds written objects. Returns the objects that the next manifest has to name in addition, and the paths of those that it must not.
+    pub fn add(&mut self, written: impl IntoIterator<Item = ObjectRef>) -> (Vec<ObjectRef>, Vec<String>) {
+        let written = Vec::from_iter(written);
+        for delta in written.iter().filter(|object| holds_state(object)) {
             self.links.push(Link::new(delta.clone()));
             self.recent += 1;
         }

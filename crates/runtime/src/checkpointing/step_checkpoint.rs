@@ -28,7 +28,7 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 const PARTS_MAX: usize = 2;
 
 /// A small budget makes parts no smaller than this, because each is a request to the store.
-const PART_BYTES_MIN: usize = 1 << 20;
+pub const PART_BYTES_MIN: usize = 1 << 20;
 
 /// Writes parts of a checkpoint outside the worker. A job has the records, and the last epoch that they are of.
 pub type Parts = IoThread<(Epoch, Vec<Batch>), Result<ObjectRef>>;

@@ -29,6 +29,7 @@ use highwater_plan::StepId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
@@ -68,6 +69,8 @@ pub struct Inputs<'scope> {
     pub reports: Stream<'scope, Epoch, Reports>,
     /// The progress of at-least-once sinks, which write rows as they come.
     pub done: Stream<'scope, Epoch, Packet>,
+    /// The parts that key logs write early, in order. Each belongs to the first checkpoint at or after its epoch.
+    pub log_parts: Receiver<ObjectRef>,
 }
 
 /// A checkpoint that is being written.
@@ -133,6 +136,7 @@ pub fn writer<'scope>(
         let mut all_spilled = beginning.spilled().to_vec();
         let mut known: BTreeMap<StepId, Watermark> = BTreeMap::new();
         let mut pending: VecDeque<Pending> = VecDeque::new();
+        let mut log_parts: Vec<ObjectRef> = Vec::new();
         move |frontiers| {
             reports.for_each(|message, batch| {
                 stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
@@ -182,7 +186,9 @@ pub fn writer<'scope>(
                     let Written { object, spilled } = written.unwrap_or_default();
                     spilled.iter().for_each(|state| state.clone().replace_in(&mut all_spilled));
                     let mut objects: Vec<ObjectRef> = parts.into_iter().flatten().collect();
-                    let (added, replaced) = chain.add(object);
+                    log_parts.extend(inputs.log_parts.try_iter());
+                    let due = log_parts.extract_if(.., |part| part.epoch <= epoch);
+                    let (added, replaced) = chain.add(due.map(|part| ObjectRef { epoch, ..part }).chain(object));
                     objects.extend(added);
                     chain.forget_expired(|name| {
                         let has_name = |id: StepId| beginning.state_name(&plan.steps[id].name) == name;

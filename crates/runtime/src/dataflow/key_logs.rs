@@ -7,15 +7,17 @@ use crate::backfill::edges::OnlyInsertions;
 use crate::backfill::former_keys::read_former_keys;
 use crate::backfill::roles::{KeyRecord, LogRole};
 use crate::backfill::sink_keys::KeyedSink;
-use crate::checkpointing::key_log::KeyLog;
-use crate::checkpointing::step_checkpoint::StepCheckpointer;
+use crate::checkpointing::key_log::{KeyLog, LogWriter};
+use crate::checkpointing::restore_point::Checkpoints;
+use crate::checkpointing::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
 use crate::collections::edge::drop_replayed;
 use crate::sink::takes_insertions_only;
 use crate::spill::operator_state::OperatorState;
 use crate::steps::stateful::{Prelude, StepInput, stateful};
 use crate::steps::{Rows, Site, router, stateless};
+use highwater_checkpoint::object::{self, Section};
 use highwater_core::batch::{Batch, from_arrow};
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_plan::operator::{OneInput, Operator, Output};
 use highwater_plan::{Route, StepId};
 use std::cell::RefCell;
@@ -39,7 +41,9 @@ impl<'scope> Dataflow<'scope, '_> {
         let router = router(&route, &site.input, &site).by_partitions_of(None);
         let rows = coalesce(entries, &route, &site.input, &site);
         let input = StepInput { rows, route: DistributorPact(|_| router), schema: sink.entry_schema() };
-        let operator = StepOperator { operator: Box::new(OneInput(Box::new(log))), inputs: vec![sink.entry_schema()] };
+        let writer = self.log_writer(id, role.name.clone(), log, checkpoints);
+        let operator =
+            StepOperator { operator: Box::new(OneInput(Box::new(writer))), inputs: vec![sink.entry_schema()] };
         let mut state = OperatorState::new(id, operator, true, self.local);
         state.hide_from_metrics();
         let sources: Vec<StepId> = self.reports.keys().copied().collect();
@@ -54,6 +58,26 @@ impl<'scope> Dataflow<'scope, '_> {
         );
         self.step_deltas.push(built.step_deltas);
         self.staged.push(built.rows);
+    }
+
+    /// The operator for the `log` of sink `id`, which is called `name`. It blocks while it writes a part, so that no second one piles up.
+    fn log_writer(&self, id: StepId, name: String, log: KeyLog, checkpoints: &Checkpoints) -> LogWriter {
+        let store = checkpoints.store.clone();
+        let generation = checkpoints.beginning.generation;
+        let worker = self.local.worker;
+        let groups = self.local.groups();
+        let parts = self.log_parts.0.clone();
+        let mut number = 0;
+        let write_part = move |table, epoch| {
+            number += 1;
+            let path = format!("g{generation}/e{epoch}/keys-s{id}-w{worker}-{number}.hw");
+            let sections = [Section::State { step: name.clone(), table }];
+            let part = object::write(&store, &path, &sections, epoch, generation, (groups.start, groups.end), false)?;
+            parts.send(part).map_err(|_| Error::internal("the writer of checkpoints has ended before a key log"))
+        };
+        let affordable = self.local.budget.epoch_bytes() as usize / 2 / self.plan.sinks().count();
+        let bytes_max = checkpoints.maintenance.part_bytes.min(affordable.max(PART_BYTES_MIN));
+        LogWriter { log, bytes_max, write_part: Box::new(write_part), open_epoch: self.local.first_epoch() }
     }
 
     /// The entries for the log of `sink`.

@@ -82,6 +82,9 @@ fn any_edit_deletes_exactly_the_keys_that_only_the_old_query_wrote() {
         let mut world = World::new();
         for query in queries {
             world.workers = rng.random_range(1..4);
+            world.maintenance.part_bytes = if rng.random() { 1 } else { 1 << 20 };
+            world.maintenance.deltas_min = rng.random_range(1..20);
+            world.maintenance.merge_every = 2;
             world.settings = if rng.random() { "SET 'state_memory' = '0 B';".into() } else { String::new() };
             check_correction(&mut world, query);
             let mut user = || {
@@ -134,6 +137,17 @@ fn updates_add_nothing_to_a_log_and_folds_remove_its_deleted_keys() {
         assert!(id < 1000, "the log is never folded");
     }
     running.stop();
+    check_correction(&mut world, MINORS);
+}
+
+#[test]
+fn entries_beyond_the_memory_are_written_as_parts_of_the_next_checkpoint() {
+    let mut world = World::new();
+    world.maintenance.part_bytes = 1;
+    world.maintenance.deltas_min = 1000;
+    run(&mut world, &into_t(ADULTS), StartOptions::default(), &USERS);
+    run(&mut world, &into_t(ADULTS), StartOptions::default(), &[(2, None)]);
+    assert!(newest_manifest(&store_of(&world)).unwrap().state.iter().any(|object| object.path.contains("/keys-")));
     check_correction(&mut world, MINORS);
 }
 
