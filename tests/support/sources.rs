@@ -10,6 +10,7 @@ use highwater::time::SystemClock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -57,7 +58,8 @@ impl Program {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
         command.args(arguments.split_whitespace()).current_dir(folder);
         command.env_remove("HIGHWATER_FAIL").envs(fail.map(|fail| ("HIGHWATER_FAIL", fail)));
-        let child = command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
+        let input = if arguments.contains("--ask") { Stdio::piped() } else { Stdio::null() };
+        let child = command.stdin(input).stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
         Program { child, log }
     }
 
@@ -68,6 +70,14 @@ impl Program {
 
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Sends a query of two or more columns to a run with `--ask`, and returns the lines of the result's rows.
+    pub fn ask(&mut self, query: &str) -> String {
+        let start = self.log().len();
+        writeln!(self.child.stdin.as_ref().unwrap(), "{query}").unwrap();
+        self.until(|run| [" row, epoch ", " rows, epoch "].iter().any(|end| run.log()[start..].contains(end)));
+        self.log()[start..].split_inclusive('\n').filter(|line| line.contains(" |")).skip(1).collect()
     }
 
     /// The number of rows that the run says it has read, once it has ended.

@@ -4,9 +4,10 @@ mod ageing;
 mod backfill;
 mod changes;
 mod constraints;
+mod corrections;
 mod definitions;
+mod edits;
 mod failover;
-#[cfg(all(feature = "delta", feature = "iceberg"))]
 #[cfg(all(feature = "delta", feature = "iceberg"))]
 mod lakes;
 mod leftovers;
