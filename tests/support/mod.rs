@@ -8,6 +8,7 @@ pub mod functions;
 pub mod iceberg;
 pub mod kafka;
 pub mod landing;
+pub mod manifests;
 pub mod nexmark;
 pub mod outside;
 pub mod pipeline;

@@ -10,7 +10,7 @@ use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The point at which a range begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -108,11 +108,16 @@ impl RecordedEpochs {
             note(&Manifest::read(store, &committed.manifest_ref())?);
         }
         checkpoint.iter().for_each(note);
-        let has_changes = checkpoint.as_ref().is_some_and(|first| first.lineages != last.lineages);
+        let has_changes = checkpoint.as_ref().is_some_and(|first| is_changed(first, &last));
         let mut fingerprints = vec![last.fingerprint];
         fingerprints.extend(generations(&log, records));
         fingerprints.dedup();
         Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints, has_changes })
+    }
+
+    /// Removes the records of `tables` from the range.
+    pub fn remove_tables(&mut self, tables: &BTreeSet<String>) {
+        self.bindings.iter_mut().for_each(|binding| binding.sources.retain(|bound| !tables.contains(&bound.source)));
     }
 
     /// First recorded epoch of the range.
@@ -142,12 +147,18 @@ fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, reco
         let before =
             at.checked_sub(1).map(|before| Manifest::read(store, &chain[before].manifest_ref())).transpose()?;
         let is_too_many = records > 0 && records + records_of(committed.bindings) > records_max;
-        if is_too_many || before.is_some_and(|before| before.lineages != last.lineages) {
+        if is_too_many || before.is_some_and(|before| is_changed(&before, last)) {
             return Ok(at + 1);
         }
         records += records_of(committed.bindings);
     }
     Ok(0)
+}
+
+/// True if a query or the input of a table has changed between two checkpoints.
+fn is_changed(earlier: &Manifest, later: &Manifest) -> bool {
+    let mut pairs = earlier.sources.iter().flat_map(|old| later.sources.iter().map(move |new| (old, new)));
+    !earlier.has_lineages_of(later) || pairs.any(|(old, new)| old.table == new.table && old.input != new.input)
 }
 
 /// The checkpoint record that binds epoch `until`, or the newest one.

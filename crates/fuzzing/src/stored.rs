@@ -5,7 +5,8 @@ use bytes::Bytes;
 use highwater_broker::entry::{Committed, JournalEntry, TopicPartition};
 use highwater_broker::server::Server;
 use highwater_broker::{Config, batch};
-use highwater_checkpoint::decide::{match_steps, parts_of, superseded};
+use highwater_checkpoint::decide::{parts_of, superseded};
+use highwater_checkpoint::legacy::match_steps;
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION};
 use highwater_checkpoint::object::{self, ObjectRef, Section};
@@ -197,11 +198,14 @@ fn some_manifest(object: &[u8]) -> Manifest {
         epoch: 3,
         workers: 2,
         fingerprint: "ab".repeat(32),
+        has_descriptors: false,
         steps: vec![StepState {
             name: "count".into(),
             identity: "ef".repeat(32),
             watermark: Watermark::at(5),
             partition_key: None,
+            descriptor: Default::default(),
+            successor: None,
         }],
         sources: vec![SourceState {
             input: None,
@@ -216,7 +220,9 @@ fn some_manifest(object: &[u8]) -> Manifest {
         }],
         sinks: vec![SinkState { step: "out".into(), table: "out".into(), shards: vec![Some(3), None] }],
         lineages: Default::default(),
+        sink_keys: Default::default(),
         targets: Default::default(),
+        choices: None,
         revision: None,
         failing_rows: Default::default(),
         state: vec![reference(object, true, (0, 64)), reference(object, false, (0, 256))],

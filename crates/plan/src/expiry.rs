@@ -66,20 +66,6 @@ impl Step {
     pub fn forgets(&self) -> bool {
         matches!(self.expiry, Some(Expiry::Forget(_)))
     }
-
-    /// The part of its identity that is due to its expiry, if that changes the form of its state. The length of Flink's time to live is
-    /// left out, so that it can be changed.
-    pub(crate) fn expiry_identity(&self) -> Option<String> {
-        match (self.expiry?, &self.action) {
-            // the rows of a key expire together
-            (Expiry::Forget(_), Action::CollectionInput(_)) => {
-                Some(format!("  forgets by {:?}\n", self.inputs[0].route.key()))
-            }
-            (Expiry::Forget(_), _) => Some("  forgets\n".to_owned()),
-            (Expiry::Rows(keep), Action::Aggregate(_)) => Some(format!("  in panes for {keep}\n")),
-            (Expiry::Rows(_), _) => None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::{
     Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinScope, JoinStep,
     KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position, PresentEpochs, Ranking,
     ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage, Step, StepId, Tick, TimeBounds,
-    Transform, Ttl, describe_sessions, describe_windows, unbounded_source,
+    Transform, Ttl, describe_sessions, describe_windows,
 };
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
@@ -18,6 +18,21 @@ use std::time::Duration;
 impl Plan {
     /// The plan as a tree, drawn from the sinks and then the served views down. A step that several others read is drawn once. Notes are at the end.
     pub fn explain_text(&self) -> String {
+        self.with_parentheses().draw_tree()
+    }
+
+    /// A copy whose expressions print all the parentheses that they need.
+    fn with_parentheses(&self) -> Plan {
+        let mut shown = self.clone();
+        for expr in shown.steps.iter_mut().flat_map(|step| step.action.expressions_mut()) {
+            if let Some(enclosed) = expr.with_parentheses() {
+                *expr = enclosed;
+            }
+        }
+        shown
+    }
+
+    pub(crate) fn draw_tree(&self) -> String {
         let tick = match self.settings.tick {
             Tick::Every(every) => humantime::format_duration(every).to_string(),
             Tick::Rows(rows) => format!("{rows} rows"),
@@ -398,7 +413,7 @@ impl Plan {
                 format!("running totals{}{}", rows.unwrap_or_default(), time.unwrap_or_default())
             }
             Past::All if self.steps[id].expiry.is_some() => "all past rows".to_owned(),
-            Past::All if unbounded_source(&self.steps, id).is_some() => {
+            Past::All if self.steps.properties(id).retention.grows_with.is_some() => {
                 return "unbounded: all rows of its input".into();
             }
             Past::All => return "by rows of its input".into(),
@@ -416,7 +431,7 @@ impl Plan {
                 let tables = self.watermark_tables(id).join(", ");
                 format!("rows of the last {} by watermark of {tables}", humantime::format_duration(keep))
             }
-            None if unbounded_source(&self.steps, id).is_some() && !self.steps[id].forgets() => {
+            None if self.steps.properties(id).retention.grows_with.is_some() && !self.steps[id].forgets() => {
                 "unbounded: all rows of its input".into()
             }
             None => "by rows of its input".into(),
@@ -432,7 +447,7 @@ impl Plan {
                 format!("the rows of the last {} by event time", humantime::format_duration(keep))
             }
             _ if self.steps[from].forgets() => "the rows of its query that are not forgotten".into(),
-            _ if unbounded_source(&self.steps, from).is_some() && !self.expires_upstream(from) => {
+            _ if self.steps.properties(from).retention.grows_with.is_some() && !self.expires_upstream(from) => {
                 "unbounded: all rows of its query".into()
             }
             _ => "the rows of its query".into(),
@@ -482,7 +497,8 @@ impl Plan {
 
     /// The plan as JSON: the pipeline's name, its fingerprint, and its steps with their inputs, columns and bounds.
     pub fn explain_json(&self) -> Value {
-        let steps: Vec<Value> = self.steps.iter().enumerate().map(|(id, step)| self.step_json(id, step)).collect();
+        let shown = self.with_parentheses();
+        let steps: Vec<Value> = shown.steps.iter().enumerate().map(|(id, step)| shown.step_json(id, step)).collect();
         let fingerprint = blake3::Hash::from_bytes(self.fingerprint()).to_hex().to_string();
         let mut description = json!({ "pipeline": self.settings.name, "fingerprint": fingerprint, "steps": steps });
         if !self.notes.is_empty() {

@@ -4,6 +4,7 @@
 //! batch, none for a row. Columns are bound by index; the names in a batch do not matter.
 
 mod aggregate;
+mod canonical;
 pub mod decimal;
 mod deep;
 mod equalities;
@@ -15,6 +16,7 @@ mod groups;
 mod guards;
 mod negation;
 mod over;
+mod parentheses;
 mod running;
 #[doc(hidden)]
 pub mod tree;

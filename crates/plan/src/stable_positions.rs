@@ -77,8 +77,8 @@ pub fn has_positions_of_changes(steps: &[Step], id: StepId) -> bool {
 }
 
 impl Plan {
-    /// The part of the identity of step `id` that names the stable positions in its state. Retractions with others would miss its rows.
-    pub(crate) fn stable_position_identity(&self, id: StepId) -> Option<String> {
+    /// The table for which the state of step `id` has stable positions. Retractions with others would miss its rows.
+    pub(crate) fn sink_of_stable_positions(&self, id: StepId) -> Option<&str> {
         if matches!(self.steps[id].action, Action::Upsert { .. }) || !may_have_positions(&self.steps[id]) {
             return None;
         }
@@ -88,7 +88,7 @@ impl Plan {
             let has_column = |from: StepId| self.steps[from].schema.column_with_name(field.name()).is_some();
             before(id).any(has_column) && before(*sink_id).any(|from| from == id)
         })?;
-        Some(format!("  with positions for {:?}\n", sink.table))
+        Some(&sink.table)
     }
 }
 

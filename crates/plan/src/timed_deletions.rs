@@ -8,7 +8,12 @@ use crate::{Action, Old, Plan, Step, StepId, copies, upstream};
 impl Plan {
     /// The steps from the versions of `join` back to the newest rows of their table, if it is a temporal join that reads tombstones.
     fn path_of_tombstones(&self, join: &Step) -> Option<Vec<StepId>> {
-        if !join.is_temporal_join() || join.rules.has(Old::UntimedDeletions) {
+        self.path_to_newest_rows(join).filter(|_| !join.rules.has(Old::UntimedDeletions))
+    }
+
+    /// The same steps for any temporal `join` whose versions are the newest rows of a table.
+    pub(crate) fn path_to_newest_rows(&self, join: &Step) -> Option<Vec<StepId>> {
+        if !join.is_temporal_join() {
             return None;
         }
         let path = upstream(&self.steps, join.inputs[1].from, |step| match step.action {

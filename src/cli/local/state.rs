@@ -13,10 +13,11 @@ use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::savepoint::{self, open_savepoint, savepoint_at};
 use highwater_checkpoint::store::{Store, pipelines};
 use highwater_checkpoint::sweep::is_state;
-use highwater_core::batch::format_bytes;
+use highwater_core::batch::{format_bytes, type_name};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Epoch, format_micros};
 use highwater_plan::Connectors;
+use highwater_plan::state::StateDescriptor;
 use highwater_runtime::process::spawn::start_ticks;
 use highwater_runtime::release_all;
 use highwater_server::attempt::child::host;
@@ -439,6 +440,11 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
             ]);
         }
     }
+    let mut layouts = table(["step", "operator", "columns"]);
+    for step in manifest.steps.iter().filter(|step| !step.descriptor.columns.is_empty()) {
+        let operator = format!("{} v{}", step.descriptor.kind, step.descriptor.version);
+        layouts.add_row([&step.name, &operator, &describe_columns(&step.descriptor)]);
+    }
     let mut sources = table(["source", "split", "position", "watermark", ""]);
     for SourceState { table, splits, .. } in &manifest.sources {
         for split in splits {
@@ -467,10 +473,36 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
             ]);
         }
     }
-    for table in [steps, sources, sinks].into_iter().filter(|table| table.row_count() > 0) {
+    for table in [steps, layouts, sources, sinks].into_iter().filter(|table| table.row_count() > 0) {
         parts.push(table.trim_fmt());
     }
     parts.join("\n\n")
+}
+
+/// Formats the columns of a state: `word STRING (key), count(*) BIGINT`.
+fn describe_columns(descriptor: &StateDescriptor) -> String {
+    let columns = descriptor.columns.iter().enumerate().map(|(n, column)| {
+        let role = if descriptor.key.contains(&n) { " (key)" } else { "" };
+        format!("{} {}{role}", column.name, type_name(&column.data_type))
+    });
+    columns.collect::<Vec<_>>().join(", ")
+}
+
+/// Null for a state of 0.3.0 or earlier.
+fn descriptor_json(descriptor: &StateDescriptor) -> Value {
+    if descriptor.is_unknown() {
+        return Value::Null;
+    }
+    let columns = descriptor.columns.iter().enumerate().map(|(n, column)| {
+        json!({
+            "name": column.name,
+            "type": type_name(&column.data_type),
+            "nullable": column.nullable,
+            "key": descriptor.key.contains(&n),
+            "lineage": column.lineage(),
+        })
+    });
+    json!({"operator": descriptor.kind, "version": descriptor.version, "columns": columns.collect::<Vec<_>>()})
 }
 
 fn show_json(store: &Store, manifest: &Manifest) -> Value {
@@ -493,6 +525,7 @@ fn show_json(store: &Store, manifest: &Manifest) -> Value {
         json!({
             "step": step.name,
             "identity": step.identity,
+            "descriptor": descriptor_json(&step.descriptor),
             "watermark": step.watermark.to_string(),
             "tables": tables(&step.name),
         })

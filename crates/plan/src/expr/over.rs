@@ -12,13 +12,17 @@ use std::sync::Arc;
 /// One function, such as `rank() OVER (PARTITION BY a ORDER BY b)`, without its PARTITION BY.
 #[derive(Debug, Clone)]
 pub struct OverCall {
-    function: Arc<dyn WindowExpr>,
+    pub(super) function: Arc<dyn WindowExpr>,
+    /// The function's name in SQL.
+    pub(super) name: Arc<str>,
+    pub(super) is_distinct: bool,
+    pub(super) ignores_nulls: bool,
     /// A text that shows the function completely: different functions have different texts.
     text: Arc<str>,
     incremental: Option<FrameCall>,
     bounded_frame: Option<BoundedFrame>,
-    arguments: Vec<Expr>,
-    filter: Option<Expr>,
+    pub(super) arguments: Vec<Expr>,
+    pub(super) filter: Option<Expr>,
     is_inexact: bool,
 }
 
@@ -36,6 +40,9 @@ impl OverCall {
     pub fn new(function: Arc<dyn WindowExpr>, text: &str) -> Self {
         OverCall {
             function,
+            name: text.into(),
+            is_distinct: false,
+            ignores_nulls: false,
             text: text.into(),
             incremental: None,
             bounded_frame: None,
@@ -50,14 +57,24 @@ impl OverCall {
         OverCall { arguments, filter, ..self }
     }
 
+    /// Sets the function's name and modifiers, by which checkpoints know the call. Without them they go by its text.
+    pub fn with_name(self, name: &str, is_distinct: bool, ignores_nulls: bool) -> Self {
+        OverCall { name: name.into(), is_distinct, ignores_nulls, ..self }
+    }
+
+    /// The arguments and the filter.
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Expr> {
+        self.arguments.iter().chain(&self.filter)
+    }
+
     /// As [`Expr::unprinted_parts`], for the arguments and the filter.
     pub(crate) fn unprinted_parts(&self) -> impl Iterator<Item = String> {
-        self.arguments.iter().chain(&self.filter).flat_map(Expr::unprinted_parts)
+        self.expressions().flat_map(Expr::unprinted_parts)
     }
 
     /// True if an argument or the filter is more than a column or a literal.
     pub(crate) fn computes_arguments(&self) -> bool {
-        self.arguments.iter().chain(&self.filter).any(Expr::computes)
+        self.expressions().any(Expr::computes)
     }
 
     /// Fails if the filter or an argument does for a row of `batch`.
@@ -70,7 +87,7 @@ impl OverCall {
         OverCall { is_inexact, ..self }
     }
 
-    /// True if revisions before the third may give other results, as they let values that have left a frame leave traces.
+    /// True if [`Old::InexactFrames`](crate::Old::InexactFrames) may change its results.
     pub fn is_inexact(&self) -> bool {
         self.is_inexact
     }

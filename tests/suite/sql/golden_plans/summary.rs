@@ -4,12 +4,13 @@
 //! |---|---|
 //! | `revision 3, 2` | The plan revisions for which the following lines hold. |
 //! | `plan` | The number of steps, the fingerprint, and a digest of the text of EXPLAIN. No restore depends on these. |
-//! | `state` | A step's stored identity, a digest of its lineage, and its name. A checkpoint finds the step's state by these. |
+//! | `state` | A step's stored identity, a digest of its lineage, and its name. A checkpoint of 0.3.0 finds the step's state by these. |
 //! | `output` | A digest of the lineage of a sink or view, and its name. |
 //! | `skips` | The digest under which a checkpoint counts the failing rows that a step has left out. |
 
 use super::definitions::{Definition, short_digest};
-use highwater::plan::{Lineage, Plan, Revision};
+use super::matching::assert_matches_itself;
+use highwater::plan::{Lineage, Plan, Revision, legacy};
 
 /// The label of the plan of release 0.1.0, in which `0.9` was a DOUBLE.
 const WITH_DOUBLES: &str = "1 with doubles";
@@ -49,14 +50,16 @@ fn list_revisions(definition: &Definition) -> Vec<String> {
 
 fn describe_revision(definition: &Definition, revision: &str) -> String {
     let plan = if revision == WITH_DOUBLES { definition.plan_with_doubles() } else { definition.plan(Some(revision)) };
+    let plan = plan.inspect(|plan| assert_matches_itself(&definition.title, plan));
     plan.map_or_else(|_| "refused".to_owned(), |plan| describe_plan(&plan).join("\n  "))
 }
 
 fn describe_plan(plan: &Plan) -> Vec<String> {
-    let fingerprint = hex::encode(&plan.fingerprint()[..4]);
-    let mut lines = vec![format!("plan {} {fingerprint} {}", plan.steps.len(), short_digest(&plan.explain_text()))];
+    let fingerprint = hex::encode(&legacy::fingerprint(plan)[..4]);
+    let mut lines =
+        vec![format!("plan {} {fingerprint} {}", plan.steps.len(), short_digest(&legacy::explain_text(plan)))];
     let identities = plan.identities();
-    for (step, lineage) in plan.lineages(|step| step.name.clone()) {
+    for (step, lineage) in legacy::lineages(plan, &|step| step.name.clone()) {
         let Lineage { rows, keys, keys_of_state, columns } = lineage;
         let lineage = short_digest(&format!("{rows} {keys} {keys_of_state} {columns:?}"));
         let name = plan.steps[step].name.replace('\n', " ");

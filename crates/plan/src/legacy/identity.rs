@@ -1,5 +1,4 @@
-//! Matches stored state with steps: a step restores the state of one with the same operation and columns, regardless of the rest of the
-//! plan.
+//! The identities by which 0.3.0 and earlier match stored state with steps.
 //!
 //! A checkpoint stores two digests beside each state. The first describes the state: a step restores only a state with the same digest.
 //! The second describes the rows that the state is made of: their tables, filters and computed columns. It finds the state of a step
@@ -11,14 +10,14 @@
 //!
 //! No digest contains the index of a column in the rows of its table: that depends on which other columns other queries read.
 
+mod descriptors;
 mod first_release;
 pub(crate) mod unguarded;
 
-use crate::expr::{Expr, OverCall};
-use crate::fingerprint::{action, aggregation, fields, zone};
-use crate::{
-    Action, Aggregation, Grouping, JoinScope, Plan, RetractionMatching, Revision, Step, StepId, Transform, upstream,
-};
+use super::text::{action, aggregation, fields, zone};
+use super::versions::inputs_of_inexact_calls;
+use crate::expr::Expr;
+use crate::{Action, Aggregation, Expiry, Grouping, Old, Plan, RetractionMatching, Step, StepId, Transform};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use first_release::FirstReleaseState;
 use highwater_core::error::Result;
@@ -31,10 +30,10 @@ use unguarded::any_unguarded;
 /// Prefixes of the names of steps that retain rows. The name of the step that they read follows.
 const NAME_PREFIXES: [&str; 2] = ["keep ", "wait with "];
 
-/// Marks the rows from which [inexact](OverCall::is_inexact) window functions were computed by the rules of revision 3.
+/// Marks the rows from which inexact window functions were computed by the rules of revision 3.
 const EXACT_FRAMES: &str = "for exact frames";
 
-/// Description of a step's state, to be compared with those in a checkpoint.
+/// A step's state as 0.3.0 and earlier identify it. Newer checkpoints are matched by [descriptors](crate::state::StateDescriptor).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The step.
@@ -74,8 +73,8 @@ impl Plan {
         let mut read_columns = String::new();
         self.sources().for_each(|(_, source)| written(fields(&source.source.schema(), &mut read_columns)));
         let read_columns: Arc<str> = read_columns.into();
-        let inexact = self.inputs_of_inexact_calls();
-        let kept = self.steps.iter().enumerate().filter(|(_, step)| has_state(&step.action));
+        let inexact = inputs_of_inexact_calls(self);
+        let kept = self.steps.iter().enumerate().filter(|(_, step)| step.has_state());
         let identity = |(id, step): (StepId, &Step)| {
             let column = |field: &FieldRef| StateColumn {
                 name: field.name().clone(),
@@ -91,8 +90,8 @@ impl Plan {
                 Some(_) => FirstReleaseState::Same,
                 None => self.first_release_state(id, step).expect(known),
             };
-            let description =
-                self.state_of(step).expect(known) + &self.stable_position_identity(id).unwrap_or_default();
+            let positions = self.sink_of_stable_positions(id).map(|table| format!("  with positions for {table:?}\n"));
+            let description = self.state_of(step).expect(known) + &positions.unwrap_or_default();
             let feeds_inexact_calls = inexact.contains(&id);
             let forms = self.forms_of(step, feeds_inexact_calls);
             Identity {
@@ -115,30 +114,19 @@ impl Plan {
     /// The forms in which `step` can restore its state. It stores the last one.
     fn forms_of(&self, step: &Step, feeds_inexact_calls: bool) -> &'static [&'static str] {
         match &step.action {
-            Action::CollectionInput(_) if feeds_inexact_calls && self.settings.revision() >= Revision::Third => {
+            Action::CollectionInput(_) if feeds_inexact_calls && !step.rules.has(Old::InexactFrames) => {
                 &["", EXACT_FRAMES]
             }
             Action::CollectionInput(_) => &[EXACT_FRAMES, ""],
             // the first revision ignores a time to live here, so it must not look like a fit when one is added to a later one
             Action::OverTime(over) if over.keeps_totals(step.row_ttl().is_some()) => {
-                match self.settings.revision().is_first() {
+                match step.rules.has(Old::FewerTtls) {
                     true => &["", "totals of revision 1"],
                     false => &["", "totals of revision 1", "totals"],
                 }
             }
             _ => &[""],
         }
-    }
-
-    /// The steps from whose rows [inexact](OverCall::is_inexact) window functions are computed again after a restore.
-    fn inputs_of_inexact_calls(&self) -> BTreeSet<StepId> {
-        let is_inexact = |id: &StepId| {
-            let action = &self.steps[*id].action;
-            action.over_collections() && action.window_functions().iter().any(OverCall::is_inexact)
-        };
-        let before =
-            |id: StepId| upstream(&self.steps, id, |step| if has_state(&step.action) { &[] } else { &step.inputs });
-        (0..self.steps.len()).filter(is_inexact).flat_map(before).collect()
     }
 
     /// Description of the state of `step`, as text to be hashed.
@@ -233,32 +221,19 @@ impl Plan {
     }
 }
 
-/// True for operators with state in checkpoints: those that write deltas, and those that follow a watermark of their own.
-pub(crate) fn has_state(action: &Action) -> bool {
-    match action {
-        Action::Join(join) => join.scope != JoinScope::Always,
-        Action::MatchRetractions(matching) => matching.has_state(),
-        Action::Aggregate(_)
-        | Action::LateRows { .. }
-        | Action::Custom(_)
-        | Action::KeptResults(_)
-        | Action::Keyed(_)
-        | Action::AssignSessions(_)
-        | Action::Rank(_)
-        | Action::Match(_)
-        | Action::Top(_)
-        | Action::TopWithinTtl(..)
-        | Action::OverWithinTtl(_)
-        | Action::Earliest(_)
-        | Action::OverTime(_)
-        | Action::CurrentWatermark
-        | Action::CollectionInput(_)
-        | Action::Upsert { .. }
-        | Action::EmitAtEnd
-        | Action::EmitOnClose(_) => true,
-        // it keeps no rows, but stored checkpoints list it, and would not be accepted without `--allow-dropped-state`
-        Action::Sort(_) => true,
-        _ => false,
+impl Step {
+    /// The part of its identity that is due to its expiry, if that changes the form of its state. The length of Flink's time to live is
+    /// left out, so that it can be changed.
+    fn expiry_identity(&self) -> Option<String> {
+        match (self.expiry?, &self.action) {
+            // the rows of a key expire together
+            (Expiry::Forget(_), Action::CollectionInput(_)) => {
+                Some(format!("  forgets by {:?}\n", self.inputs[0].route.key()))
+            }
+            (Expiry::Forget(_), _) => Some("  forgets\n".to_owned()),
+            (Expiry::Rows(keep), Action::Aggregate(_)) => Some(format!("  in panes for {keep}\n")),
+            (Expiry::Rows(_), _) => None,
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::{NAME_PREFIXES, computed, digest, moved, read_by, without_suffix, written};
 use crate::expr::Expr;
-use crate::fingerprint::{Hasher, aggregation, fields};
+use crate::legacy::text::{Hasher, aggregation, fields};
 use crate::{Action, Aggregation, OutputColumn, Plan, Step, StepId, Transform};
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::Result;
