@@ -3,6 +3,8 @@
 //! A query is lowered from its sources up. A part that is not yet a step is a [`Stream`]: a step, the stateless stages to put on top of
 //! it, and the place of each column of the query in its rows. So choosing and renaming columns costs nothing, neighbouring stages end up
 //! in one step, and windows are only assigned to rows when something other than a GROUP BY needs them.
+//!
+//! What a node needs from the steps before it, such as the order of arrival, is decided beforehand: see [`requirements`].
 
 mod aggregates;
 mod analytic;
@@ -10,7 +12,9 @@ mod collect;
 mod extensions;
 mod joins;
 mod order;
+mod requirements;
 mod rows;
+mod state;
 pub(crate) mod stream;
 pub(crate) mod tables;
 mod ttl;
@@ -19,13 +23,12 @@ mod windows;
 use crate::names::from::custom::CustomCall;
 use crate::names::from::hints::StateTtl;
 use crate::names::from::keyed::KeyedCall;
-use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::match_rows::MatchRows;
 use crate::names::from::windows::WindowAssign;
 use crate::names::tables::WorkTable;
 use crate::queries::SINGLE_ROW;
 use crate::queries::multiset::Multiset;
 use crate::text::OnConflict;
-use crate::text::settings::Dialect;
 use arrow::datatypes::SchemaRef;
 use datafusion_common::Column;
 use datafusion_expr::Expr as Logical;
@@ -33,21 +36,25 @@ use datafusion_expr::logical_plan::{Distinct, EmptyRelation, LogicalPlan, Union}
 use highwater_connector::{self as connector, CONNECTOR};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
-use highwater_plan::Connectors;
-use highwater_plan::{Action, CollectionInputStep, Emit, Input, JoinScope, Plan, Rules, Settings, Step, StepId, Zone};
+use highwater_plan::Steps;
+use highwater_plan::{Action, Emit, Input, JoinScope, Plan, Rules, Step, StepId};
 use joins::lookup::LookupTable;
 pub(crate) use joins::lookup::collect_lookups;
 use joins::temporal;
-use order::positions::Carry;
-pub(crate) use order::positions::Demands;
+use requirements::{Carry, Findings};
+pub(crate) use requirements::{Requirements, Root, RootKind};
 use sqlparser::tokenizer::Location;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+pub(crate) use state::Environment;
+use state::{QueryState, SharedParts};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use stream::Stream;
 use tables::keyed;
-use windows::WindowTraits;
-use windows::late::{PLACE, WindowOptions};
+use tables::sources::Reader;
+use ttl::MixedUnions;
+use windows::NumberedWindows;
+use windows::late::PLACE;
 
 /// A query whose rows are written to a table.
 pub(crate) struct Query {
@@ -110,6 +117,7 @@ impl Query {
 }
 
 /// A table that is written, and all streams that go into it.
+#[derive(Clone)]
 pub(crate) struct Target {
     pub table: Rc<connector::Table>,
     /// True if it is a materialized view.
@@ -140,137 +148,57 @@ pub(crate) fn collect_needs(plan: &LogicalPlan, needs: &mut Needs) {
     }
 }
 
-/// Counts for each distinct part of `plan` how many other parts read it.
-fn count_uses(plan: &LogicalPlan, uses: &mut HashMap<LogicalPlan, usize>) {
-    let count = uses.entry(plan.clone()).or_default();
-    *count += 1;
-    if *count == 1 {
-        for input in plan.inputs() {
-            count_uses(input, uses);
-        }
-    }
-}
-
 /// Lowers queries to the steps of a plan.
+#[derive(Clone)]
 pub(crate) struct Planner<'a> {
-    settings: &'a Settings,
-    connectors: &'a dyn Connectors,
-    pub steps: Vec<Step>,
-    /// The rules of the table, view or query that is being lowered. Parts with different rules share no steps.
-    pub rules: Rules,
-    /// The readers of tables and shared views, by name and by whether aggregates emit only at the end of the input.
-    readers: BTreeMap<(String, bool), Reader>,
-    /// Tables that can only be looked up by key, not scanned.
-    lookup_tables: BTreeMap<String, LookupTable>,
-    /// Number of readers of each distinct part, in all queries.
-    uses: HashMap<LogicalPlan, usize>,
-    /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by their window options.
-    lowered: HashMap<(LogicalPlan, bool, WindowOptions, Rules), Stream>,
-    /// The steps that keep rows for collections, by input step, retention and watermark lag.
-    collection_inputs: HashMap<(StepId, CollectionInputStep, Micros, Rules), StepId>,
-    /// For unions whose parts have different times to live: the parts that have none.
-    parts_without_ttl: HashMap<StepId, Vec<StepId>>,
-    /// The unions of rows with a `state_ttl` and rows that have a watermark but never expire, each with the table of the latter.
-    partly_expiring_unions: Vec<(StepId, String)>,
-    /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
-    rounds: Vec<(String, Stream)>,
-    /// The window options of the query that is being lowered.
-    window_options: WindowOptions,
-    /// Late rows of that query, so far.
-    late: Vec<Stream>,
-    /// The number of the newest windows: each assignment of windows has its own, see [`Role::Window`].
-    windows: usize,
-    /// The properties of windows, by their numbers.
-    window_traits: BTreeMap<usize, WindowTraits>,
-    /// Flink's `table.local-time-zone`; None for UTC.
-    zone: Option<Zone>,
-    /// The tables and shared views whose queries are planned as [`WindowOptions::append_only`].
-    append_only: BTreeSet<String>,
-    /// The table of each query that writes changes with `ON CONFLICT DO NOTHING`.
-    tables_of_first_rows: Vec<String>,
-    /// The place in the text that the last error is about, if one closer than its statement is known.
-    error_location: Option<Location>,
-    /// The dialect whose rules for windows apply: see [`flink_windows`](windows::flink_windows).
-    dialect: Dialect,
-    /// The parts of the pipeline that need the positions of rows.
-    pub demands: Demands,
-    /// True if the definition sets `idle_timeout`, even to `off`.
-    pub is_idle_timeout_set: bool,
+    env: &'a Environment<'a>,
+    pub steps: Steps,
     /// Risks of the steps so far, for [`Plan::warnings`].
     warnings: Vec<String>,
-    /// True while a query is lowered whose results are emitted at the end of its input.
-    emits_at_end: bool,
-    /// True while a side of a join is lowered, unless that is a join with a table that ends.
-    feeds_join: bool,
-    /// True while lowering the input of an OVER that is partitioned by `window_start`, `window_end` or `window_time`.
-    feeds_window_partitions: bool,
-    /// Flink's time to live from a hint, while the steps that replace one aggregate are lowered.
-    hinted_ttl: Option<Micros>,
+    /// The rules of the table, view or query that is being lowered. Parts with different rules share no steps.
+    pub rules: Rules,
+    query: QueryState,
+    tables: Tables,
+    shared: SharedParts,
+    windows: NumberedWindows,
+    mixed_unions: MixedUnions,
+    requirements: Requirements,
+    findings: Findings,
 }
 
-/// A table or shared view that can be scanned.
-#[derive(Clone)]
-struct Reader {
-    stream: Stream,
-    /// For each column of the table: its index in the stream's rows, if some query needs it.
-    columns: Vec<Option<usize>>,
-    /// The plan of a view, which gives the needed columns.
-    plan: Option<LogicalPlan>,
+/// The tables and shared views that queries can read.
+#[derive(Clone, Default)]
+struct Tables {
+    /// Those that are scanned, by name and by whether aggregates emit only at the end of the input.
+    readers: BTreeMap<(String, bool), Reader>,
+    /// Those that can only be looked up by key.
+    lookups: BTreeMap<String, LookupTable>,
 }
 
 impl<'a> Planner<'a> {
-    /// A planner without steps.
-    pub fn new(settings: &'a Settings, connectors: &'a dyn Connectors) -> Self {
+    /// A planner without steps, for the queries and shared views `roots`.
+    pub fn new(env: &'a Environment<'a>, roots: &[Root]) -> Self {
+        let mut shared = SharedParts::default();
+        roots.iter().for_each(|root| shared.add_reader(root.plan));
         Planner {
-            settings,
-            connectors,
-            steps: Vec::new(),
-            rules: Rules::default(),
-            readers: BTreeMap::new(),
-            lookup_tables: BTreeMap::new(),
-            uses: HashMap::new(),
-            lowered: HashMap::new(),
-            collection_inputs: HashMap::new(),
-            parts_without_ttl: HashMap::new(),
-            partly_expiring_unions: Vec::new(),
-            rounds: Vec::new(),
-            window_options: WindowOptions::default(),
-            late: Vec::new(),
-            windows: 0,
-            window_traits: BTreeMap::new(),
-            zone: None,
-            append_only: BTreeSet::new(),
-            tables_of_first_rows: Vec::new(),
-            error_location: None,
-            dialect: Dialect::default(),
-            demands: Demands::default(),
-            is_idle_timeout_set: false,
+            env,
+            steps: Steps::default(),
             warnings: Vec::new(),
-            emits_at_end: false,
-            feeds_join: false,
-            feeds_window_partitions: false,
-            hinted_ttl: None,
+            rules: Rules::default(),
+            query: QueryState::default(),
+            tables: Tables::default(),
+            shared,
+            windows: NumberedWindows::default(),
+            mixed_unions: MixedUnions::default(),
+            requirements: Requirements::default(),
+            findings: Findings::default(),
         }
     }
 
-    /// Plans windows as they are in `dialect`.
-    pub fn set_dialect(&mut self, dialect: Dialect) {
-        self.dialect = dialect;
-    }
-
-    /// Sets the zone of windows that go by local time.
-    pub fn set_zone(&mut self, zone: Option<Zone>) {
-        self.zone = zone;
-    }
-
-    /// Plans the queries of the tables and shared views with these `names` as append-only where they can be.
-    pub fn set_append_only(&mut self, names: BTreeSet<String>) {
-        self.append_only = names;
-    }
-
-    /// Counts which parts `plan` shares with other queries. Must be called for all queries before the first is lowered.
-    pub fn count_readers(&mut self, plan: &LogicalPlan) {
-        count_uses(plan, &mut self.uses);
+    /// Begins a pass that meets `requirements`. All tables must have been added, and no view or query.
+    pub fn begin_pass(&mut self, requirements: Requirements) -> Result<()> {
+        self.requirements = requirements;
+        (0..self.steps.len()).try_for_each(|id| self.add_positions_to_source(id))
     }
 
     /// Adds the steps of a query. Returns its rows and, if it has LATE INTO, those that come too late for its windows, each with the
@@ -280,32 +208,15 @@ impl<'a> Planner<'a> {
         query: &Query,
         locate: &dyn Fn(Error, Option<Location>) -> Error,
     ) -> Result<(Stream, Vec<Stream>)> {
-        self.error_location = None;
-        self.late.clear();
-        self.emits_at_end = query.emit_final || query.sorted.is_some();
-        let carry = self.demands.of_sink(&query.table.name);
-        let (places, append_only) = (query.needs_places(), self.append_only.contains(&query.table.name));
-        let keeps_first_rows_of = (query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All).then(|| {
-            self.tables_of_first_rows.push(query.table.name.clone());
-            self.tables_of_first_rows.len() - 1
-        });
-        self.window_options = WindowOptions {
-            lateness: query.lateness,
-            places,
-            carry,
-            append_only,
-            keeps_first_rows_of,
-            feeds_windows: None,
-            skips_renewals: self.demands.skips_renewals(&query.table.name),
-        };
-        let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
-        self.demand_renewals(&stream, &query.table.name);
-        self.window_options = WindowOptions::default();
-        self.emits_at_end = false;
-        Ok((stream, std::mem::take(&mut self.late)))
+        self.begin_query(query);
+        let stream = self.lower_query(query);
+        let QueryState { late, error_location, .. } = self.end_query();
+        let stream = stream.map_err(|error| locate(error, error_location))?;
+        self.require_renewals(&stream, &query.table.name);
+        Ok((stream, late))
     }
 
-    fn query(&mut self, query: &Query) -> Result<Stream> {
+    fn lower_query(&mut self, query: &Query) -> Result<Stream> {
         if matches!(query.plan, LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, .. })) {
             return Err(Error::invalid("the query returns no rows: its WHERE is never true")
                 .help("leave it out; LIMIT 0 returns no rows either"));
@@ -328,7 +239,7 @@ impl<'a> Planner<'a> {
         if query.serves {
             self.expire_before_projection(&mut stream)?;
         }
-        let positions = if self.window_options.carry == Carry::Nothing { 0 } else { stream.positions().len() };
+        let positions = if self.query.context.carry == Carry::Nothing { 0 } else { stream.positions().len() };
         if keyed::keeps_first_rows(query.on_conflict, &stream) {
             self.project_with_expiry(&mut stream, query.plan.schema().fields(), positions)?;
         } else {
@@ -344,7 +255,7 @@ impl<'a> Planner<'a> {
         self.bound_present_rows();
         let warnings = [self.steps_beyond_state_ttl(), self.steps_beyond_ttl_of_union(), self.warnings].concat();
         Plan {
-            settings: self.settings.clone(),
+            settings: self.env.settings.clone(),
             steps: self.steps,
             choices: Default::default(),
             notes: Vec::new(),
@@ -370,7 +281,7 @@ impl<'a> Planner<'a> {
             }
         };
         let lateness =
-            inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.window_options.lateness, Micros::max);
+            inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.query.context.lateness, Micros::max);
         self.steps.push(Step {
             name,
             action,
@@ -398,28 +309,28 @@ impl<'a> Planner<'a> {
             Action::Join(join) if let JoinScope::Interval(bounds) = join.scope => bounds.delay(join.kind),
             _ => 0,
         };
-        self.steps[id].lateness.saturating_add(delay).max(self.window_options.lateness)
+        self.steps[id].lateness.saturating_add(delay).max(self.query.context.lateness)
     }
 
     /// Lowers `plan`. A part that several others read becomes one step, which they share.
     fn lower_once(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
-        let known = (plan.clone(), emit_final, self.window_options, self.rules);
-        if let Some(stream) = self.lowered.get(&known) {
+        let known = (plan.clone(), emit_final, self.query.context, self.rules);
+        if let Some(stream) = self.shared.lowered.get(&known) {
             return Ok(stream.clone());
         }
         // appended rows do not depend on `emit_final`, and a second step would give them other random values
-        if let Some(stream) = self.lowered.get(&(plan.clone(), !emit_final, self.window_options, self.rules))
+        if let Some(stream) = self.shared.lowered.get(&(plan.clone(), !emit_final, self.query.context, self.rules))
             && stream.emit == Emit::Append
             && self.shares_random_values(plan)
         {
             return Ok(stream.clone());
         }
-        let shared = self.uses.get(plan).is_some_and(|uses| *uses > 1);
+        let shared = self.shared.has_several_readers(plan);
         let mut stream = self.lower_node(plan, emit_final)?;
         if shared {
             self.materialize(&mut stream)?;
             stream.exclusive = false;
-            self.lowered.insert(known, stream.clone());
+            self.shared.lowered.insert(known, stream.clone());
         }
         Ok(stream)
     }
@@ -502,6 +413,15 @@ impl<'a> Planner<'a> {
             )),
             other => Err(Error::invalid(format!("not yet supported: {}", other.display()))),
         }
+    }
+}
+
+/// The first node at or below `plan` that is no projection and no alias.
+fn below_projections(plan: &LogicalPlan) -> &LogicalPlan {
+    match plan {
+        LogicalPlan::Projection(projection) => below_projections(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => below_projections(&alias.input),
+        _ => plan,
     }
 }
 

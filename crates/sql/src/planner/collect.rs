@@ -21,8 +21,7 @@ use highwater_core::time::Micros;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{
     Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, OutputColumn, PresentEpochs, ReduceStep,
-    Reduction, Route, StepId, TopStep, is_fully_recomputed, is_in_recursion, stateless_inputs, unbounded_source,
-    upstream,
+    Reduction, Route, StepId, TopStep, stateless_inputs, upstream,
 };
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ impl Planner<'_> {
         input_spec: Option<(CollectionInputStep, Micros)>,
     ) -> Result<Input> {
         let route = Route::by_key(keys.to_vec());
-        if input_spec.is_none() && is_fully_recomputed(&self.steps, stream.base) {
+        if input_spec.is_none() && self.steps.properties(stream.base).recovery.is_fully_recomputed {
             return Ok(Input { from: stream.base, route });
         }
         let from = self.collection_input(stream, route.clone(), what, input_spec)?;
@@ -89,17 +88,17 @@ impl Planner<'_> {
         );
         let mut of_round = Stream::of_step(round, Arc::clone(&rows), Emit::Updating);
         of_round.exclusive = false;
-        self.rounds.push((query.name.clone(), of_round));
+        self.query.rounds.push((query.name.clone(), of_round));
         // steps inside a recursion are not shared with equal ones outside, or in another recursion
-        let outside = std::mem::take(&mut self.lowered);
+        let outside = std::mem::take(&mut self.shared.lowered);
         let body = self.lower(&query.recursive_term, emit_final);
-        self.lowered = outside;
-        self.rounds.pop();
+        self.shared.lowered = outside;
+        self.query.rounds.pop();
         let mut body = body?;
         self.project_to(&mut body, rows.fields())?;
         self.replace_by_keys(&mut body, compared)?;
         self.materialize(&mut body)?;
-        if !is_in_recursion(&self.steps, body.base) {
+        if !self.steps.properties(body.base).recovery.is_in_recursion {
             return Err(Error::invalid(format!(
                 "the recursive term of '{}' does not refer to it, so the query is not recursive",
                 query.name
@@ -119,7 +118,7 @@ impl Planner<'_> {
 
     /// A step inside the recursion, at or before `id`, that a recursion cannot contain.
     fn unsupported_in_recursion(&self, id: StepId) -> Option<StepId> {
-        if !is_in_recursion(&self.steps, id) {
+        if !self.steps.properties(id).recovery.is_in_recursion {
             return None;
         }
         let step = &self.steps[id];
@@ -135,7 +134,7 @@ impl Planner<'_> {
 
     /// The rows of the previous round of recursion `name`.
     pub(super) fn scan_round(&mut self, name: &str, scan: &TableScan) -> Result<Stream> {
-        let round = self.rounds.iter().rev().find(|(of, _)| of == name);
+        let round = self.query.rounds.iter().rev().find(|(of, _)| of == name);
         let mut stream = round.ok_or_else(|| Error::internal(format!("no recursion {name}")))?.1.clone();
         if let Some(columns) = &scan.projection {
             stream.columns = columns.iter().map(|column| stream.columns[*column]).collect();
@@ -162,7 +161,7 @@ impl Planner<'_> {
             ),
         };
         let known = (stream.base, input_spec, behind, self.rules);
-        if let Some(input_step) = self.collection_inputs.get(&known) {
+        if let Some(input_step) = self.shared.collection_inputs.get(&known) {
             return Ok(*input_step);
         }
         let input_spec = known.1.clone();
@@ -183,7 +182,7 @@ impl Planner<'_> {
         let input_step =
             self.step(name, Action::CollectionInput(input_spec), vec![input], Arc::clone(&stream.rows), emit);
         self.steps[input_step].lateness = behind;
-        self.collection_inputs.insert(known, input_step);
+        self.shared.collection_inputs.insert(known, input_step);
         Ok(input_step)
     }
 
@@ -191,9 +190,12 @@ impl Planner<'_> {
     pub(super) fn refuse_unbounded(&self, id: StepId, what: &str) -> Result<()> {
         // the inputs of collections have been checked already
         let unbounded = upstream(&self.steps, id, stateless_inputs)
-            .filter(|part| stateless_inputs(&self.steps[*part]).is_empty() && !is_fully_recomputed(&self.steps, *part))
-            .find_map(|part| unbounded_source(&self.steps, part));
-        let Some(source) = unbounded.filter(|_| !self.settings.unbounded_state) else { return Ok(()) };
+            .filter(|part| {
+                stateless_inputs(&self.steps[*part]).is_empty()
+                    && !self.steps.properties(*part).recovery.is_fully_recomputed
+            })
+            .find_map(|part| self.steps.properties(part).retention.grows_with);
+        let Some(source) = unbounded.filter(|_| !self.env.settings.unbounded_state) else { return Ok(()) };
         let table = match &self.steps[source].action {
             _ if let Some(reason) = self.missing_ttl_in_union(id) => format!(": {reason}"),
             Action::Source(source) => format!(" of table '{}', which is unbounded", source.table),
@@ -208,11 +210,11 @@ impl Planner<'_> {
 
     /// Sends the inputs of a UNION through collections, if one of them is part of a recursion: a recursion can read nothing else.
     pub(super) fn collect_union_inputs(&mut self, streams: &mut [Stream]) -> Result<()> {
-        if !streams.iter().any(|stream| is_in_recursion(&self.steps, stream.base)) {
+        if !streams.iter().any(|stream| self.steps.properties(stream.base).recovery.is_in_recursion) {
             return Ok(());
         }
         for stream in streams {
-            if !is_fully_recomputed(&self.steps, stream.base) {
+            if !self.steps.properties(stream.base).recovery.is_fully_recomputed {
                 let all = Route::Key((0..stream.rows.fields().len()).collect());
                 stream.base = self.collection_input(stream, all, "a UNION in a recursion", None)?;
                 stream.emit = self.steps[stream.base].emit;
@@ -252,7 +254,7 @@ impl Planner<'_> {
         let Some(top) = reduce_spec.as_top() else { return Ok(None) };
         let append_only = stream.emit != Emit::Updating
             && self.required_ttl(stream, "a ranking")?.is_none()
-            && !is_in_recursion(&self.steps, stream.base);
+            && !self.steps.properties(stream.base).recovery.is_in_recursion;
         Ok(append_only.then_some(top))
     }
 
@@ -278,7 +280,7 @@ impl Planner<'_> {
         }
         let linear = aggregate.aggr_expr.iter().map(|call| Linear::of(call, schema));
         match linear.collect::<Result<Option<Vec<_>>>>()? {
-            Some(linear) if !is_in_recursion(&self.steps, stream.base) => {
+            Some(linear) if !self.steps.properties(stream.base).recovery.is_in_recursion => {
                 self.linear_aggregate(stream, aggregate, linear)
             }
             _ if self.needs_empty_result(&stream, aggregate) => self.with_empty_result(stream, aggregate),
@@ -290,7 +292,7 @@ impl Planner<'_> {
     fn linear_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate, linear: Vec<Linear>) -> Result<Stream> {
         let schema = aggregate.input.schema();
         let forgets = self.forgets_after(&stream).is_some()
-            || highwater_plan::forgetting_joins(&self.steps, stream.base).next().is_some();
+            || !self.steps.properties(stream.base).retention.forgetting_joins.is_empty();
         if forgets {
             // such a step gets rows instead of partial results, and they are routed by the same columns
             stream.compact();

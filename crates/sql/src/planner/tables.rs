@@ -5,6 +5,6 @@ pub(crate) mod dead_letters;
 mod emit;
 pub(super) mod keyed;
 mod sinks;
-mod sources;
+pub(super) mod sources;
 mod values;
 mod view;

@@ -16,6 +16,7 @@ use highwater_plan::{
     Action, Emit, Input, JoinScope, Route, SessionsStep, Stage, StepId, Transform, WindowShape, describe_sessions,
 };
 use sqlparser::tokenizer::Location;
+use std::ops::Index;
 use std::sync::Arc;
 
 /// The properties of windows that later steps depend on.
@@ -29,6 +30,31 @@ pub(super) struct WindowTraits {
     pub unique_start: bool,
     /// True if no two of them have the same end.
     pub unique_end: bool,
+}
+
+/// The properties of all windows, by their numbers. Each assignment of windows has its own number: see [`Role::Window`].
+#[derive(Clone, Default)]
+pub(super) struct NumberedWindows(Vec<WindowTraits>);
+
+impl NumberedWindows {
+    /// Gives windows with these `traits` the next number, and returns it.
+    pub fn add(&mut self, traits: WindowTraits) -> usize {
+        self.0.push(traits);
+        self.newest()
+    }
+
+    /// The number of the windows that were added last.
+    pub fn newest(&self) -> usize {
+        self.0.len() - 1
+    }
+}
+
+impl Index<usize> for NumberedWindows {
+    type Output = WindowTraits;
+
+    fn index(&self, number: usize) -> &WindowTraits {
+        &self.0[number]
+    }
 }
 
 impl WindowTraits {
@@ -62,7 +88,7 @@ impl Planner<'_> {
             }
             _ => {
                 let name = &assign.time.name;
-                self.error_location =
+                self.query.error_location =
                     assign.time.spans.first().map(|span| Location::new(span.start.line, span.start.column));
                 if self.is_behind(stream.base, |action| matches!(action, Action::ProcessingTime)) {
                     return Err(Error::invalid(
@@ -124,23 +150,16 @@ impl Planner<'_> {
         Ok(stream)
     }
 
-    /// Gives windows with these `traits` the next number, and returns it.
-    pub(super) fn number_windows(&mut self, traits: WindowTraits) -> usize {
-        self.windows += 1;
-        self.window_traits.insert(self.windows, traits);
-        self.windows
-    }
-
     /// Notes that `step` waits for the windows `id` to close.
     pub(super) fn close_windows(&mut self, step: StepId, id: usize) {
-        let traits = self.window_traits.get_mut(&id).expect("windows get their traits with their number");
+        let traits = &mut self.windows.0[id];
         traits.closed = true;
-        self.steps[step].zone = self.zone.filter(|_| traits.local);
+        self.steps[step].zone = self.env.zone.filter(|_| traits.local);
     }
 
     /// The traits of the union of the windows `ids`. None if only some are in local time: no one watermark closes them.
     pub(super) fn common_traits(&self, ids: &[usize]) -> Option<WindowTraits> {
-        let all = || ids.iter().map(|id| self.window_traits[id]);
+        let all = || ids.iter().map(|id| self.windows[*id]);
         let local = all().next()?.local;
         let closed = all().all(|traits| traits.closed);
         let traits = WindowTraits { local, closed, unique_start: false, unique_end: false };
@@ -162,7 +181,7 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
     let bound = |name: &str| Arc::new(Field::new(name, event_time_type(), false));
     let fields: Vec<FieldRef> = stream.rows.fields().iter().cloned().chain(WINDOW_COLUMNS.map(bound)).collect();
     let schema = Arc::new(Schema::new(fields));
-    let id = planner.number_windows(WindowTraits::of(&pending));
+    let id = planner.windows.add(WindowTraits::of(&pending));
     match &pending.windows {
         Pending::Fixed(windows) if has_too_many_per_row(windows) => {
             let count = windows.size / windows.slide;
@@ -213,7 +232,7 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
         planner.materialize(stream)?;
         planner.steps[stream.base].lateness += 1;
     }
-    if planner.feeds_window_partitions {
+    if planner.query.feeds_window_partitions {
         planner.expire_windows_together(stream, id);
     }
     Ok(())

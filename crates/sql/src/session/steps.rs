@@ -1,10 +1,12 @@
-//! Plans the steps of all queries: sources and shared views first, then each query, then the tables that are written.
+//! Plans the steps of all queries: the sources first, then what is required of them, then shared views, queries and sinks.
 
 use super::Session;
 use crate::names::tables::{TableDef, name_by_clock, table_of_source};
 use crate::names::time::{clock, processing_time, time_zone};
 use crate::planner::tables::dead_letters::DeadLetters;
-use crate::planner::{Demands, Needs, Planner, Query, Target, collect_lookups, collect_needs};
+use crate::planner::{
+    Environment, Needs, Planner, Query, Requirements, Root, RootKind, Target, collect_lookups, collect_needs,
+};
 use crate::queries::plan_passes::optimize_plan;
 use crate::queries::{columns_of, project};
 use crate::text::place::Text;
@@ -20,6 +22,7 @@ use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Action, Choices, Plan, Zone};
 use sqlparser::tokenizer::Location;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,70 +36,70 @@ impl Session<'_> {
         if queries.is_empty() {
             return Err(nothing_written(self.text));
         }
-        // A query that fails is planned again as append-only. One that runs as it is keeps its steps, and so its state.
-        let mut append_only = BTreeSet::new();
-        loop {
-            let mut failed = BTreeSet::new();
-            let plan = self.try_steps(queries, connectors, &append_only, &mut failed);
-            let retried = queries.iter().filter(|query| failed.contains(&query.table.name));
-            let retried = retried.filter(|query| self.may_need_append_only(query, connectors));
-            let before = append_only.len();
-            append_only.extend(retried.map(|query| query.table.name.clone()));
-            if append_only.len() == before {
-                return plan;
-            }
-        }
-    }
-
-    /// True if updating results may be the reason why `query` fails. In Flink's dialect that includes those of its inner parts.
-    fn may_need_append_only(&self, query: &Query, connectors: &dyn Connectors) -> bool {
-        let input = SinkInput::new(Arc::clone(&query.table.schema), true);
-        let takes_changes =
-            || connectors.sink(&query.table, &input).is_ok_and(|sink| sink.changes() != Changes::AppendOnly);
-        self.catalog.dialect() == Dialect::Flink || query.emit_on_close || !(query.serves || takes_changes())
-    }
-
-    /// Plans the steps of `queries`, those into the tables `append_only` as append-only where they can be. Adds the tables whose queries or
-    /// sinks fail to `failed`.
-    fn try_steps(
-        &self,
-        queries: &[Query],
-        connectors: &dyn Connectors,
-        append_only: &BTreeSet<String>,
-        failed: &mut BTreeSet<String>,
-    ) -> Result<Plan> {
         let mut read = Reading::default();
         for query in queries {
             read.note(&query.plan, &BTreeSet::from([query.emit_final]));
         }
         let views = self.shared_views(&mut read)?;
-        let mut demands = Demands::default();
-        loop {
-            let mut steps = Steps::new(self, connectors, queries);
-            steps.planner.demands = demands;
-            steps.planner.set_append_only(with_their_views(append_only, queries, &views));
-            let plans = queries.iter().map(|query| &query.plan).chain(views.iter().map(|view| &view.plan));
-            for plan in plans {
-                steps.planner.count_readers(plan);
-                collect_lookups(plan, &mut steps.looked_up);
+        let roots = self.roots(&views, queries);
+        let env = Environment {
+            settings: &self.settings,
+            connectors,
+            dialect: self.catalog.dialect(),
+            zone: time_zone::of(self.catalog.options()).map(Zone),
+            is_idle_timeout_set: self.is_idle_timeout_set,
+            sinks: RefCell::default(),
+        };
+        let mut sources = Steps::new(self, &env, &roots, queries);
+        sources.read_tables(&read.columns, queries);
+        sources.planner.derive_requirements(&roots);
+
+        let mut append_only = BTreeSet::new();
+        let mut requirements = sources.planner.first_requirements(&roots, BTreeSet::new());
+        // The first pass is the last, unless its steps reveal a requirement. A pipeline has only so many of these.
+        let mut plan = loop {
+            let (mut steps, written) = sources.lower(requirements, &views, queries)?;
+            if let Some(corrected) = steps.planner.corrected_requirements(&roots) {
+                requirements = corrected;
+                continue;
             }
-            steps.read_tables(&read.columns, queries);
-            steps.read_views(&views);
-            steps.run(queries);
-            let written = steps.write();
-            // each round meets more demands for the positions of rows, and a pipeline has only so many
-            match steps.planner.demands.next_round() {
-                Some(next) => demands = next,
-                None => {
-                    let mut plan = steps.finish(&read.columns, &written, failed)?;
-                    plan.warnings.extend(self.shared_old_relations(queries));
-                    plan.warnings.extend(plan.ignored_retractions());
-                    plan.warnings.extend(plan.unbounded_histories());
-                    plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
-                    return Ok(plan);
-                }
+            debug_assert!(
+                !steps.wrong.is_empty() || steps.planner.confirms(&sources.planner),
+                "a derived requirement is not needed"
+            );
+            let mut failed = BTreeSet::new();
+            let plan = steps.finish(&read.columns, &written, &mut failed);
+            // Only a query that fails is planned as append-only. One that runs as it is keeps its steps, and so its state.
+            failed.retain(|table| {
+                !append_only.contains(table)
+                    && queries.iter().any(|query| query.table.name == *table && may_need_append_only(query, &env))
+            });
+            if failed.is_empty() {
+                break plan?;
             }
-        }
+            append_only.append(&mut failed);
+            requirements = sources.planner.first_requirements(&roots, with_their_views(&append_only, queries, &views));
+        };
+        plan.warnings.extend(self.shared_old_relations(queries));
+        plan.warnings.extend(plan.ignored_retractions());
+        plan.warnings.extend(plan.unbounded_histories());
+        plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
+        Ok(plan)
+    }
+
+    /// The plans of `views` and `queries`, in the order in which they are lowered.
+    fn roots<'r>(&self, views: &'r [SharedView], queries: &'r [Query]) -> Vec<Root<'r>> {
+        let views = views.iter().map(|view| Root {
+            plan: &view.plan,
+            rules: self.choices.of_relation(view.name),
+            kind: RootKind::View { name: view.name, needed: &view.needed },
+        });
+        let queries = queries.iter().map(|query| Root {
+            plan: &query.plan,
+            rules: self.choices.of_query(&query.table.name),
+            kind: RootKind::Query(query),
+        });
+        views.chain(queries).collect()
     }
 
     /// The views that are planned once for all their readers, in the order of their declarations. Adds what they read to `read`.
@@ -186,6 +189,13 @@ pub(crate) fn nothing_written(text: Text) -> Error {
     Error::invalid("the pipeline writes nothing").help(help).within(text.name)
 }
 
+/// True if updating results may be the reason why `query` fails. In Flink's dialect that includes those of its inner parts.
+fn may_need_append_only(query: &Query, env: &Environment) -> bool {
+    let input = SinkInput::new(Arc::clone(&query.table.schema), true);
+    let takes_changes = || env.sink(&query.table, &input).is_ok_and(|sink| sink.changes() != Changes::AppendOnly);
+    env.dialect == Dialect::Flink || query.emit_on_close || !(query.serves || takes_changes())
+}
+
 /// The names of `tables`, and of the shared views that their queries read.
 fn with_their_views(tables: &BTreeSet<String>, queries: &[Query], views: &[SharedView]) -> BTreeSet<String> {
     let mut read = Needs::new();
@@ -237,6 +247,7 @@ pub(super) struct SharedView<'a> {
 }
 
 /// The steps of a pipeline while they are planned.
+#[derive(Clone)]
 struct Steps<'a> {
     session: &'a Session<'a>,
     connectors: &'a dyn Connectors,
@@ -253,21 +264,20 @@ struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    fn new(session: &'a Session<'a>, connectors: &'a dyn Connectors, queries: &[Query]) -> Self {
-        let mut planner = Planner::new(&session.settings, connectors);
-        planner.set_dialect(session.catalog.dialect());
-        planner.is_idle_timeout_set = session.is_idle_timeout_set;
-        planner.set_zone(time_zone::of(session.catalog.options()).map(Zone));
+    fn new(session: &'a Session<'a>, env: &'a Environment<'a>, roots: &[Root], queries: &[Query]) -> Self {
         let mut steps = Steps {
             session,
-            connectors,
-            planner,
+            connectors: env.connectors,
+            planner: Planner::new(env, roots),
             targets: Vec::new(),
             wrong: Vec::new(),
             broken: BTreeSet::new(),
             incomplete: BTreeSet::new(),
             looked_up: BTreeMap::new(),
         };
+        for root in roots {
+            collect_lookups(root.plan, &mut steps.looked_up);
+        }
         for query in queries {
             steps.target(&query.table, query.at, query.serves).on_conflict.extend(query.on_conflict);
         }
@@ -277,6 +287,21 @@ impl<'a> Steps<'a> {
             }
         }
         steps
+    }
+
+    /// Lowers `views`, `queries` and their sinks on top of a copy of these sources. Also returns the result of [`Steps::write`].
+    fn lower(
+        &self,
+        requirements: Requirements,
+        views: &[SharedView],
+        queries: &[Query],
+    ) -> Result<(Self, BTreeMap<String, Location>)> {
+        let mut steps = self.clone();
+        steps.planner.begin_pass(requirements)?;
+        steps.read_views(views);
+        steps.run(queries);
+        let written = steps.write();
+        Ok((steps, written))
     }
 
     /// The target for `table`, which is added if there is none.

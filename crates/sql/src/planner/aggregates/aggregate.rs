@@ -48,10 +48,10 @@ impl Planner<'_> {
             output.push(OutputColumn::Call(calls.len()));
             calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
         }
-        let traits = stream.pending.as_ref().map(WindowTraits::of).or(attached.map(|id| self.window_traits[&id]));
+        let traits = stream.pending.as_ref().map(WindowTraits::of).or(attached.map(|id| self.windows[id]));
         let retention = self.inherited_retention(&stream);
         let is_distinct = aggregate.aggr_expr.is_empty() && traits.is_none();
-        if is_distinct && retention.is_some() && self.window_options.append_only && !emit_final {
+        if is_distinct && retention.is_some() && self.query.context.append_only && !emit_final {
             return self.distinct_within_ttl(stream, aggregate);
         }
         // rows that expire are retracted from the results, which a later step holds until the end
@@ -137,11 +137,11 @@ impl Planner<'_> {
         stream.columns.truncate(schema.fields().len());
         if let Some(traits) = traits {
             stream.retention = self.inherited_retention(input);
-            self.number_windows(traits);
-            self.close_windows(base, self.windows);
+            self.windows.add(traits);
+            self.close_windows(base, self.windows.newest());
             for (role, column) in stream.roles.iter_mut().zip(&aggregation.output) {
                 let bound = Bound::ALL.into_iter().find(|bound| bound.output() == *column);
-                *role = bound.map_or(Role::None, |bound| Role::Window(self.windows, bound));
+                *role = bound.map_or(Role::None, |bound| Role::Window(self.windows.newest(), bound));
             }
             self.set_window_times(&mut stream, matches!(aggregation.grouping, Grouping::Session { .. }))?;
             if traits.local && stream.retention.is_some() {

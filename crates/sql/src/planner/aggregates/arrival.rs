@@ -1,7 +1,8 @@
 //! Aggregates that need the positions of their rows: for `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` in Flink's dialect, or to
 //! give each group the position of its last row.
 
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::{Carry, Requirement};
+use crate::planner::state::Context;
 use crate::planner::stream::{Place, PositionOf, Role, Stream};
 use crate::planner::{Planner, unaliased};
 use crate::queries::arrival::{ORDERED, has_no_order, with_order};
@@ -31,7 +32,8 @@ impl Planner<'_> {
         self.aggregate(stream, &ordered, emit_final).map(Some)
     }
 
-    fn needs_order(&self, aggregate: &Aggregate) -> bool {
+    /// True if the result of a call in `aggregate` depends on the order of arrival.
+    pub(in crate::planner) fn needs_order(&self, aggregate: &Aggregate) -> bool {
         let needs_order = |call: &Logical| has_no_order(call, ORDERED) || gathering_of(call).is_some();
         self.follows_flink() && aggregate.aggr_expr.iter().any(needs_order)
     }
@@ -60,8 +62,7 @@ impl Planner<'_> {
         wanted: Carry,
         emit_final: bool,
     ) -> Result<Stream> {
-        let carry = if self.needs_order(aggregate) { Carry::All } else { wanted };
-        let (stream, ordered, order) = self.input_with_order(aggregate, carry, emit_final)?;
+        let (stream, ordered, order) = self.input_with_order(aggregate, wanted, emit_final)?;
         let is_position =
             |column: &Logical| column.get_type(ordered.input.schema()).is_ok_and(|kind| Position::is_type(&kind));
         let Some(position) = order.into_iter().find(is_position) else {
@@ -69,11 +70,8 @@ impl Planner<'_> {
         };
         let is_distinct = aggregate.aggr_expr.is_empty();
         let never_changes = is_distinct && stream.emit != Emit::Updating && self.inherited_retention(&stream).is_none();
-        let position = if is_distinct || self.window_options.keeps_first_rows_of.is_some() {
-            min(position)
-        } else {
-            max(position)
-        };
+        let position =
+            if is_distinct || self.query.context.keeps_first_rows_of.is_some() { min(position) } else { max(position) };
         let calls = ordered.aggr_expr.into_iter().chain([position]).collect();
         let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Default::default());
         let last = last.and_then(|last| aggregate.schema.join(&last));
@@ -91,6 +89,15 @@ impl Planner<'_> {
         Ok(results)
     }
 
+    /// What `aggregate` asks of its input, if it reads positions and its own reader needs `carry`.
+    pub(in crate::planner) fn context_of_ordered_input(&self, aggregate: &Aggregate, carry: Carry) -> Context {
+        if self.needs_order(aggregate) {
+            Context { carry: Carry::All, keeps_first_rows_of: None, ..self.query.context }
+        } else {
+            Context { carry, ..self.query.context }
+        }
+    }
+
     /// Lowers the input of `aggregate` with its positions as further columns. Also returns the aggregate over that, and these columns.
     fn input_with_order(
         &mut self,
@@ -98,10 +105,17 @@ impl Planner<'_> {
         carry: Carry,
         emit_final: bool,
     ) -> Result<(Stream, Aggregate, Vec<Logical>)> {
-        let outer = self.window_options;
-        self.window_options.keeps_first_rows_of = outer.keeps_first_rows_of.filter(|_| !self.needs_order(aggregate));
-        let stream = self.carrying(carry, |planner| planner.lower(&aggregate.input, emit_final));
-        self.window_options = outer;
+        let inner = self.context_of_ordered_input(aggregate, carry);
+        let outer = std::mem::replace(&mut self.query.context, inner);
+        let earlier_scans = self.query.ordered_scans.len();
+        let stream = self.lower(&aggregate.input, emit_final);
+        if stream.is_err() && self.needs_order(aggregate) {
+            // The next pass may succeed. In released checkpoints these scans then have positions, even on the unique side of a join.
+            for name in self.query.ordered_scans.split_off(earlier_scans) {
+                self.require(Requirement::OrderedScan(name, Carry::All));
+            }
+        }
+        self.query.context = outer;
         let mut stream = stream?;
         let mut order = stream.positions();
         if order.is_empty() {

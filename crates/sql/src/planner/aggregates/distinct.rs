@@ -18,7 +18,7 @@ use datafusion_expr::{Cast, Expr as Logical, LogicalPlanBuilder, lit};
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Emit, Old, is_in_recursion};
+use highwater_plan::{Emit, Old};
 use std::sync::Arc;
 
 /// The column that numbers the set that a row belongs to: 0 for the rows of the input.
@@ -42,8 +42,8 @@ impl Planner<'_> {
         let needs_rows = !self.rules.has(Old::FewerTtls) && !calls.iter().all(is_sum);
         let leave = Planner::ttl(stream).is_some() && (stream.emit == Emit::Updating || needs_rows);
         // behind the union of both kinds of rows, the positions of groups cannot be proven distinct
-        let keeps_first_rows = self.window_options.keeps_first_rows_of.is_some();
-        if !splits || leave || keeps_first_rows || is_in_recursion(&self.steps, stream.base) {
+        let keeps_first_rows = self.query.context.keeps_first_rows_of.is_some();
+        if !splits || leave || keeps_first_rows || self.steps.properties(stream.base).recovery.is_in_recursion {
             return Ok(None);
         }
         let schema = aggregate.input.schema();
@@ -53,12 +53,12 @@ impl Planner<'_> {
         let (prepared, plan) = split(aggregate, &calls, &text).map_err(from_datafusion)?;
         let mut prepared_stream = self.lower_over(stream, &aggregate.input, &prepared)?;
         // a hint holds for both aggregates, though the results of the first have none
-        let outer = self.hinted_ttl;
+        let outer = self.query.hinted_ttl;
         if let Some(Retention::Forget(ttl)) = stream.retention {
-            self.hinted_ttl = Some(ttl);
+            self.query.hinted_ttl = Some(ttl);
         }
         let lowered = self.lower_over(&mut prepared_stream, &prepared, &plan);
-        self.hinted_ttl = outer;
+        self.query.hinted_ttl = outer;
         lowered.map(Some)
     }
 
@@ -71,15 +71,13 @@ impl Planner<'_> {
     ) -> Result<Stream> {
         self.materialize(stream)?;
         stream.exclusive = false;
-        let known = (input.clone(), false, self.window_options, self.rules);
-        let before = self.lowered.insert(known.clone(), stream.clone());
+        let known = (input.clone(), false, self.query.context, self.rules);
+        let before = self.shared.lowered.insert(known.clone(), stream.clone());
         // `plan` reads `stream` as it is, so positions that it asks for would change nothing
-        let unmet = self.demands.unmet.clone();
-        let lowered = self.lower(plan, false);
-        self.demands.unmet = unmet;
+        let lowered = self.ignoring_requirements(|planner| planner.lower(plan, false));
         match before {
-            Some(before) => self.lowered.insert(known, before),
-            None => self.lowered.remove(&known),
+            Some(before) => self.shared.lowered.insert(known, before),
+            None => self.shared.lowered.remove(&known),
         };
         lowered
     }

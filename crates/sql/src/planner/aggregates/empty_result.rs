@@ -11,14 +11,14 @@ use datafusion_expr::{Expr as Logical, LogicalPlanBuilder, lit, when};
 use datafusion_functions_aggregate::expr_fn::count;
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Grouping, Old, is_in_recursion};
+use highwater_plan::{Action, Grouping, Old};
 use std::sync::Arc;
 
 impl Planner<'_> {
     /// Makes global aggregates upstream of a join, such as scalar subqueries, emit a row before their first input. Otherwise the join
     /// would have no match until then, as it has in Flink.
     pub(in crate::planner) fn begin_joined_aggregates_with_results(&mut self) {
-        if self.dialect == Dialect::Flink {
+        if self.env.dialect == Dialect::Flink {
             return;
         }
         let mut is_joined = vec![false; self.steps.len()];
@@ -36,9 +36,9 @@ impl Planner<'_> {
     pub(in crate::planner) fn needs_empty_result(&self, stream: &Stream, aggregate: &Aggregate) -> bool {
         aggregate.group_expr.is_empty()
             && !self.rules.has(Old::NoEmptyResults)
-            && self.dialect != Dialect::Flink
+            && self.env.dialect != Dialect::Flink
             && self.forgets_after(stream).is_none()
-            && !is_in_recursion(&self.steps, stream.base)
+            && !self.steps.properties(stream.base).recovery.is_in_recursion
     }
 
     /// Adds the reduction of `stream` for `aggregate`, and the steps that keep its result present.
@@ -50,11 +50,11 @@ impl Planner<'_> {
         self.materialize(&mut stream)?;
         stream.exclusive = false;
         let reduced = self.group_aggregate(stream.clone(), aggregate)?;
-        let known = (LogicalPlan::Aggregate(aggregate.clone()), false, self.window_options, self.rules);
-        self.lowered.insert(known.clone(), reduced);
+        let known = (LogicalPlan::Aggregate(aggregate.clone()), false, self.query.context, self.rules);
+        self.shared.lowered.insert(known.clone(), reduced);
         let plan = joined_to_count(aggregate).map_err(from_datafusion)?;
         let joined = self.lower_over(&mut stream, &aggregate.input, &plan);
-        self.lowered.remove(&known);
+        self.shared.lowered.remove(&known);
         joined
     }
 }

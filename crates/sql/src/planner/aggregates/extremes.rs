@@ -16,7 +16,6 @@ use datafusion_expr::{
 };
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::is_in_recursion;
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -40,7 +39,7 @@ impl Planner<'_> {
                 None => return Ok(None),
             }
         }
-        if parts.iter().all(Option::is_none) || is_in_recursion(&self.steps, stream.base) {
+        if parts.iter().all(Option::is_none) || self.steps.properties(stream.base).recovery.is_in_recursion {
             return Ok(None);
         }
         let plan = split(aggregate, &parts).map_err(from_datafusion)?;

@@ -2,7 +2,7 @@
 
 use super::over::{each_once, named_by, with_row_number};
 use crate::planner::Planner;
-use crate::planner::order::positions::Demand;
+use crate::planner::requirements::Requirement;
 use crate::planner::stream::{Place, Role, Stream};
 use arrow::datatypes::Schema;
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
@@ -78,7 +78,7 @@ impl Planner<'_> {
         mut stream: Stream,
         distinct: &Aggregate,
     ) -> Result<Stream> {
-        self.demand(Demand::Node(LogicalPlan::Aggregate(distinct.clone())));
+        self.require(Requirement::OrderedInput(LogicalPlan::Aggregate(distinct.clone())));
         let keys = self.with_keys(&mut stream, &Vec::from_iter(&distinct.group_expr), distinct.input.schema())?;
         stream.columns = keys.into_iter().map(Place::Row).collect();
         stream.compact();
@@ -102,12 +102,5 @@ impl Planner<'_> {
                 step.name
             ));
         }
-    }
-
-    /// True if an earlier round has lowered `plan` by [`Planner::distinct_within_ttl`], which passes on the positions of its rows.
-    pub(in crate::planner) fn is_distinct_within_ttl(&self, plan: &LogicalPlan) -> bool {
-        matches!(plan, LogicalPlan::Aggregate(_))
-            && self.window_options.append_only
-            && self.demands.is_met(&Demand::Node(plan.clone()))
     }
 }

@@ -1,9 +1,10 @@
 //! Lowers `MATCH_RECOGNIZE` to its step.
 
 use crate::names::from::hints::Retention;
-use crate::names::from::match_recognize::MatchRows;
+use crate::names::from::match_rows::MatchRows;
 use crate::planner::Planner;
-use crate::planner::order::positions::{Carry, Ties, as_position};
+use crate::planner::order::positions::{Ties, as_position};
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{Bound, PositionOf, Role, Stream};
 use arrow::datatypes::{Field, Fields, Schema};
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -58,7 +59,7 @@ impl Planner<'_> {
         let input = Input { from: stream.base, route: matching.route() };
         let mut fields = node.schema.fields().to_vec();
         let width = fields.len();
-        if self.window_options.carry != Carry::Nothing {
+        if self.query.context.carry != Carry::Nothing {
             let count = measure_positions(&mut matching, &stream)?;
             fields.resize(width + count, Arc::new(Field::clone(&Position::field()).with_nullable(true)));
         }

@@ -60,7 +60,7 @@ impl Planner<'_> {
         let compile_call = |call: &WindowFunction| {
             // rows with the same event time are peers; by processing time each row comes after another
             let peers = if by_clock && !has_time_offset(&call.params.window_frame) { &order } else { &written_order };
-            compile_over(call, &bound, &stream, peers, self.settings.expression_errors, self.rules)
+            compile_over(call, &bound, &stream, peers, self.env.settings.expression_errors, self.rules)
         };
         let compiled = if numbered { Vec::new() } else { calls.iter().map(compile_call).collect::<Result<_>>()? };
         self.materialize(&mut stream)?;
@@ -179,7 +179,7 @@ impl Planner<'_> {
 }
 
 /// True if the results of `call` depend on the order of rows that its ORDER BY does not tell apart.
-fn depends_on_ties(call: &WindowFunction) -> bool {
+pub(in crate::planner) fn depends_on_ties(call: &WindowFunction) -> bool {
     match call.fun.name() {
         "rank" | "dense_rank" | "percent_rank" | "cume_dist" => false,
         "row_number" | "ntile" | "lag" | "lead" | "first_value" | "last_value" | "nth_value" | "string_agg"
@@ -206,7 +206,7 @@ pub(super) fn named_by(mut name: String, keys: &[usize], stream: &Stream) -> Str
     name
 }
 
-pub(super) fn call_of(expr: &Logical) -> Result<WindowFunction> {
+pub(in crate::planner) fn call_of(expr: &Logical) -> Result<WindowFunction> {
     match expr.clone().unalias() {
         Logical::WindowFunction(call) => Ok(*call),
         other => Err(Error::internal(format!("{other} is no window function"))),
@@ -365,7 +365,7 @@ fn compile_over(
     .map_err(from_datafusion)?;
     let compiled = OverCall::new(function, &text).with_arguments(args.clone(), filter.clone());
     let is_inexact = is_inexact(call, compiled.field()?.data_type(), bound);
-    let compiled = compiled.with_inexact(is_inexact);
+    let compiled = compiled.with_inexact(is_inexact).with_name(call.fun.name(), params.distinct, ignore_nulls);
     // a source refuses rows without event time
     let has_no_nulls = stream.emit == Emit::Append && stream.is_ordered_by_event_time(order);
     let order: Vec<SortColumn> = (order.iter().enumerate())

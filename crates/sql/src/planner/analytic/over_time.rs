@@ -3,7 +3,7 @@
 
 use crate::names::from::hints::Retention;
 use crate::planner::Planner;
-use crate::planner::order::positions::WindowInput;
+use crate::planner::requirements::WindowInput;
 use crate::planner::stream::{Bound, Place, PositionOf, Role, Stream};
 use crate::text::settings::Dialect;
 use arrow::datatypes::{FieldRef, Schema};
@@ -12,10 +12,7 @@ use datafusion_expr::expr::{NullTreatment, WindowFunction};
 use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use highwater_core::error::Result;
 use highwater_plan::expr::{FrameCall, FrameFunction, OverCall};
-use highwater_plan::{
-    Action, Emit, Input, KeptRows, Old, OverTimeStep, Past, Position, Route, SortColumn, StepId, stateless_inputs,
-    unbounded_source, upstream,
-};
+use highwater_plan::{Action, Emit, Input, KeptRows, Old, OverTimeStep, Past, Position, Route, SortColumn};
 use std::sync::Arc;
 
 /// Functions that read rows after the current one, whatever their frame.
@@ -32,7 +29,7 @@ impl Planner<'_> {
         compiled: &[OverCall],
     ) -> Option<Past> {
         // results that are kept up to date need all rows
-        let waits = self.dialect == Dialect::Flink || self.needs_final_results(stream) || self.lacks_bound(stream);
+        let waits = self.env.dialect == Dialect::Flink || self.needs_final_results(stream) || self.lacks_bound(stream);
         if !waits || stream.emit == Emit::Updating || !stream.is_ordered_by_event_time(order) {
             return None;
         }
@@ -43,7 +40,10 @@ impl Planner<'_> {
             call.fun.name() == "lag" && call.params.null_treatment == Some(NullTreatment::IgnoreNulls)
         };
         let past = if !keeps_one_row && calls.iter().any(skips_nulls) { Past::All } else { past };
-        if past != Past::All || unbounded_source(&self.steps, stream.base).is_none() || self.settings.unbounded_state {
+        if past != Past::All
+            || self.steps.properties(stream.base).retention.grows_with.is_none()
+            || self.env.settings.unbounded_state
+        {
             return Some(past);
         }
         match stream.longest_retention() {
@@ -95,14 +95,14 @@ impl Planner<'_> {
         stream.emit == Emit::Append
             && stream.retention.is_none_or(|retention| !matches!(retention, Retention::For(_)))
             && order.first().is_some_and(|sort| !sort.descending && self.is_clock(stream, sort.column))
-            && self.passes_on(stream.base)
+            && self.steps.properties(stream.base).order.is_immediate
     }
 
     /// True if the first row of a key in `order` is emitted once, when the watermark has passed it. Flink does so for event time, and so
     /// does a query whose results must not change.
     pub(super) fn waits_for_first_row(&self, stream: &Stream, order: &[SortColumn]) -> bool {
         let expires = matches!(stream.retention, Some(Retention::For(_)));
-        (self.needs_final_results(stream) || (self.dialect == Dialect::Flink && !expires && order.len() == 1))
+        (self.needs_final_results(stream) || (self.env.dialect == Dialect::Flink && !expires && order.len() == 1))
             && !self.rules.has(Old::UpdatingFirstRows)
             && stream.emit == Emit::Append
             && stream.is_ordered_by_event_time(order)
@@ -110,22 +110,16 @@ impl Planner<'_> {
 
     /// True if results over `stream` should be append-only: their table needs that, or expiry would change them under open windows.
     pub(super) fn needs_final_results(&self, stream: &Stream) -> bool {
-        self.window_options.append_only
-            || (self.window_options.feeds_windows == Some(WindowInput::OnWatermark) && Planner::ttl(stream).is_some())
+        self.query.context.append_only
+            || (self.query.context.feeds_windows == Some(WindowInput::OnWatermark) && Planner::ttl(stream).is_some())
     }
 
     /// True if a step that keeps all rows of `stream` would be refused: they do not end, and no setting bounds them or allows that.
     pub(in crate::planner) fn lacks_bound(&self, stream: &Stream) -> bool {
-        !self.settings.unbounded_state
+        !self.env.settings.unbounded_state
             && Planner::ttl(stream).is_none()
             && self.forgets_after(stream).is_none()
-            && unbounded_source(&self.steps, stream.base).is_some()
-    }
-
-    /// True if step `id` emits rows in the epoch in which they were read.
-    fn passes_on(&self, id: StepId) -> bool {
-        upstream(&self.steps, id, stateless_inputs)
-            .all(|id| matches!(self.steps[id].action, Action::Source(_) | Action::Transform(_) | Action::Union))
+            && self.steps.properties(stream.base).retention.grows_with.is_some()
     }
 }
 

@@ -4,7 +4,8 @@
 use super::over::{call_of, each_once, sort_columns};
 use crate::names::from::windows::WINDOW_COLUMNS;
 use crate::names::values::fallible::nullable_operation;
-use crate::planner::order::positions::{Carry, Ties};
+use crate::planner::order::positions::Ties;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{Place, PositionOf, Role, Stream};
 use crate::planner::{Planner, bare, windows};
 use arrow::datatypes::{DataType, Field, Schema};
@@ -52,11 +53,11 @@ impl Planner<'_> {
         emit_final: bool,
     ) -> Result<Stream> {
         let node = LogicalPlan::Window(window.clone());
-        let outer = self.feeds_window_partitions;
-        self.feeds_window_partitions |= is_partitioned_by_window(window);
+        let outer = self.query.feeds_window_partitions;
+        self.query.feeds_window_partitions |= is_partitioned_by_window(window);
         let stream = self.lower_input(&node, &window.input, emit_final);
         let stream = stream.and_then(|mut stream| windows::assign_windows(self, &mut stream).map(|()| stream));
-        self.feeds_window_partitions = outer;
+        self.query.feeds_window_partitions = outer;
         let mut stream = stream?;
         let Some(id) = self.windows_of_partition(&stream, window) else { return self.over(stream, window, limit) };
         let Some(call) = numbering(window) else {
@@ -109,13 +110,13 @@ impl Planner<'_> {
         self.add_branches(std::slice::from_mut(&mut stream));
         let action = Action::Rank(Arc::new(ranking));
         let base = self.step(name, action, vec![input], Arc::clone(&rows), Emit::Append);
-        self.number_windows(self.window_traits[&id]);
-        self.close_windows(base, self.windows);
+        self.windows.add(self.windows[id]);
+        self.close_windows(base, self.windows.newest());
         let mut ranked = Stream::of_step(base, rows, Emit::Append);
         // The step waits for the end of these windows only. Any other event time is behind the watermark by then.
         for (role, before) in ranked.roles.iter_mut().zip(&stream.roles) {
             *role = match before {
-                Role::Window(other, bound) if *other == id => Role::Window(self.windows, *bound),
+                Role::Window(other, bound) if *other == id => Role::Window(self.windows.newest(), *bound),
                 Role::Position(_) => *before,
                 _ => Role::None,
             };
@@ -124,7 +125,7 @@ impl Planner<'_> {
         ranked.columns = stream.columns;
         ranked.columns.push(Place::Row(stream.rows.fields().len()));
         self.add_window_position(&mut ranked)?;
-        if self.window_options.carry >= Carry::RowsAndWindows && limit != Some(1) {
+        if self.query.context.carry >= Carry::RowsAndWindows && limit != Some(1) {
             // the rows of a window arrive by their numbers
             ranked.add_position(stream.rows.fields().len(), PositionOf::Window)?;
         }

@@ -22,7 +22,7 @@ impl Planner<'_> {
         };
         let is_whole = |value: &ScalarValue| value.is_null() || value.data_type().is_integer();
         if let Some(count) = count.filter(|count| !count.as_literal().is_some_and(is_whole)) {
-            self.error_location = place_of(count);
+            self.query.error_location = place_of(count);
             return Err(Error::invalid(format!("the {what} of {name} must be a constant integer")));
         }
         if call.params.args.get(2).is_some_and(|default| default.as_literal().is_none()) {

@@ -24,7 +24,7 @@ impl Planner<'_> {
     /// True if the external functions in `exprs` cannot be called among other stages: their results have to be kept, they are asynchronous,
     /// or the search for a row that fails would call them again.
     pub(in crate::planner) fn needs_call_steps(&self, stream: &Stream, exprs: &[Logical]) -> bool {
-        let always = stream.emit == Emit::Updating || self.settings.expression_errors != ExpressionErrors::Fail;
+        let always = stream.emit == Emit::Updating || self.env.settings.expression_errors != ExpressionErrors::Fail;
         let needs_step =
             |part: &Logical| Ok(external(part).is_some_and(|function| always || function.concurrency().is_some()));
         exprs.iter().any(|expr| expr.exists(needs_step).unwrap_or_default())

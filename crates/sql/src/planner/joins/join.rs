@@ -5,7 +5,7 @@ use crate::names::values::compile::compile;
 use crate::names::values::row_key::row_key;
 use crate::planner::analytic::rank::place_of;
 use crate::planner::collect::one_row;
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{Bound, Place, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::planner::{Needs, Planner, bare, collect_needs};
@@ -19,25 +19,14 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{
     Action, Emit, Expiry, Input, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, Old, StepId, TimeBounds,
-    WindowBounds, upstream,
+    WindowBounds,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Planner<'_> {
     pub(in crate::planner) fn join(&mut self, join: &Join, emit_final: bool) -> Result<Stream> {
-        let (kind, turned) = match join.join_type {
-            JoinType::Inner => (JoinKind::Inner, false),
-            JoinType::Left => (JoinKind::Left, false),
-            JoinType::Right => (JoinKind::Right, false),
-            JoinType::Full => (JoinKind::Full, false),
-            JoinType::LeftSemi => (JoinKind::Semi, false),
-            JoinType::RightSemi => (JoinKind::Semi, true),
-            JoinType::LeftAnti => (JoinKind::Anti, false),
-            JoinType::RightAnti => (JoinKind::Anti, true),
-            JoinType::LeftMark => (JoinKind::Mark, false),
-            JoinType::RightMark => (JoinKind::Mark, true),
-        };
+        let (kind, turned) = kind_of(join);
         // the optimiser has added conditions for what NULL means in NOT IN
         self.join_as(join, kind, turned, emit_final)
     }
@@ -74,9 +63,10 @@ impl Planner<'_> {
             on.iter_mut().for_each(|pair| pair.reverse());
         }
         let table = self.table_side(&plans, kind, emit_final);
-        let fed_join = std::mem::replace(&mut self.feeds_join, table.is_none());
-        let streams = self.lower_sides(&plans, self.carry_of_sides(join), table, emit_final);
-        self.feeds_join = fed_join;
+        let fed_join = std::mem::replace(&mut self.query.feeds_join, table.is_none());
+        let carry = self.carry_of_sides(join, kind, self.query.context.carry);
+        let streams = self.lower_sides(&plans, carry, table, emit_final);
+        self.query.feeds_join = fed_join;
         let mut streams = streams?;
         if !kind.gives_pairs() {
             streams[1].keep_only(Carry::Nothing);
@@ -98,7 +88,7 @@ impl Planner<'_> {
         }
         let append_only = !nulls_equal && only_appends;
         let windows = windows_of(&streams, &plans, &on)
-            .filter(|[left, right]| append_only && self.window_traits[left].local == self.window_traits[right].local);
+            .filter(|[left, right]| append_only && self.windows[*left].local == self.windows[*right].local);
         let matching = match (windows, table.filter(|table| append_only && !emits_unmatched(kind, *table))) {
             (Some(windows), _) => Matching::InWindows(windows),
             (None, Some(table)) => Matching::WithTable(table),
@@ -149,7 +139,7 @@ impl Planner<'_> {
                     None => self.join_always(&mut streams, join_spec),
                 };
                 let mut conditions = join.on.iter().map(|(left, _)| left).chain(filter);
-                let mut stream = joined.inspect_err(|_| self.error_location = conditions.find_map(place_of))?;
+                let mut stream = joined.inspect_err(|_| self.query.error_location = conditions.find_map(place_of))?;
                 if let Some(filter) = filter.filter(|_| behind) {
                     self.filter(&mut stream, filter, &join.schema)?;
                 }
@@ -171,7 +161,7 @@ impl Planner<'_> {
         }
         // An interval join drops late rows. Where the default dialect can keep all rows, equal times and keys with NULL leave it at that.
         let takes_all_forms = !self.rules.has(Old::IntervalJoinOfCollections)
-            && (self.dialect == Dialect::Flink || streams.iter().any(|stream| self.lacks_bound(stream)));
+            && (self.env.dialect == Dialect::Flink || streams.iter().any(|stream| self.lacks_bound(stream)));
         let filter =
             join.filter.as_ref().filter(|_| takes_all_forms || join.null_equality != NullEquality::NullEqualsNull);
         filter.and_then(|filter| interval::between(filter, streams, plans)).or_else(|| {
@@ -221,7 +211,7 @@ impl Planner<'_> {
             WindowBounds { start: start.expect(known), end: end.expect(known) }
         }));
         self.add_branches(streams);
-        let id = self.number_windows(self.window_traits[&ids[0]]);
+        let id = self.windows.add(self.windows[ids[0]]);
         let stream = self.join_step(streams, JoinStep { scope, ..join_spec }, None, |side, role| match role {
             Role::Window(of, bound) if of == ids[side] => Role::Window(id, bound),
             _ => Role::None,
@@ -371,29 +361,46 @@ impl Planner<'_> {
     }
 
     /// True if the input of `plan` ends and has no event time, so a join may wait for all its rows.
-    pub(super) fn is_table(&self, plan: &LogicalPlan, emit_final: bool) -> bool {
+    pub(in crate::planner) fn is_table(&self, plan: &LogicalPlan, emit_final: bool) -> bool {
         if collects(plan) {
             return false;
         }
         let mut needs = Needs::new();
         collect_needs(plan, &mut needs);
         needs.into_keys().all(|name| {
-            self.readers.get(&(name, emit_final)).is_some_and(|reader| self.ends_without_time(reader.stream.base))
+            self.tables
+                .readers
+                .get(&(name, emit_final))
+                .is_some_and(|reader| self.ends_without_time(reader.stream.base))
         })
     }
 
     fn ends_without_time(&self, id: StepId) -> bool {
-        upstream(&self.steps, id, |step| &step.inputs).all(|id| match &self.steps[id].action {
-            Action::Source(source) => source.source.bounded() && source.time.is_none(),
-            _ => true,
-        })
+        let sources = &self.steps.properties(id).sources;
+        sources.unbounded.is_none() && !sources.has_event_time
     }
 
     /// True if the aggregates in `plan`, whose input ends, can emit only at the end.
     fn can_emit_final(&self, plan: &LogicalPlan) -> bool {
         let mut needs = Needs::new();
         collect_needs(plan, &mut needs);
-        needs.into_keys().all(|name| self.readers.contains_key(&(name, true)))
+        needs.into_keys().all(|name| self.tables.readers.contains_key(&(name, true)))
+    }
+}
+
+/// The kind of `join`, and whether the left side of that kind is the right one of the plan.
+pub(in crate::planner) fn kind_of(join: &Join) -> (JoinKind, bool) {
+    match join.join_type {
+        JoinType::Inner => (JoinKind::Inner, false),
+        JoinType::Left => (JoinKind::Left, false),
+        JoinType::Right => (JoinKind::Right, false),
+        JoinType::Full => (JoinKind::Full, false),
+        JoinType::LeftSemi => (JoinKind::Semi, false),
+        JoinType::RightSemi => (JoinKind::Semi, true),
+        JoinType::LeftAnti => (JoinKind::Anti, false),
+        JoinType::RightAnti => (JoinKind::Anti, true),
+        JoinType::LeftMark => (JoinKind::Mark, false),
+        JoinType::RightMark => (JoinKind::Mark, true),
     }
 }
 

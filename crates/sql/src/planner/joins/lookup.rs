@@ -6,7 +6,7 @@ use crate::names::from::temporal::{Newest, TemporalJoin};
 use crate::names::tables::{ColumnDef, TableDef, TableRead};
 use crate::names::values::compile::compile_field_access;
 use crate::planner::analytic::rank::place_of;
-use crate::planner::order::positions::Demand;
+use crate::planner::requirements::Requirement;
 use crate::planner::stream::{Place, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::planner::{Planner, bare, connector_name};
@@ -18,9 +18,7 @@ use datafusion_expr::{BinaryExpr, Expr as Logical, ExprSchemable, Operator, TryC
 use highwater_connector::{self as connector, Lookup};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{
-    Action, Emit, Input, JoinKind, LookupStep, Old, RetractionMatching, Route, Stage, Transform, upstream,
-};
+use highwater_plan::{Action, Emit, Input, JoinKind, LookupStep, Old, RetractionMatching, Route, Stage, Transform};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -82,7 +80,7 @@ impl Planner<'_> {
             }
         }
         let physical: Vec<usize> = physical.into_iter().collect();
-        let lookup = self.connectors.lookup(definition, &physical).or_else(|error| {
+        let lookup = self.env.connectors.lookup(definition, &physical).or_else(|error| {
             let key = equated.into_iter().flatten().filter_map(|column| match table.columns[*column] {
                 ColumnDef::Physical(index) => Some(index),
                 ColumnDef::Computed(_) => None,
@@ -91,7 +89,7 @@ impl Planner<'_> {
             if !definition.primary_key.is_empty() || keyed.primary_key.is_empty() {
                 return Err(error);
             }
-            self.connectors.lookup(&keyed, &physical)
+            self.env.connectors.lookup(&keyed, &physical)
         })?;
         let given = lookup.schema();
         let columns = table.schema.fields().iter().map(|field| given.index_of(field.name()).ok()).collect();
@@ -100,13 +98,13 @@ impl Planner<'_> {
         };
         let is_unique = !definition.primary_key.is_empty() && definition.primary_key.iter().all(is_looked_up);
         let outside = LookupTable { connector: connector_name(definition).to_owned(), lookup, is_unique, columns };
-        self.lookup_tables.insert(table.name.clone(), outside);
+        self.tables.lookups.insert(table.name.clone(), outside);
         Ok(())
     }
 
     /// Refuses to scan a table that can only be looked up.
     pub(in crate::planner) fn refuse_scan(&self, name: &str) -> Result<()> {
-        match self.lookup_tables.get(name) {
+        match self.tables.lookups.get(name) {
             None => Ok(()),
             Some(LookupTable { connector, lookup, .. }) => {
                 let given = lookup.schema();
@@ -121,15 +119,24 @@ impl Planner<'_> {
         }
     }
 
+    /// The name of the lookup table that `plan` scans, the table's column for each column of `plan`, and the table.
+    fn lookup_scan<'p>(&self, plan: &'p LogicalPlan) -> Option<(&'p str, Vec<usize>, LookupTable)> {
+        let (scan, columns) = scanned(plan)?;
+        let name = scan.table_name.table();
+        Some((name, columns, self.tables.lookups.get(name).cloned()?))
+    }
+
+    /// True if `join` looks its keys up in an external table.
+    pub(in crate::planner) fn looks_up(&self, join: &TemporalJoin) -> bool {
+        join.newest == Newest::Lookup
+            && unfiltered(&join.right).is_ok_and(|(right, _)| self.lookup_scan(&right).is_some())
+    }
+
     /// Joins the rows of the left input that meet `keep` with the results of their lookups in the right one.
     pub(super) fn look_up(&mut self, join: &TemporalJoin, keep: Option<Logical>, emit_final: bool) -> Result<Stream> {
-        self.error_location = join.condition.as_ref().and_then(place_of);
+        self.query.error_location = join.condition.as_ref().and_then(place_of);
         let (right, kept) = unfiltered(&join.right).map_err(from_datafusion)?;
-        let lookup_scan = scanned(&right).and_then(|(scan, columns)| {
-            let name = scan.table_name.table();
-            Some((name, columns, self.lookup_tables.get(name).cloned()?))
-        });
-        let Some((name, columns, outside)) = lookup_scan else {
+        let Some((name, columns, outside)) = self.lookup_scan(&right) else {
             if join.retry.is_some() {
                 self.warnings.push("the hint LOOKUP retries nothing in a table that is read as a source. To wait for its rows, join it by event time".to_owned());
             }
@@ -139,13 +146,13 @@ impl Planner<'_> {
         let mut left = self.lower_input(&node, &join.left, emit_final)?;
         if left.emit == Emit::Updating {
             // positions tell apart the rows, and the versions of a row, that are equal in the columns which the query reads
-            self.demand(Demand::Node(node));
+            self.require(Requirement::OrderedInput(node));
         }
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
         }
         assign_windows(self, &mut left)?;
-        self.error_location = join.condition.as_ref().and_then(place_of);
+        self.query.error_location = join.condition.as_ref().and_then(place_of);
         left.compact();
         let mut results = Stream::of_step(left.base, outside.lookup.schema(), Emit::Append);
         let known = |column: &usize| {
@@ -192,7 +199,7 @@ impl Planner<'_> {
                 retry: join.retry,
             },
         )?;
-        self.error_location = None;
+        self.query.error_location = None;
         Ok(stream)
     }
 
@@ -281,7 +288,7 @@ impl Planner<'_> {
         let mut stream = Stream::of_step(base, listed, Emit::Updating);
         self.match_retractions(&mut stream, kept, 0..own.len(), RetractionMatching::Lookups);
         // only rows that expire upstream are never retracted; expiring others would drop their deletions
-        if upstream(&self.steps, base, |step| &step.inputs).any(|id| self.steps[id].forgets()) {
+        if self.steps.properties(base).retention.may_forget {
             self.set_forgetting(stream.base, &stream);
         }
 

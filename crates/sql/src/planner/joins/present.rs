@@ -6,7 +6,7 @@ use super::join::condition;
 use super::temporal::equal;
 use crate::names::from::temporal::TemporalJoin;
 use crate::planner::Planner;
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{Role, Stream};
 use crate::planner::windows::assign_windows;
 use arrow::datatypes::{DataType, Field, Schema};
@@ -29,22 +29,10 @@ impl Planner<'_> {
         keep: Option<Logical>,
         emit_final: bool,
     ) -> Result<Stream> {
-        let (pairs, rest) = equal(join);
-        let on: Vec<(Logical, Logical)> = pairs.into_iter().map(|([left, right], _)| (left, right)).collect();
-        let rest = conjunction(rest);
         if self.is_table(&join.right, emit_final) {
-            let left = match keep {
-                Some(keep) => {
-                    let kept = Filter::try_new(keep, Arc::clone(&join.left)).map_err(from_datafusion)?;
-                    Arc::new(LogicalPlan::Filter(kept))
-                }
-                None => Arc::clone(&join.left),
-            };
-            let kind = if join.outer { JoinType::Left } else { JoinType::Inner };
-            let (right, nulls) = (Arc::clone(&join.right), NullEquality::NullEqualsNothing);
-            let plain = Join::try_new(left, right, on, rest, kind, JoinConstraint::On, nulls, false);
-            return self.join(&plain.map_err(from_datafusion)?, emit_final);
+            return self.join(&as_regular_join(join, keep)?, emit_final);
         }
+        let (on, rest) = keys_and_filter(join);
         let plans: [&LogicalPlan; 2] = [&join.left, &join.right];
         let mut left = self.lower(plans[0], emit_final)?;
         if let Some(keep) = &keep {
@@ -105,4 +93,22 @@ impl Planner<'_> {
         stream.roles.push(Role::None);
         base
     }
+}
+
+/// `join` of the left rows that meet `keep`, for a bounded table on the right.
+pub(in crate::planner) fn as_regular_join(join: &TemporalJoin, keep: Option<Logical>) -> Result<Join> {
+    let mut left = Arc::clone(&join.left);
+    if let Some(keep) = keep {
+        left = Arc::new(LogicalPlan::Filter(Filter::try_new(keep, left).map_err(from_datafusion)?));
+    }
+    let (on, rest) = keys_and_filter(join);
+    let kind = if join.outer { JoinType::Left } else { JoinType::Inner };
+    let nulls = NullEquality::NullEqualsNothing;
+    Join::try_new(left, Arc::clone(&join.right), on, rest, kind, JoinConstraint::On, nulls, false)
+        .map_err(from_datafusion)
+}
+
+fn keys_and_filter(join: &TemporalJoin) -> (Vec<(Logical, Logical)>, Option<Logical>) {
+    let (pairs, rest) = equal(join);
+    (pairs.into_iter().map(|([left, right], _)| (left, right)).collect(), conjunction(rest))
 }

@@ -19,7 +19,7 @@ impl Planner<'_> {
     /// Lowers `subquery`, with steps that fail if it has several rows.
     pub(in crate::planner) fn single_row(&mut self, subquery: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         let stream = self.lower(subquery, emit_final)?;
-        let retracts_expired_rows = self.inherited_retention(&stream).is_some() && !self.window_options.append_only;
+        let retracts_expired_rows = self.inherited_retention(&stream).is_some() && !self.query.context.append_only;
         if stream.emit != Emit::Updating && !retracts_expired_rows {
             return self.refuse_second_row(stream, subquery.schema());
         }

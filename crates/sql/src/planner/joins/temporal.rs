@@ -12,15 +12,15 @@ use crate::names::values::fallible::{can_fail, lenient, nullable_operation};
 use crate::names::values::flink_casts;
 use crate::names::values::operands::wrapped_operand;
 use crate::planner::analytic::rank::{bound, numbering, place_of, split_bounds};
-use crate::planner::order::positions::{Carry, Demand};
+use crate::planner::requirements::{Carry, Requirement};
 use crate::planner::stream::{Bound, Place, PositionOf, ProjectBuilder, Role, Stream};
 use crate::planner::windows::assign_windows;
-use crate::planner::{Planner, bare};
+use crate::planner::{Planner, bare, below_projections};
 use crate::text::settings::Dialect;
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, ScalarValue};
-use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Window};
+use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Projection, Window};
 use datafusion_expr::utils::{conjunction, split_conjunction};
 use datafusion_expr::{BinaryExpr, Expr as Logical, Operator};
 use datafusion_physical_expr::expressions::lit;
@@ -31,21 +31,24 @@ use highwater_plan::{Action, AsOf, Emit, JoinKind, JoinScope, JoinSide, JoinStep
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// A filter above a temporal join, split into the conditions to check before and after the join.
+pub(in crate::planner) struct FilteredJoin<'p> {
+    pub join: &'p TemporalJoin,
+    pub before: Option<Logical>,
+    /// A projection between the two that only chooses columns.
+    chosen: Option<&'p Projection>,
+    after: Option<Logical>,
+}
+
 impl Planner<'_> {
-    /// Lowers a filter above a temporal join: conditions on the left input alone are applied before the join. None if there is no such
-    /// join below.
-    pub(in crate::planner) fn filtered_temporal(
-        &mut self,
-        filter: &Filter,
-        emit_final: bool,
-    ) -> Result<Option<Stream>> {
+    pub(in crate::planner) fn as_filtered_join<'p>(&self, filter: &'p Filter) -> Option<FilteredJoin<'p>> {
         let (chosen, below) = match filter.input.as_ref() {
             LogicalPlan::Projection(chosen) if chosen.expr.iter().all(|expr| matches!(expr, Logical::Column(_))) => {
                 (Some(chosen), chosen.input.as_ref())
             }
             other => (None, other),
         };
-        let Some(join) = temporal(below) else { return Ok(None) };
+        let join = temporal(below)?;
         let of_left = |part: &&Logical| {
             let columns = part.column_refs();
             !part.is_volatile()
@@ -58,12 +61,23 @@ impl Planner<'_> {
         rest.extend(left.iter().copied().filter(|part| waits(part)));
         let before =
             conjunction(left.into_iter().map(|part| if waits(part) { lenient(part.clone()) } else { part.clone() }));
+        Some(FilteredJoin { join, before, chosen, after: conjunction(rest.into_iter().cloned()) })
+    }
+
+    /// Lowers a filter above a temporal join: conditions on the left input alone are applied before the join. None if there is no such
+    /// join below.
+    pub(in crate::planner) fn filtered_temporal(
+        &mut self,
+        filter: &Filter,
+        emit_final: bool,
+    ) -> Result<Option<Stream>> {
+        let Some(FilteredJoin { join, before, chosen, after }) = self.as_filtered_join(filter) else { return Ok(None) };
         let mut stream = self.temporal(join, before, emit_final)?;
         if let Some(chosen) = chosen {
             self.project(&mut stream, &chosen.expr, chosen.input.schema(), &chosen.schema)?;
         }
-        if let Some(rest) = conjunction(rest.into_iter().cloned()) {
-            self.filter(&mut stream, &rest, filter.input.schema())?;
+        if let Some(after) = after {
+            self.filter(&mut stream, &after, filter.input.schema())?;
         }
         Ok(Some(stream))
     }
@@ -81,33 +95,29 @@ impl Planner<'_> {
         if let Some(stream) = self.filter_behind_join(join, keep.as_ref(), emit_final)? {
             return Ok(stream);
         }
-        let (right, kept) = match join.newest {
-            Newest::At(_) => unfiltered(&join.right).map_err(from_datafusion)?,
-            _ => (join.right.as_ref().clone(), Vec::new()),
-        };
+        let (right, kept) = versioned_side(join)?;
         let plans: [&LogicalPlan; 2] = [&join.left, &right];
         let mut left = self.lower(&join.left, emit_final)?;
         let is_changing = left.emit == Emit::Updating;
         if is_changing {
-            self.demand(Demand::Unfiltered(join.left.as_ref().clone()));
+            self.require(Requirement::Unfiltered(join.left.as_ref().clone()));
         }
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
         }
         // in Flink, the last to arrive of a key's versions with the same time counts
-        let by_arrival = Demand::Node(right.clone());
-        let carry = self.carry_for(&by_arrival, Carry::Rows);
+        let carry = self.carry_of_input(&right, Carry::Nothing);
         let versions = |planner: &mut Self| planner.carrying(carry, |planner| planner.versions(&right, emit_final));
         let mut streams = [left, self.feeding_windows(None, versions)?];
-        if self.dialect == Dialect::Flink && streams[1].emit != Emit::Updating {
-            self.demand(by_arrival);
+        if self.env.dialect == Dialect::Flink && streams[1].emit != Emit::Updating {
+            self.require(Requirement::OrderedInput(right.clone()));
         }
         streams.iter_mut().try_for_each(|stream| assign_windows(self, stream))?;
         let what = match join.newest {
             Newest::At(_) => "FOR SYSTEM_TIME AS OF",
             _ => "ASOF JOIN",
         };
-        self.error_location = place_of(time);
+        self.query.error_location = place_of(time);
         let has_watermark =
             |id: StepId| matches!(&self.steps[id].action, Action::Source(source) if source.time.is_some());
         if is_changing
@@ -151,7 +161,7 @@ impl Planner<'_> {
         if is_changing {
             let mut stream = self.changes_with_versions(streams, keys, as_of)?;
             self.match_kept_versions(&mut stream, join, plans, rest)?;
-            self.error_location = None;
+            self.query.error_location = None;
             return Ok(stream);
         }
         let condition = rest.as_ref().map(|rest| condition(rest, &streams, &plans)).transpose()?;
@@ -175,12 +185,12 @@ impl Planner<'_> {
         stream.columns.truncate(plans[0].schema().fields().len() + join.right.schema().fields().len());
         // the last write wins in an upsert sink; the join emits by event time across epochs, so that order must hold within one, too
         if self.needs_positions_by_time()
-            && self.window_options.carry == Carry::RowsAndWindows
+            && self.query.context.carry == Carry::RowsAndWindows
             && let Some(time) = time_of(&stream, left_time(join).map(|time| (time, plans[0])))
         {
             stream.add_position(time, PositionOf::EventTime)?;
         }
-        self.error_location = None;
+        self.query.error_location = None;
         Ok(stream)
     }
 
@@ -282,7 +292,8 @@ impl Planner<'_> {
             match pairs.iter().position(|([_, right], _)| is_column_at(right, &join.right, place)) {
                 Some(at) => on.push(pairs.remove(at).0),
                 None => {
-                    self.error_location = join.condition.as_ref().and_then(place_of).or(self.error_location);
+                    self.query.error_location =
+                        join.condition.as_ref().and_then(place_of).or(self.query.error_location);
                     return Err(Error::invalid(format!("the join condition has no equality on '{name}', which is in the key of {table}: a row would match several versions"))
                         .help(format!("write ON … = {name} for every column of its PRIMARY KEY; other conditions may follow")));
                 }
@@ -296,21 +307,19 @@ impl Planner<'_> {
     /// Lowers `plan` without a filter in it that keeps the newest row of each key.
     fn versions(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         match plan {
+            _ if std::ptr::eq(plan, versioned_input(plan)) => self.lower(plan, emit_final),
             LogicalPlan::SubqueryAlias(alias) => self.versions(&alias.input, emit_final),
-            LogicalPlan::Projection(projection) if newest_rows(&projection.input).is_some() => {
+            LogicalPlan::Projection(projection) => {
                 let mut stream = self.versions(&projection.input, emit_final)?;
                 self.project(&mut stream, &projection.expr, projection.input.schema(), plan.schema())?;
                 Ok(stream)
             }
-            LogicalPlan::Filter(filter) => match newest_rows(plan) {
-                Some(_) => self.without_ranking(&filter.input, emit_final),
-                None => self.lower(plan, emit_final),
-            },
-            _ if let Some(hint) = StateTtl::of(plan).filter(|hint| is_deduplicated(&hint.input)) => {
+            LogicalPlan::Filter(filter) => self.without_ranking(&filter.input, emit_final),
+            _ if let Some(hint) = StateTtl::of(plan) => {
                 let stream = self.versions(&hint.input, emit_final)?.with_single_ttl();
                 Ok(Stream { retention: Some(self.retention_by(hint)), ..stream })
             }
-            _ => self.lower(plan, emit_final),
+            other => Err(Error::internal(format!("no versions come from {}", other.display()))),
         }
     }
 
@@ -362,6 +371,34 @@ impl Planner<'_> {
                 *every = true;
             }
         }
+    }
+}
+
+/// The right side of a `join` by event time, and its conditions that are checked after the join.
+pub(in crate::planner) fn versioned_side(join: &TemporalJoin) -> Result<(LogicalPlan, Vec<Logical>)> {
+    match join.newest {
+        Newest::At(_) => unfiltered(&join.right).map_err(from_datafusion),
+        _ => Ok((join.right.as_ref().clone(), Vec::new())),
+    }
+}
+
+/// The node whose rows are the versions of `plan`: the one below a ranking that keeps the newest row of each key, if there is one.
+pub(in crate::planner) fn versioned_input(plan: &LogicalPlan) -> &LogicalPlan {
+    match plan {
+        LogicalPlan::SubqueryAlias(alias) => versioned_input(&alias.input),
+        LogicalPlan::Projection(projection) if newest_rows(&projection.input).is_some() => {
+            versioned_input(&projection.input)
+        }
+        LogicalPlan::Filter(filter)
+            if newest_rows(plan).is_some()
+                && let LogicalPlan::Window(window) = below_projections(&filter.input) =>
+        {
+            &window.input
+        }
+        _ if let Some(hint) = StateTtl::of(plan).filter(|hint| is_deduplicated(&hint.input)) => {
+            versioned_input(&hint.input)
+        }
+        _ => plan,
     }
 }
 

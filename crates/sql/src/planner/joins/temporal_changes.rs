@@ -8,7 +8,7 @@ use crate::names::from::temporal::TemporalJoin;
 use crate::names::values::compile::{compile, compile_field_access};
 use crate::planner::Planner;
 use crate::planner::analytic::over::each_once;
-use crate::planner::order::positions::Demand;
+use crate::planner::requirements::Requirement;
 use crate::planner::stream::{ProjectBuilder, Role, Stream};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::{DFSchema, JoinType};
@@ -18,10 +18,7 @@ use datafusion_expr::{Expr as Logical, ExprSchemable, ident, lit, when};
 use datafusion_functions::core::expr_fn::r#struct;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{
-    Action, AsOf, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, KeptResultsStep, Route, unbounded_source,
-    upstream,
-};
+use highwater_plan::{Action, AsOf, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, KeptResultsStep, Route};
 use std::sync::Arc;
 
 /// Names of columns that no query sees. The time of the version is NULL if there is none.
@@ -30,18 +27,27 @@ const VERSION_TIME: &str = "__version_time";
 const IS_MATCH: &str = "__is_match";
 
 impl Planner<'_> {
+    /// `join` without the filters of its left side, and their condition. None if it is lowered as it is.
+    pub(in crate::planner) fn with_lifted_filters(
+        &self,
+        join: &TemporalJoin,
+        keep: Option<&Logical>,
+    ) -> Result<Option<(TemporalJoin, Option<Logical>)>> {
+        if !self.is_required(&Requirement::Unfiltered(join.left.as_ref().clone())) {
+            return Ok(None);
+        }
+        self.lift_from_left(join, keep).map_err(from_datafusion)
+    }
+
     /// Lowers `join` [before the filters](super::lifted_filters) of its left side, of which `keep` is the last. None if there are no such
-    /// filters, or if no earlier round has found that side to be a changelog.
+    /// filters, or if that side is not known to be a changelog.
     pub(super) fn filter_behind_join(
         &mut self,
         join: &TemporalJoin,
         keep: Option<&Logical>,
         emit_final: bool,
     ) -> Result<Option<Stream>> {
-        if !self.demands.is_met(&Demand::Unfiltered(join.left.as_ref().clone())) {
-            return Ok(None);
-        }
-        let Some((lifted, passes)) = self.lift_from_left(join, keep).map_err(from_datafusion)? else { return Ok(None) };
+        let Some((lifted, passes)) = self.with_lifted_filters(join, keep)? else { return Ok(None) };
         let mut stream = self.temporal(&lifted, None, emit_final)?;
         if let Some(passes) = &passes {
             self.filter(&mut stream, passes, lifted.schema())?;
@@ -99,9 +105,9 @@ impl Planner<'_> {
 
         self.keep_versions(&mut stream, each_once(&chosen_by), version_width)?;
         // only rows that are forgotten upstream are never retracted; forgetting the versions of others would falsify their retractions
-        if upstream(&self.steps, streams[0].base, |step| &step.inputs).any(|id| self.steps[id].forgets()) {
+        if self.steps.properties(streams[0].base).retention.may_forget {
             self.set_forgetting(stream.base, &streams[0]);
-        } else if unbounded_source(&self.steps, streams[0].base).is_some()
+        } else if self.steps.properties(streams[0].base).retention.grows_with.is_some()
             && (self.inherited_retention(&streams[0]).is_some() || self.forgets_after(&streams[0]).is_some())
         {
             self.warnings.push(format!(

@@ -83,7 +83,7 @@ impl Planner<'_> {
             }
             let error =
                 format!("ORDER BY without LIMIT sorts when the input has ended, but table '{table}' is unbounded");
-            self.error_location = Some(at);
+            self.query.error_location = Some(at);
             return Err(Error::invalid(error).help(format!("for the first rows add LIMIT n; {FIRST_ROWS}")));
         }
         if stream.emit != Emit::Final {
@@ -143,7 +143,7 @@ impl Planner<'_> {
             Ok(Transformed::yes(Logical::AggregateFunction(call)))
         });
         if let Some((error, place)) = refused {
-            self.error_location = place;
+            self.query.error_location = place;
             return Err(error);
         }
         ordered.map(|ordered| ordered.data).map_err(from_datafusion)

@@ -2,11 +2,10 @@
 //!
 //! The source gets one hidden column for each such sink. Other queries still read the position of a row's last update.
 
-use super::positions::{Carry, Demand};
 use crate::names::values::compile::compile;
 use crate::planner::Planner;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{PositionOf, ProjectBuilder, Role, Stream};
-use crate::planner::windows::late::WindowOptions;
 use datafusion_common::DFSchema;
 use datafusion_expr::{cast, ident, lit, when};
 use highwater_connector as connector;
@@ -14,7 +13,6 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
     Action, Determinants, Position, RetractionMatching, StablePosition, determinants_of_key, origin_of_ties,
-    retraction_origin,
 };
 use std::sync::Arc;
 
@@ -22,12 +20,15 @@ impl Planner<'_> {
     /// Under `ON CONFLICT DO NOTHING`, projects the sink's stable position into the position column of a scan of `name`.
     pub(in crate::planner) fn scan_stable_positions(&mut self, name: &str, stream: &mut Stream) -> Result<()> {
         let is_keyed = matches!(self.steps[stream.base].action, Action::Upsert { .. });
-        let WindowOptions { keeps_first_rows_of, carry, .. } = self.window_options;
-        let Some(number) = keeps_first_rows_of.filter(|_| is_keyed && carry != Carry::Nothing) else { return Ok(()) };
-        let written = self.tables_of_first_rows[number].clone();
-        let stable = Position::stable_field(&written);
+        let context = self.query.context;
+        if !is_keyed || context.keeps_first_rows_of.is_none() || context.carry == Carry::Nothing {
+            return Ok(());
+        }
+        let stable = Position::stable_field(&self.query.name);
         let (Ok(_), &[last_update]) = (stream.rows.index_of(stable.name()), stream.positions().as_slice()) else {
-            self.demand(Demand::Stable { read: name.to_owned(), written });
+            // a shared view has none, and behind a window's copy of one the clause is refused
+            let is_planned = self.requirements.stable_positions(name).any(|sink| sink == self.query.name);
+            debug_assert!(is_planned || context.feeds_windows.is_some(), "no stable positions are planned for {name}");
             return Ok(());
         };
         // the stable position is NULL in the rows that were stored before this query was added
@@ -51,7 +52,7 @@ impl Planner<'_> {
         stream: &Stream,
         table: &connector::Table,
     ) -> Result<()> {
-        let mut lost_at = stream.positions().is_empty().then(|| retraction_origin(&self.steps, stream.base));
+        let mut lost_at = stream.positions().is_empty().then(|| self.steps.properties(stream.base).changelog.origin);
         for (id, determinants) in determinants_of_key(&self.steps, stream.base, &table.primary_key)? {
             let step = &mut self.steps[id];
             if step.schema.column_with_name(Position::field().name()).is_none() {

@@ -7,7 +7,7 @@ impl Planner<'_> {
     pub(in crate::planner) fn apply_expression_errors(&mut self) {
         let is_tolerant =
             |step: &Step| matches!(&step.action, Action::Source(source) if source.bad.on_bad.is_tolerant());
-        match self.settings.expression_errors {
+        match self.env.settings.expression_errors {
             ExpressionErrors::Null => {
                 for step in &mut self.steps {
                     step.make_failures_null().expect("an operand keeps its type");

@@ -69,7 +69,7 @@ impl Planner<'_> {
         }
         if stream.pending.as_ref().is_some_and(PendingWindows::sessions) {
             let column = predicate.column_refs().into_iter().find_map(|column| column.spans.first());
-            self.error_location = column.map(|span| Location::new(span.start.line, span.start.column));
+            self.query.error_location = column.map(|span| Location::new(span.start.line, span.start.column));
             return Err(Error::invalid("the output of SESSION without PARTITION BY cannot be filtered before it is aggregated: a session depends on all rows of its key")
                 .help("name the key, SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), gap), or filter its input: SESSION((SELECT … WHERE …), DESCRIPTOR(ts), gap)"));
         }

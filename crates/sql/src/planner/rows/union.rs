@@ -46,7 +46,7 @@ impl Planner<'_> {
                 _ if matches!(here[0], Role::Position(_)) => here[0],
                 _ if here.iter().all(|role| *role == Role::Clock) && !self.rules.has(Old::NoPositions) => Role::Clock,
                 Some((bound, all)) if let Some(traits) = self.common_traits(&all) => {
-                    Role::Window(*ids.entry(all).or_insert_with(|| self.number_windows(traits)), bound)
+                    Role::Window(*ids.entry(all).or_insert_with(|| self.windows.add(traits)), bound)
                 }
                 _ => Role::None,
             });

@@ -19,17 +19,13 @@ use highwater_functions::volatile::{
 };
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{
-    Action, Emit, Input, JoinScope, JoinStep, KeyFit, Old, RetractionMatching, Route, event_time_type, key_fit,
-};
+use highwater_plan::{Action, Emit, Input, JoinScope, JoinStep, Old, RetractionMatching, Route, event_time_type};
 use std::sync::Arc;
 
 impl Planner<'_> {
     /// True if `plan` has random values and several readers, which must all get the same.
     pub(in crate::planner) fn shares_random_values(&self, plan: &LogicalPlan) -> bool {
-        !self.rules.has(Old::RepeatedRandomCalls)
-            && self.uses.get(plan).is_some_and(|uses| *uses > 1)
-            && has_random_values(plan)
+        !self.rules.has(Old::RepeatedRandomCalls) && self.shared.has_several_readers(plan) && has_random_values(plan)
     }
 
     /// Prepares `stream` for the random functions in `exprs`, if there are any.
@@ -111,7 +107,7 @@ impl Planner<'_> {
         let waits = match join.scope {
             JoinScope::WithTable { table } => table == 0,
             JoinScope::Always | JoinScope::Remembered => {
-                key_fit(&self.steps, streams[1].base, &join.sides[1].keys) != KeyFit::Unique
+                !self.steps.properties(streams[1].base).keys.is_unique(&join.sides[1].keys)
             }
             JoinScope::InWindows(_) | JoinScope::AsOf(_) | JoinScope::Interval(_) => false,
         };
@@ -119,7 +115,7 @@ impl Planner<'_> {
             let warning = if self.rules.has(Old::ClockOfLeftRow) {
                 "now() in or downstream of a join is the time at which its left row was read: long ago if that row has waited for its partner, \
                  and NULL if there is no left row. Write the side first whose rows come last, or bound the join by time"
-            } else if self.rounds.is_empty() {
+            } else if self.query.rounds.is_empty() {
                 "PROCTIME() downstream of a join is the time at which its left row was read: long ago if that row has waited for its partner. \
                  Write the side first whose rows come last, or call now(), which gives the later time"
             } else {

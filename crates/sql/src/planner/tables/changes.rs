@@ -2,7 +2,7 @@
 
 use crate::names::tables::{ColumnDef, TableDef, table_of_source};
 use crate::planner::Planner;
-use crate::planner::order::positions::{Carry, Demand};
+use crate::planner::requirements::{Carry, Requirement};
 use crate::planner::stream::{Role, Stream};
 use crate::planner::ttl::present_rows::PRESENT_ROWS;
 use crate::planner::windows::assign_windows;
@@ -10,8 +10,8 @@ use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{
-    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Old, RetractionMatching, Route, Step, StepId,
-    WindowBounds, net_changes_for,
+    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Old, RetractionMatching, Route, SourceStep,
+    Step, StepId, WindowBounds, net_changes_for,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,25 +62,31 @@ impl Planner<'_> {
         Ok((base, emit))
     }
 
+    /// Splits the columns that `scan` reads from the changelog `source`: those in which a retraction equals its row, and the others.
+    pub(in crate::planner) fn values_and_times(&self, source: &SourceStep, scan: &Stream) -> (Vec<usize>, Vec<usize>) {
+        let values = source.value_columns();
+        let read: BTreeSet<usize> = scan.row_places().into_iter().chain(scan.expiry_column()).collect();
+        read.into_iter().partition(|row| values.contains(row) || self.rules.has(Old::UnmatchedRetractions))
+    }
+
     /// In a change stream without a key, the source gives a retraction another position and other times than its row. So a scan of one
     /// either drops these, or passes a step that matches them.
     pub(super) fn match_scanned_retractions(&mut self, stream: &mut Stream) -> Result<()> {
         let (Action::Source(source), Emit::Updating) = (&self.steps[stream.base].action, stream.emit) else {
             return self.match_updates_of_view(stream);
         };
-        let (table, of_source) = (source.table.clone(), source.value_columns());
-        let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
-        let (mut values, times): (Vec<usize>, Vec<usize>) =
-            read.into_iter().partition(|row| of_source.contains(row) || self.rules.has(Old::UnmatchedRetractions));
-        let renews = !self.window_options.skips_renewals && self.demands.has_renewals_from(&table);
-        if !source.positions {
+        let source = source.clone();
+        let table = &source.table;
+        let (mut values, times) = self.values_and_times(&source, stream);
+        if !times.is_empty() {
             // matching retractions needs the arrival order within an epoch
-            if renews || !times.is_empty() {
-                self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
-            }
+            self.require(Requirement::OrderedScan(table_of_source(table).to_owned(), Carry::Rows));
+        }
+        if !source.positions {
             return Ok(());
         }
-        let needs_positions = self.window_options.carry != Carry::Nothing;
+        let renews = !self.query.context.skips_renewals && self.has_renewals_from(table);
+        let needs_positions = self.query.context.carry != Carry::Nothing;
         if times.is_empty() && !needs_positions {
             if renews {
                 stream.compact();
@@ -102,7 +108,7 @@ impl Planner<'_> {
             let mut inputs = Vec::new();
             times.iter().for_each(|time| source.columns[*time].collect_columns(&mut inputs));
             let is_input = |row: &usize| source.columns[*row].as_column().is_some_and(|input| inputs.contains(&input));
-            values = of_source.into_iter().filter(|row| values.contains(row) || is_input(row)).collect();
+            values = source.value_columns().into_iter().filter(|row| values.contains(row) || is_input(row)).collect();
             stream.put_first(&values);
             stream.compact_except(&(0..values.len()).collect());
         }
@@ -153,15 +159,15 @@ impl Planner<'_> {
         assign_windows(self, stream)?;
         self.materialize(stream)?;
         let known = "windows have been assigned";
-        let [start, end] = stream.bounds_of(self.windows);
+        let [start, end] = stream.bounds_of(self.windows.newest());
         let windows = WindowBounds { start: start.expect(known), end: end.expect(known) };
         let input = Input { from: stream.base, route: Route::Key((0..stream.rows.fields().len()).collect()) };
         let name = "what stands in closed windows".to_owned();
         let rows = Arc::clone(&stream.rows);
         let base = self.step(name, Action::EmitOnClose(windows), vec![input], Arc::clone(&rows), Emit::Append);
-        self.close_windows(base, self.windows);
+        self.close_windows(base, self.windows.newest());
         let of_windows = |role: &Role| match role {
-            Role::Window(id, _) if *id == self.windows => *role,
+            Role::Window(id, _) if *id == self.windows.newest() => *role,
             Role::Position(_) => *role,
             _ => Role::None,
         };
@@ -170,8 +176,8 @@ impl Planner<'_> {
         let retention = self.inherited_retention(stream);
         *stream = Stream { roles, columns, retention, ..Stream::of_step(base, rows, Emit::Append) };
         // a time to live cannot count from the end of a window in local time
-        if retention.is_some() && self.window_traits[&self.windows].local {
-            stream.expire_with_window(self.windows);
+        if retention.is_some() && self.windows[self.windows.newest()].local {
+            stream.expire_with_window(self.windows.newest());
         }
         Ok(())
     }
@@ -184,7 +190,7 @@ impl Planner<'_> {
         table: &connector::Table,
     ) -> Result<bool> {
         // a key whose new row is left out as a bad record has to be deleted
-        let may_lose_rows = self.settings.expression_errors == ExpressionErrors::BadRecord
+        let may_lose_rows = self.env.settings.expression_errors == ExpressionErrors::BadRecord
             && stream.emit == Emit::Updating
             && sink.changes() == Changes::Keyed
             && !table.primary_key.is_empty();

@@ -3,7 +3,7 @@
 use crate::planner::stream::Stream;
 use crate::planner::{Planner, Query};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Route, StepId, retraction_origin, upstream};
+use highwater_plan::{Action, Emit, Input, Route, StepId};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -14,7 +14,7 @@ impl Planner<'_> {
         let waiting = self.waits_for_windows(stream.base);
         match waiting {
             _ if query.emit_on_close && updating => {
-                let origin = retraction_origin(&self.steps, stream.base);
+                let origin = self.steps.properties(stream.base).changelog.origin;
                 let error = format!(
                     "EMIT ON WINDOW CLOSE needs append-only results, but step \"{}\" updates its results",
                     name(origin)
@@ -87,9 +87,9 @@ impl Planner<'_> {
 
     /// An unbounded table upstream of `stream`.
     pub(in crate::planner) fn unbounded_table(&self, stream: &Stream) -> Option<&str> {
-        upstream(&self.steps, stream.base, |step| &step.inputs).find_map(|id| match &self.steps[id].action {
-            Action::Source(source) if !source.source.bounded() => Some(source.table.as_str()),
+        match &self.steps[self.steps.properties(stream.base).sources.unbounded?].action {
+            Action::Source(source) => Some(&source.table),
             _ => None,
-        })
+        }
     }
 }

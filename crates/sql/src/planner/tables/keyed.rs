@@ -7,7 +7,7 @@
 use crate::names::values::compile::compile;
 use crate::planner::Planner;
 use crate::planner::analytic::over::with_row_number;
-use crate::planner::order::positions::{Carry, Demand};
+use crate::planner::requirements::{Carry, Requirement};
 use crate::planner::stream::Stream;
 use crate::queries::single_values::check_row_numbers;
 use crate::text::OnConflict;
@@ -22,8 +22,7 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
     Action, CollectionInputStep, EarliestStep, Emit, Input, KeyFit, Old, ReduceStep, Reduction, Route, SortColumn,
-    Stage, StepId, Transform, has_positions_of_changes, is_fully_recomputed, keeps_order, key_fit, stateless_inputs,
-    upstream,
+    Stage, StepId, Transform, has_positions_of_changes, stateless_inputs, upstream,
 };
 use std::sync::Arc;
 
@@ -47,7 +46,7 @@ impl Planner<'_> {
                 Changes::Upsert | Changes::Keyed | Changes::Paired => true,
                 // in the default dialect `print` shows all changes, also of conflicting rows, and `blackhole` needs no order
                 Changes::All => {
-                    (self.dialect == Dialect::Flink || (sink.single() && stream.emit != Emit::Updating))
+                    (self.env.dialect == Dialect::Flink || (sink.single() && stream.emit != Emit::Updating))
                         && !self.rules.has(Old::PartialArrivalOrder)
                 }
                 Changes::AppendOnly => false,
@@ -57,20 +56,20 @@ impl Planner<'_> {
         }
         if stream.emit == Emit::Updating {
             let can_delete = changes != Changes::Upsert;
-            let fit = key_fit(&self.steps, stream.base, key);
+            let fit = self.steps.properties(stream.base).keys.fit(key);
             let keeps_rows = match fit {
                 KeyFit::Unique => false,
                 _ if on_conflict.is_some() => true,
-                _ if self.settings.trusts_sink_keys => false,
+                _ if self.env.settings.trusts_sink_keys => false,
                 KeyFit::Unknown => table.key_trusted && can_delete,
                 // in the default dialect this is refused as a likely mistake
-                KeyFit::Other => table.key_trusted && can_delete && self.dialect == Dialect::Flink,
+                KeyFit::Other => table.key_trusted && can_delete && self.env.dialect == Dialect::Flink,
             };
             if keeps_rows {
                 // where a key is merely not proven unique, conflicts are too unlikely to keep the rows of groups for them
                 let expects_conflicts = fit == KeyFit::Other || on_conflict.is_some_and(|on| on != OnConflict::Error);
                 let carry = if expects_conflicts { Carry::All } else { Carry::RowsAndWindows };
-                self.demand(Demand::Written(table.name.clone(), carry));
+                self.require(Requirement::OrderedSink(table.name.clone(), carry));
                 if on_conflict == Some(OnConflict::Nothing) {
                     self.fill_stable_positions(stream, table)?;
                 }
@@ -84,12 +83,12 @@ impl Planner<'_> {
             Some(OnConflict::Error) => 2,
             Some(OnConflict::Deduplicate) | None => return Ok(self.sort_by_arrival(stream, table)),
         };
-        self.demand(Demand::Written(table.name.clone(), Carry::RowsAndWindows));
-        if on_conflict == Some(OnConflict::Nothing) && key_fit(&self.steps, stream.base, key) != KeyFit::Unique {
+        self.require(Requirement::OrderedSink(table.name.clone(), Carry::RowsAndWindows));
+        if on_conflict == Some(OnConflict::Nothing) && !self.steps.properties(stream.base).keys.is_unique(key) {
             // final rows count from their first version, too
             let were_changing = has_positions_of_changes(&self.steps, stream.base);
             if were_changing || stream.emit == Emit::Final {
-                self.demand(Demand::Written(table.name.clone(), Carry::All));
+                self.require(Requirement::OrderedSink(table.name.clone(), Carry::All));
             }
             if were_changing {
                 self.fill_stable_positions(stream, table)?;
@@ -121,16 +120,19 @@ impl Planner<'_> {
 
     /// Sorts append-only rows by their positions, if a step has not kept their order. True if it does.
     fn sort_by_arrival(&mut self, stream: &mut Stream, table: &connector::Table) -> bool {
-        let demand = Demand::Written(table.name.clone(), Carry::RowsAndWindows);
+        let requirement = Requirement::OrderedSink(table.name.clone(), Carry::RowsAndWindows);
         // without positions, window functions emit rows with equal times in the order of their values
         let sorts_peers = !self.rules.has(Old::PartialArrivalOrder)
             && upstream(&self.steps, stream.base, stateless_inputs)
                 .any(|id| matches!(self.steps[id].action, Action::OverTime(_)));
-        // positions may hide that the order is kept, so an earlier round has the say
-        if !self.demands.is_met(&demand) && !sorts_peers && keeps_order(&self.steps, stream.base, &table.primary_key) {
+        // positions may hide that the order is kept, so a known requirement decides
+        if !self.is_required(&requirement)
+            && !sorts_peers
+            && self.steps.properties(stream.base).order.is_kept_within(&table.primary_key)
+        {
             return false;
         }
-        self.demand(demand);
+        self.require(requirement);
         let order = stream.by_position(false);
         if order.is_empty() {
             return false;
@@ -149,7 +151,7 @@ impl Planner<'_> {
         on_conflict: OnConflict,
     ) -> Result<()> {
         let key = &table.primary_key;
-        if !is_fully_recomputed(&self.steps, stream.base) && self.forgets_after(stream).is_none() {
+        if !self.steps.properties(stream.base).recovery.is_fully_recomputed && self.forgets_after(stream).is_none() {
             // the table has these rows as well, so they need no bound that it has not
             let input = Input { from: stream.base, route: Route::Key(key.clone()) };
             let name = format!("keep rows for {}", table.name);

@@ -7,10 +7,10 @@ use crate::names::tables::{ColumnDef, TableDef, TableRead, ViewRead, WorkTable};
 use crate::names::time::clock::{self, CLOCK};
 use crate::names::time::processing_time;
 use crate::names::values::compile::{compile, compile_with_random, null_of};
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{PLACE_COLUMN, Place, PositionOf, Role, Stream};
 use crate::planner::windows::assign_windows;
-use crate::planner::{Planner, Reader, connector_name};
+use crate::planner::{Planner, connector_name};
 use crate::text::settings::{self, Dialect};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::DFSchema;
@@ -24,11 +24,35 @@ use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{nondeterministic_function, over_changelog};
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, BadRecords, Emit, Old, Position, Settings, SourceStep, TimeAttribute, WhenAllIdle};
+use highwater_plan::{
+    Action, BadRecords, Emit, Old, Position, Settings, SourceStep, StepId, TimeAttribute, WhenAllIdle,
+};
 use sqlparser::tokenizer::Location;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// A table or shared view that can be scanned.
+#[derive(Clone)]
+pub(in crate::planner) struct Reader {
+    pub stream: Stream,
+    /// For each column of the table: its index in the stream's rows, if some query needs it.
+    columns: Vec<Option<usize>>,
+    /// The plan of a view, which gives the needed columns.
+    plan: Option<LogicalPlan>,
+}
+
+impl Reader {
+    /// The rows with the columns that `scan` reads.
+    pub fn scan(&self, scan: &TableScan) -> Result<Stream> {
+        let all = || (0..scan.projected_schema.fields().len()).collect();
+        let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {
+            let place = self.columns[column].map(Place::Row);
+            place.ok_or_else(|| Error::internal(format!("column {column} of {} is not read", scan.table_name)))
+        });
+        Ok(Stream { columns: columns.collect::<Result<_>>()?, ..self.stream.clone() })
+    }
+}
 
 impl Planner<'_> {
     /// Adds the source of `table` with its `needed` columns, and with the place that each row was read from if `with_places`. Returns
@@ -54,7 +78,7 @@ impl Planner<'_> {
         let options = &definition.options;
         let OnError { on_bad, dead_letters, share_max } = OnError::of(options)?;
         let bad = BadRecords { on_bad, dead_letters: dead_letters.is_some(), share_max };
-        let mut source = self.connectors.source(definition, &physical)?;
+        let mut source = self.env.connectors.source(definition, &physical)?;
         let by_clock;
         let table = match self.expires_by_clock(table, options, source.bounded())? {
             false => table,
@@ -73,7 +97,7 @@ impl Planner<'_> {
             physical.extend(&definition.primary_key);
             physical.sort_unstable();
             physical.dedup();
-            source = self.connectors.source(definition, &physical)?;
+            source = self.env.connectors.source(definition, &physical)?;
         }
         if gives != Gives::Rows && key.is_empty() && !self.rules.has(Old::UnmatchedRetractions) {
             needed.extend(inputs_of_times(table, &needed));
@@ -85,17 +109,7 @@ impl Planner<'_> {
         }
         let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
         let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
-        let positions = self.demands.of_readers(&table.name) != Carry::Nothing;
-        let stable =
-            Vec::from_iter(self.demands.of_stable_positions(&table.name).into_iter().map(Position::stable_field));
-        for field in &stable {
-            columns.push(compile(&null_of(field.data_type())?, &DFSchema::empty(), &Schema::empty())?);
-        }
-        let fields = fields
-            .map(|(_, field)| Arc::clone(field))
-            .chain(stable)
-            .chain(positions.then(Position::field))
-            .chain(place);
+        let fields = fields.map(|(_, field)| Arc::clone(field)).chain(place);
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         let time = match &table.time {
             Some((time, watermark)) => {
@@ -117,7 +131,6 @@ impl Planner<'_> {
         let role = |(column, field): (usize, &FieldRef)| match clocks.contains(&column) {
             true if !table.by_clock => Role::Clock,
             true => Role::Time,
-            false if positions && column == columns.len() => Role::Position(PositionOf::Row),
             false if time.as_ref().is_some_and(|time| time.column == column) => Role::Time,
             false if table.all_event_time && *field.data_type() == event_time_type() => Role::Time,
             false => Role::None,
@@ -129,8 +142,8 @@ impl Planner<'_> {
             source,
             format_options: format_options(options),
             columns,
-            positions,
-            in_sequence: positions,
+            positions: false,
+            in_sequence: false,
             place: with_places,
             key: key.iter().map(|column| places[*column]).collect::<Option<_>>().unwrap_or_default(),
             time,
@@ -151,23 +164,61 @@ impl Planner<'_> {
         stream.exclusive = false;
         let reader = Reader { stream, columns: places, plan: None };
         for emit_final in [false, true] {
-            self.readers.insert((name.clone(), emit_final), reader.clone());
+            self.tables.readers.insert((name.clone(), emit_final), reader.clone());
         }
         Ok(dead_letters.map(|into| DeadLetters { from: base, into }))
+    }
+
+    /// Adds the required position columns to step `id`, if it is a source, and to the step that keeps its newest rows.
+    pub(in crate::planner) fn add_positions_to_source(&mut self, id: StepId) -> Result<()> {
+        let is_keyed = self.steps.get(id + 1).is_some_and(|next| matches!(next.action, Action::Upsert { .. }));
+        let Action::Source(source) = &mut self.steps[id].action else { return Ok(()) };
+        if self.requirements.of_relation(&source.table) == Carry::Nothing {
+            return Ok(());
+        }
+        let stable = self.requirements.stable_positions(&source.table).filter(|_| is_keyed);
+        let mut added: Vec<FieldRef> = stable.map(Position::stable_field).collect();
+        let width = source.columns.len();
+        for field in &added {
+            source.columns.push(compile(&null_of(field.data_type())?, &DFSchema::empty(), &Schema::empty())?);
+        }
+        added.push(Position::field());
+        source.positions = true;
+        source.in_sequence = true;
+
+        // the place that a row was read from stays its last column
+        let widen = |rows: &Schema, added: &[FieldRef]| {
+            Arc::new(Schema::new([&rows.fields()[..width], added, &rows.fields()[width..]].concat()))
+        };
+        let last = id + usize::from(is_keyed);
+        let rows = widen(&self.steps[last].schema, &added);
+        self.steps[last].schema = Arc::clone(&rows);
+        if is_keyed {
+            // before that step, all columns but the key are nullable
+            let nullable = Vec::from_iter(added.iter().map(|field| Arc::new(Field::clone(field).with_nullable(true))));
+            self.steps[id].schema = widen(&self.steps[id].schema, &nullable);
+        }
+        for Reader { stream, .. } in self.tables.readers.values_mut().filter(|reader| reader.stream.base == last) {
+            stream.rows = Arc::clone(&rows);
+            stream.roles.resize(rows.fields().len(), Role::None);
+            stream.roles[width + added.len() - 1] = Role::Position(PositionOf::Row);
+            stream.place = stream.place.map(|place| place + added.len());
+        }
+        Ok(())
     }
 
     /// Lets scans of `name` read the source that those of `other` read.
     pub fn read_as(&mut self, name: &str, other: &str) {
         for emit_final in [false, true] {
-            if let Some(reader) = self.readers.get(&(other.to_owned(), emit_final)).cloned() {
-                self.readers.insert((name.to_owned(), emit_final), reader);
+            if let Some(reader) = self.tables.readers.get(&(other.to_owned(), emit_final)).cloned() {
+                self.tables.readers.insert((name.to_owned(), emit_final), reader);
             }
         }
     }
 
     /// True if rows of `table` count for a time to live in processing time: in Flink's dialect, where no event time is declared.
     fn expires_by_clock(&self, table: &TableDef, options: &Options, bounded: bool) -> Result<bool> {
-        if table.time.is_some() || bounded || self.dialect != Dialect::Flink {
+        if table.time.is_some() || bounded || self.env.dialect != Dialect::Flink {
             return Ok(false);
         }
         let own = options.if_given(&STATE_TTL, Options::duration_or_off)?;
@@ -183,19 +234,19 @@ impl Planner<'_> {
         source: &dyn Source,
     ) -> Result<(Option<Duration>, WhenAllIdle, Duration)> {
         let when_all_idle = match options.if_given(&WHEN_ALL_IDLE, Options::choice)? {
-            None => self.settings.when_all_idle,
+            None => self.env.settings.when_all_idle,
             Some(choice) => settings::when_all_idle(choice),
         };
         // Flink's dialect has no idle timeout by default. But the watermark follows the wall clock, and passes a file that has stopped
         // growing, only once splits are idle.
-        let follows_files = source.needs_idle_timeout() && !self.is_idle_timeout_set;
+        let follows_files = source.needs_idle_timeout() && !self.env.is_idle_timeout_set;
         let needs_timeout =
-            self.dialect == Dialect::Flink && (when_all_idle == WhenAllIdle::FollowWallClock || follows_files);
-        let setting = self.settings.idle_timeout.or(Settings::default().idle_timeout.filter(|_| needs_timeout));
+            self.env.dialect == Dialect::Flink && (when_all_idle == WhenAllIdle::FollowWallClock || follows_files);
+        let setting = self.env.settings.idle_timeout.or(Settings::default().idle_timeout.filter(|_| needs_timeout));
         let idle_timeout = options.if_given(&IDLE_TIMEOUT, Options::duration_or_off)?;
         // as in Flink, a timeout of 0 turns idleness off
         let idle_timeout = idle_timeout.unwrap_or(setting).filter(|timeout| !timeout.is_zero());
-        let max_future = options.if_given(&MAX_FUTURE, Options::duration)?.unwrap_or(self.settings.max_future);
+        let max_future = options.if_given(&MAX_FUTURE, Options::duration)?.unwrap_or(self.env.settings.max_future);
         if table.by_clock {
             // rows of the next epoch carry that epoch's time, so the watermark can advance to it even without rows
             return Ok((Some(Duration::ZERO), WhenAllIdle::FollowWallClock, max_future));
@@ -226,18 +277,17 @@ impl Planner<'_> {
         final_modes: &BTreeSet<bool>,
         locate: &dyn Fn(Error, Option<Location>) -> Error,
     ) -> Result<()> {
-        self.error_location = None;
-        self.window_options.append_only = self.append_only.contains(name);
         for emit_final in final_modes {
-            self.emits_at_end = *emit_final;
-            let carry = self.demands.of_readers(name);
-            let reader = self.carrying(carry, |planner| planner.lower_view(name, plan, needed, width, *emit_final));
-            let reader = reader.map_err(|error| locate(error, self.error_location))?;
+            self.begin_view(name);
+            self.query.emits_at_end = *emit_final;
+            let reader = self.lower_view(name, plan, needed, width, *emit_final);
+            let error_location = self.end_query().error_location;
+            let reader = reader.map_err(|error| locate(error, error_location))?;
             let append_only = reader.stream.emit == Emit::Append;
-            self.readers.insert((name.to_owned(), *emit_final), reader.clone());
+            self.tables.readers.insert((name.to_owned(), *emit_final), reader.clone());
             if append_only {
                 // The view is append-only, so both modes are the same.
-                self.readers.insert((name.to_owned(), true), reader);
+                self.tables.readers.insert((name.to_owned(), true), reader);
                 break;
             }
         }
@@ -269,9 +319,9 @@ impl Planner<'_> {
     fn reader_of(&mut self, scan: &TableScan, emit_final: bool) -> Result<Reader> {
         let (name, view) = (scan.table_name.table(), scan.source.downcast_ref::<ViewRead>());
         let known = scan.source.is::<TableRead>() || view.is_some();
-        let shared = self.readers.get(&(name.to_owned(), emit_final)).filter(|_| known).cloned();
+        let shared = self.tables.readers.get(&(name.to_owned(), emit_final)).filter(|_| known).cloned();
         let shared = shared.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
-        let needs_copy = self.window_options.feeds_windows.is_some()
+        let needs_copy = self.query.context.feeds_windows.is_some()
             && view.is_some_and(|view| !view.0.keeps_values)
             && self.retracts_expired_rows(shared.stream.base);
         let Some(plan) = shared.plan.as_ref().filter(|_| needs_copy) else { return Ok(shared) };
@@ -284,7 +334,7 @@ impl Planner<'_> {
     pub(in crate::planner) fn inlinable_view(&self, scan: &TableScan) -> Option<(&LogicalPlan, &Reader)> {
         scan.source.downcast_ref::<ViewRead>().filter(|view| !view.0.keeps_values && scan.filters.is_empty())?;
         let name = scan.table_name.table();
-        let reader = [false, true].into_iter().find_map(|mode| self.readers.get(&(name.to_owned(), mode)))?;
+        let reader = [false, true].into_iter().find_map(|mode| self.tables.readers.get(&(name.to_owned(), mode)))?;
         Some((reader.plan.as_ref()?, reader))
     }
 
@@ -307,19 +357,12 @@ impl Planner<'_> {
             return self.scan_round(&name, scan);
         }
         self.refuse_scan(&name)?;
-        self.demand_from_scan(&name);
-        let reader = self.reader_of(scan, emit_final)?;
-        let mut stream = reader.stream;
-        stream.place = stream.place.filter(|_| self.window_options.places);
-        let all = || (0..scan.projected_schema.fields().len()).collect();
-        let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {
-            let place = reader.columns[column].map(Place::Row);
-            place.ok_or_else(|| Error::internal(format!("column {column} of {} is not read", scan.table_name)))
-        });
-        stream.columns = columns.collect::<Result<_>>()?;
+        self.check_positions_of_scan(&name);
+        let mut stream = self.reader_of(scan, emit_final)?.scan(scan)?;
+        stream.place = stream.place.filter(|_| self.query.context.places);
         self.match_scanned_retractions(&mut stream)?;
         self.scan_stable_positions(&name, &mut stream)?;
-        stream.keep_only(self.window_options.carry);
+        stream.keep_only(self.query.context.carry);
         for filter in &scan.filters {
             self.filter(&mut stream, filter, &scan.projected_schema)?;
         }

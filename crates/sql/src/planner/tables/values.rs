@@ -2,7 +2,7 @@
 
 use crate::names::values::compile::compile;
 use crate::planner::Planner;
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::{PositionOf, Role, Stream};
 use arrow::array::{Array, ArrayRef, new_empty_array};
 use arrow::compute::{cast, concat};
@@ -40,7 +40,7 @@ impl Planner<'_> {
         let columns = (0..schema.fields().len()).map(column).collect::<Result<Vec<_>>>()?;
         let rows = batch_of(Arc::clone(&schema), columns, rows.len())?;
         let columns = schema.fields().iter().enumerate().map(|(index, field)| Expr::column(field.name(), index));
-        let positions = self.window_options.carry != Carry::Nothing;
+        let positions = self.query.context.carry != Carry::Nothing;
         let action = Action::Source(SourceStep {
             table: "values".into(),
             connector: "values".into(),
@@ -52,9 +52,9 @@ impl Planner<'_> {
             place: false,
             key: Vec::new(),
             time: None,
-            idle_timeout: self.settings.idle_timeout,
-            when_all_idle: self.settings.when_all_idle,
-            max_future: self.settings.max_future,
+            idle_timeout: self.env.settings.idle_timeout,
+            when_all_idle: self.env.settings.when_all_idle,
+            max_future: self.env.settings.max_future,
             bad: BadRecords::default(),
         });
         let fields = schema.fields().iter().cloned().chain(positions.then(Position::field));

@@ -4,7 +4,7 @@ use crate::planner::Planner;
 use crate::planner::stream::Stream;
 use highwater_connector::Table;
 use highwater_core::error::Result;
-use highwater_plan::{Action, Emit, Input, Route, StepId, is_fully_recomputed};
+use highwater_plan::{Action, Emit, Input, Route, StepId};
 
 /// Advice for a view whose rows would grow without bound.
 const BOUNDS: &str = "aggregate by key: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
@@ -14,7 +14,7 @@ impl Planner<'_> {
     /// Adds the step that serves `stream` as `view`. After a restart it gets its rows again if collections rebuild them; other rows are
     /// kept for it by a CollectionInput step.
     pub(super) fn serve(&mut self, mut stream: Stream, view: &Table) -> Result<()> {
-        if !is_fully_recomputed(&self.steps, stream.base) {
+        if !self.steps.properties(stream.base).recovery.is_fully_recomputed {
             stream.base = self.keep_rows_of_view(&stream, &format!("view '{}'", view.name))?;
         }
         let input = Input { from: stream.base, route: Route::Single };

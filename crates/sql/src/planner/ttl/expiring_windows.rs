@@ -4,7 +4,7 @@
 
 use crate::names::from::windows::WindowAssign;
 use crate::planner::Planner;
-use crate::planner::order::positions::{Demand, WindowInput};
+use crate::planner::requirements::{Requirement, WindowInput};
 use crate::planner::stream::{Role, Stream};
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -21,8 +21,8 @@ impl Planner<'_> {
         assign: &WindowAssign,
         emit_final: bool,
     ) -> Result<Stream> {
-        let demand = Demand::Windowed(assign.input.as_ref().clone(), WindowInput::OnWatermark);
-        let form = self.demands.is_met(&demand).then_some(WindowInput::OnWatermark);
+        let requirement = Requirement::Windowed(assign.input.as_ref().clone(), WindowInput::OnWatermark);
+        let form = self.is_required(&requirement).then_some(WindowInput::OnWatermark);
         let stream = self.feeding_windows(form, |planner| planner.lower(&assign.input, emit_final))?.with_single_ttl();
         if !stream.has_event_time()
             || self.rules.has(Old::RowsExpireInWindows)
@@ -34,7 +34,7 @@ impl Planner<'_> {
             return Err(Error::invalid("under 'state_ttl', a window cannot share a ranking view with other queries if the view has random or external values, as from random() or a Python function")
                 .help("copy its CREATE VIEW under a new name, and let only this window read the copy; the copy computes those values separately"));
         }
-        self.demand(demand);
+        self.require(requirement);
         Ok(stream)
     }
 
@@ -49,15 +49,15 @@ impl Planner<'_> {
         self.updating_steps(id).any(Step::retracts_expired_rows)
     }
 
-    /// Runs `lower` with this value of [`feeds_windows`](crate::planner::windows::late::WindowOptions::feeds_windows).
+    /// Runs `lower` with this value of [`feeds_windows`](crate::planner::state::Context::feeds_windows).
     pub(in crate::planner) fn feeding_windows<T>(
         &mut self,
         form: Option<WindowInput>,
         lower: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let outer = std::mem::replace(&mut self.window_options.feeds_windows, form);
+        let outer = std::mem::replace(&mut self.query.context.feeds_windows, form);
         let lowered = lower(self);
-        self.window_options.feeds_windows = outer;
+        self.query.context.feeds_windows = outer;
         lowered
     }
 
@@ -72,13 +72,13 @@ impl Planner<'_> {
         what: &str,
         rows: &SchemaRef,
     ) -> Result<Stream> {
-        if self.window_options.feeds_windows.is_none() || !stream.roles.contains(&Role::Time) {
+        if self.query.context.feeds_windows.is_none() || !stream.roles.contains(&Role::Time) {
             return self.reduce(stream, reduce, name, what, rows);
         }
         let uniform = stream.clone().with_single_ttl();
         let Some(ttl) = Planner::ttl(&uniform) else { return self.reduce(&uniform, reduce, name, what, rows) };
         if self.is_behind(stream.base, Action::sorts_by_event_time) {
-            self.demand(Demand::Windowed(node.clone(), WindowInput::Eager));
+            self.require(Requirement::Windowed(node.clone(), WindowInput::Eager));
         }
         let mut input = Input { from: stream.base, route: Route::by_key(reduce.keys.clone()) };
         let action = match reduce.as_top() {

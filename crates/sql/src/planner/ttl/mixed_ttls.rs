@@ -16,8 +16,7 @@ use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
-    Action, Emit, Old, Stage, Step, StepId, Transform, Ttl, event_time_type, stateless_inputs, unbounded_source,
-    upstream,
+    Action, Emit, Old, Stage, Step, StepId, Transform, Ttl, event_time_type, stateless_inputs, upstream,
 };
 use std::slice;
 use std::sync::Arc;
@@ -129,8 +128,8 @@ impl Planner<'_> {
             .filter(|stream| self.inherited_retention(stream).is_none() && !self.retracts_expired_rows(stream.base));
         let table_without_ttl = never_expiring.find_map(|stream| self.table_with_watermark(stream.base));
         let mut union = self.union(streams, Arc::new(Schema::new(fields)))?;
-        self.parts_without_ttl.insert(union.base, without_ttl);
-        self.partly_expiring_unions.extend(table_without_ttl.map(|table| (union.base, table)));
+        self.mixed_unions.parts_without_ttl.insert(union.base, without_ttl);
+        self.mixed_unions.partly_expiring.extend(table_without_ttl.map(|table| (union.base, table)));
         union.roles[width..][..roles.len()].copy_from_slice(&roles);
         union.columns.truncate(width);
         union.retention = Some(Retention::For(least));
@@ -140,7 +139,7 @@ impl Planner<'_> {
     /// The steps whose rows reach step `id` through a union, and have no time to live where those of its other parts have one.
     pub(in crate::planner) fn parts_without_ttl(&self, id: StepId) -> Vec<StepId> {
         let before = upstream(&self.steps, id, stateless_inputs);
-        before.filter_map(|id| self.parts_without_ttl.get(&id)).flatten().copied().collect()
+        before.filter_map(|id| self.mixed_unions.parts_without_ttl.get(&id)).flatten().copied().collect()
     }
 
     /// The reason why the rows of step `id` have no time to live, if they come from a union in which one part has none.
@@ -149,8 +148,8 @@ impl Planner<'_> {
             if step.retracts_expired_rows() || step.row_ttl().is_some() { &[] } else { &step.inputs }
         });
         let (union, table) =
-            before.find_map(|id| self.partly_expiring_unions.iter().find(|(union, _)| *union == id))?;
-        unbounded_source(&self.steps, *union)?;
+            before.find_map(|id| self.mixed_unions.partly_expiring.iter().find(|(union, _)| *union == id))?;
+        self.steps.properties(*union).retention.grows_with?;
         Some(format!("table '{table}' in the UNION before it has no time to live. Give that table a 'state.ttl'"))
     }
 

@@ -4,13 +4,13 @@
 //! expire together. A step with Flink's TTL matches against its own state; a step with a `state_ttl` gets a matching step in front of it.
 
 use crate::planner::Planner;
-use crate::planner::order::positions::Carry;
+use crate::planner::requirements::Carry;
 use crate::planner::stream::Stream;
 use arrow::datatypes::Schema;
 use highwater_core::error::Result;
 use highwater_plan::{
-    Action, Expiry, Input, JoinScope, Old, Position, RetractionMatching, Stamps, Step, StepId, Ttl,
-    retracts_only_older_rows, stamp_columns, stateless_inputs, unbounded_source, upstream,
+    Action, Expiry, Input, JoinScope, Old, Position, RetractionMatching, Stamps, Step, StepId, Steps, Ttl,
+    stamp_columns, stateless_inputs, upstream,
 };
 use std::collections::BTreeSet;
 
@@ -36,12 +36,12 @@ impl Planner<'_> {
 
     /// Lets a reader of a shared view see no-op updates before it drops the positions, which only other readers need.
     pub(in crate::planner) fn match_updates_of_view(&mut self, stream: &mut Stream) -> Result<()> {
-        let renews = !self.window_options.skips_renewals
-            && self.keyless_change_streams(stream.base).iter().any(|table| self.demands.has_renewals_from(table));
+        let renews = !self.query.context.skips_renewals
+            && self.keyless_change_streams(stream.base).iter().any(|table| self.has_renewals_from(table));
         if !renews
-            || self.window_options.carry != Carry::Nothing
+            || self.query.context.carry != Carry::Nothing
             || !upstream(&self.steps, stream.base, stateless_inputs).any(|id| matches_at_source(&self.steps[id]))
-            || !retracts_only_older_rows(&self.steps, stream.base)
+            || !self.steps.properties(stream.base).changelog.retracts_only_older_rows
         {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl Planner<'_> {
             step.action = Action::MatchRetractions(RetractionMatching::Deferred);
             step.name = step.name.replacen(PRESENT_ROWS, "unmatched changes", 1);
         }
-        for id in kept.into_iter().filter(|id| unbounded_source(&self.steps, *id).is_some()) {
+        for id in kept.into_iter().filter(|id| self.steps.properties(*id).retention.grows_with.is_some()) {
             self.warnings.push(format!(
                 "no time to live bounds step \"{}\": a later step needs to know when a deleted row had arrived. Allow for state \
                  as large as that table",
@@ -90,13 +90,13 @@ fn has_position(rows: &Schema, stamps: &[usize]) -> bool {
 }
 
 /// The steps that are `wanted`, and all upstream of them.
-fn steps_before(steps: &[Step], wanted: impl Fn(&Step) -> bool) -> BTreeSet<StepId> {
+fn steps_before(steps: &Steps, wanted: impl Fn(&Step) -> bool) -> BTreeSet<StepId> {
     let wanted = (0..steps.len()).filter(|id| wanted(&steps[*id]));
     wanted.flat_map(|id| upstream(steps, id, |step| &step.inputs)).collect()
 }
 
 /// True if no consumer needs the matching step `origin`. `before_forgetting` has the steps with Flink's TTL and all upstream of them.
-fn can_defer(steps: &[Step], origin: StepId, before_forgetting: &BTreeSet<StepId>) -> bool {
+fn can_defer(steps: &Steps, origin: StepId, before_forgetting: &BTreeSet<StepId>) -> bool {
     let Some(stamps) = Stamps::trace(steps, origin) else { return false };
     stamps.consumers(steps).all(|(id, input)| match stamps.of(input.from) {
         // without positions a no-op update looks like a row that came and went, and would renew nothing
@@ -118,8 +118,8 @@ fn matches_retractions(step: &Step) -> bool {
 
 /// True if the changes of `input` can be put in order by their `stamps`, and reach the worker that has their rows. The halves of an update
 /// share a stamp, so no other part of a union may add and retract a row in one epoch.
-fn can_be_matched(steps: &[Step], input: &Input, stamps: &[usize]) -> bool {
+fn can_be_matched(steps: &Steps, input: &Input, stamps: &[usize]) -> bool {
     has_position(&steps[input.from].schema, stamps)
         && stamps.iter().all(|stamp| !input.route.key().contains(stamp))
-        && retracts_only_older_rows(steps, input.from)
+        && steps.properties(input.from).changelog.retracts_only_older_rows
 }

@@ -6,7 +6,7 @@
 use crate::names::from::hints::{Retention, StateTtl};
 use crate::names::values::row_key::is_row_key;
 use crate::planner::Planner;
-use crate::planner::order::positions::Demand;
+use crate::planner::requirements::Requirement;
 use crate::planner::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::text::settings::Dialect;
@@ -31,7 +31,11 @@ pub(in crate::planner) const EXPIRY_COLUMNS: [&str; 2] = ["expiry time", "unshif
 impl Planner<'_> {
     /// The setting `state_ttl`, or what old rules take for it.
     pub(in crate::planner) fn state_ttl(&self) -> Option<Duration> {
-        self.settings.state_ttl.or(self.settings.forget_after.filter(|_| self.rules.has(Old::FlinkTtlByEventTime)))
+        self.env.settings.state_ttl.or(self
+            .env
+            .settings
+            .forget_after
+            .filter(|_| self.rules.has(Old::FlinkTtlByEventTime)))
     }
 
     /// The time to live of the rows of `stream` by event time, if they have one and a column for it.
@@ -44,7 +48,7 @@ impl Planner<'_> {
     pub(in crate::planner) fn required_ttl(&self, stream: &Stream, what: &str) -> Result<Option<Ttl>> {
         let ttl = Planner::ttl(stream);
         let is_local =
-            |ttl: Ttl| matches!(stream.roles[ttl.time], Role::Window(id, Bound::End) if self.window_traits[&id].local);
+            |ttl: Ttl| matches!(stream.roles[ttl.time], Role::Window(id, Bound::End) if self.windows[id].local);
         if ttl.is_none_or(is_local) && self.inherited_retention(stream).is_some() {
             return Err(Error::invalid(format!("a state TTL cannot bound {what}: its input has no event time any more")).help(
                 "give the input event time, as MATCH_ROWTIME() and window_time do; or keep its rows for ever: SELECT /*+ STATE_TTL('alias' = 'off') */",
@@ -69,11 +73,15 @@ impl Planner<'_> {
     /// Flink's time to live for state that is made of the rows of `stream`. Like a batch job there, a query that is answered at the end of
     /// its input forgets nothing.
     pub(in crate::planner) fn forgets_after(&self, stream: &Stream) -> Option<Micros> {
-        if self.rules.has(Old::FlinkTtlByEventTime) || (self.emits_at_end && self.unbounded_table(stream).is_none()) {
+        if self.rules.has(Old::FlinkTtlByEventTime)
+            || (self.query.emits_at_end && self.unbounded_table(stream).is_none())
+        {
             return None;
         }
-        match (stream.retention.or(self.hinted_ttl.map(Retention::Forget)), Retention::from(self.settings.forget_after))
-        {
+        match (
+            stream.retention.or(self.query.hinted_ttl.map(Retention::Forget)),
+            Retention::from(self.env.settings.forget_after),
+        ) {
             (Some(Retention::Forget(ttl)), _) | (None, Retention::For(ttl)) => Some(ttl),
             _ => None,
         }
@@ -81,20 +89,20 @@ impl Planner<'_> {
 
     /// True if the results over `stream` go to a join that forgets them, and may be updates.
     pub(in crate::planner) fn renews_joined_rows(&self, stream: &Stream) -> bool {
-        self.feeds_join
-            && !self.window_options.append_only
+        self.query.feeds_join
+            && !self.query.context.append_only
             && !self.rules.has(Old::NoRenewals)
             && self.forgets_after(stream).is_some()
     }
 
-    /// Records a [`Demand::Renewals`] for each keyless changelog that feeds a step with Flink's TTL upstream of `stream`.
-    pub(in crate::planner) fn demand_renewals(&mut self, stream: &Stream, written: &str) {
+    /// Records a [`Requirement::Renewals`] for each keyless changelog that feeds a step with Flink's TTL upstream of `stream`.
+    pub(in crate::planner) fn require_renewals(&mut self, stream: &Stream, written: &str) {
         if self.rules.has(Old::NoRenewals) {
             return;
         }
         let forgetting = upstream(&self.steps, stream.base, |step| &step.inputs).filter(|id| self.steps[*id].forgets());
         for read in Vec::from_iter(forgetting.flat_map(|id| self.keyless_change_streams(id))) {
-            self.demand(Demand::Renewals { read, written: written.to_owned() });
+            self.require(Requirement::Renewals { read, written: written.to_owned() });
         }
     }
 
@@ -156,7 +164,7 @@ impl Planner<'_> {
 
     /// The retention that `hint` means in the pipeline's dialect.
     pub(in crate::planner) fn retention_by(&self, hint: &StateTtl) -> Retention {
-        let is_flinks = self.dialect == Dialect::Flink && !self.rules.has(Old::FlinkTtlByEventTime);
+        let is_flinks = self.env.dialect == Dialect::Flink && !self.rules.has(Old::FlinkTtlByEventTime);
         match hint.retention {
             Retention::For(ttl) if is_flinks => Retention::Forget(ttl),
             other => other,
@@ -172,9 +180,9 @@ impl Planner<'_> {
             Retention::For(_) => self.lower_with_retention(&hint.input, hint.retention, emit_final)?,
             _ => {
                 // rows that a hint keeps need no warning
-                let unions = self.partly_expiring_unions.len();
+                let unions = self.mixed_unions.partly_expiring.len();
                 let stream = self.lower(&hint.input, emit_final)?;
-                self.partly_expiring_unions.truncate(unions);
+                self.mixed_unions.partly_expiring.truncate(unions);
                 stream
             }
         };
@@ -195,7 +203,7 @@ impl Planner<'_> {
                 self.project(&mut stream, &projection.expr, projection.input.schema(), plan.schema())?;
                 Ok(stream)
             }
-            LogicalPlan::Filter(filter) if is_plain(&filter.input) => {
+            LogicalPlan::Filter(filter) if passes_hint_on(plan) => {
                 let mut stream = self.lower_with_retention(&filter.input, retention, emit_final)?;
                 self.filter(&mut stream, &filter.predicate, filter.input.schema())?;
                 Ok(stream)
@@ -382,7 +390,7 @@ impl Planner<'_> {
                 step.name
             ))
         };
-        self.steps.iter().filter(|_| self.settings.state_ttl.is_some()).filter_map(warning).collect()
+        self.steps.iter().filter(|_| self.env.settings.state_ttl.is_some()).filter_map(warning).collect()
     }
 }
 
@@ -407,6 +415,14 @@ pub(super) fn input_kept_in_state(step: &Step) -> Option<&Input> {
         action => matches!(action, Action::Top(_) | Action::Earliest(_) | Action::Keyed(_)),
     };
     step.inputs.last().filter(|_| is_kept)
+}
+
+/// True if the retention of a hint above `plan` is given to the inputs of `plan`.
+pub(in crate::planner) fn passes_hint_on(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter(filter) => is_plain(&filter.input),
+        _ => matches!(plan, LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Union(_)),
+    }
 }
 
 /// True unless a filter above `plan` may be lowered together with a ranking or a temporal join in it.

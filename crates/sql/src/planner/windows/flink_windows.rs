@@ -24,7 +24,7 @@ const MILLISECOND: Micros = 1000;
 impl Planner<'_> {
     /// True if windows follow Flink's rules.
     pub(in crate::planner) fn follows_flink(&self) -> bool {
-        self.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect)
+        self.env.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect)
     }
 
     /// True if a step whose keys have the bounds for which `is_key` holds, at least one, works window by window. In Flink a single bound is
@@ -33,7 +33,7 @@ impl Planner<'_> {
         let start = is_key(Bound::Start);
         let end = is_key(Bound::End) || is_key(Bound::Time);
         let is_unique = (start && traits.unique_start) || (end && traits.unique_end);
-        !self.follows_flink() || self.window_options.append_only || (start && end) || (traits.closed && is_unique)
+        !self.follows_flink() || self.query.context.append_only || (start && end) || (traits.closed && is_unique)
     }
 
     /// As [`Planner::are_window_keys`], for the assigned windows `id` and the expressions `keys` over `schema`.
@@ -49,7 +49,7 @@ impl Planner<'_> {
             keys.iter().filter_map(|key| stream.column_place(key, schema)).any(has_role)
         };
         let has_bounds = stream.bounds_of(id).iter().all(Option::is_some);
-        (has_bounds || !self.follows_flink()) && self.are_window_keys(self.window_traits[&id], is_key)
+        (has_bounds || !self.follows_flink()) && self.are_window_keys(self.windows[id], is_key)
     }
 
     /// Makes the bounds of windows ordinary columns, unless a step by `keys` works window by window.
@@ -68,8 +68,8 @@ impl Planner<'_> {
 
     /// The column by which windows over column `time` are cut: an instant, or if they are `local` its local time. It is added if needed.
     pub(super) fn time_of_windows(&self, stream: &mut Stream, time: usize, local: bool) -> Result<usize> {
-        let is_local = matches!(stream.roles[time], Role::Window(id, Bound::End) if self.window_traits[&id].local);
-        let Some(zone) = self.zone.filter(|_| is_local != local) else { return Ok(time) };
+        let is_local = matches!(stream.roles[time], Role::Window(id, Bound::End) if self.windows[id].local);
+        let Some(zone) = self.env.zone.filter(|_| is_local != local) else { return Ok(time) };
         let convert = if local { to_local } else { last_instant };
         let value = compile_column(stream, time, |time| convert(time, zone.0))?;
         let mut builder = ProjectBuilder::default();
@@ -85,7 +85,7 @@ impl Planner<'_> {
     /// `windows` so that sessions include a row that comes exactly the gap after the last one, if they are Flink's.
     pub(super) fn with_last_row(&self, windows: Pending) -> Pending {
         match windows {
-            Pending::Sessions { gap, partition } if self.dialect == Dialect::Flink => {
+            Pending::Sessions { gap, partition } if self.env.dialect == Dialect::Flink => {
                 Pending::Sessions { gap: gap + 1, partition }
             }
             other => other,
@@ -95,17 +95,16 @@ impl Planner<'_> {
     /// Sets the bounds of the newest windows in the rows of `stream` to those of Flink, if it is their dialect.
     pub(in crate::planner) fn set_window_times(&mut self, stream: &mut Stream, sessions: bool) -> Result<()> {
         // the time to live of local windows counts from a hidden `window_time`
-        let expires =
-            stream.retention.is_some() && self.window_traits.get(&self.windows).is_some_and(|traits| traits.local);
+        let expires = stream.retention.is_some() && self.windows[self.windows.newest()].local;
         let is_read = |row: usize| expires || stream.columns.contains(&Place::Row(row));
         let earlier = |(row, role): (usize, &Role)| match role {
-            Role::Window(id, Bound::Time) if *id == self.windows && is_read(row) => {
+            Role::Window(id, Bound::Time) if *id == self.windows.newest() && is_read(row) => {
                 Some((row, if sessions { MILLISECOND } else { MILLISECOND - 1 }))
             }
-            Role::Window(id, Bound::End) if *id == self.windows && sessions => Some((row, 1)),
+            Role::Window(id, Bound::End) if *id == self.windows.newest() && sessions => Some((row, 1)),
             _ => None,
         };
-        if self.dialect != Dialect::Flink {
+        if self.env.dialect != Dialect::Flink {
             return Ok(());
         }
         let changed: Vec<(usize, Micros)> = stream.roles.iter().enumerate().filter_map(earlier).collect();
@@ -116,7 +115,7 @@ impl Planner<'_> {
         if changed.is_empty() {
             return Ok(());
         }
-        let zone = self.zone.filter(|_| self.window_traits[&self.windows].local);
+        let zone = self.env.zone.filter(|_| self.windows[self.windows.newest()].local);
         let mut builder = ProjectBuilder::default();
         for (row, field) in stream.rows.fields().iter().enumerate() {
             let value = match changed.iter().find(|(column, _)| *column == row) {

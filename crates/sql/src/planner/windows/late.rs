@@ -6,43 +6,20 @@
 use crate::names::from::windows::{LateColumn, LateInto, WindowAssign};
 use crate::names::values::compile::compile;
 use crate::planner::Planner;
-use crate::planner::order::positions::{Carry, WindowInput};
 use crate::planner::stream::{Branch, Pending, PendingWindows, Place, Stream};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::{Cast, Expr as Logical, lit};
 use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Micros;
 use highwater_functions::temporal::zones::from_local;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Emit, Input, JoinScope, Lateness, Route, Stage, StepId, Transform, upstream};
+use highwater_plan::{Action, Emit, Input, Lateness, Route, Stage, StepId, Transform};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The column of a LATE INTO table with the origin of a row.
 pub(in crate::planner) const PLACE: &str = "place";
-
-/// The options of a query's windows. Queries share a step only if theirs are equal.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(in crate::planner) struct WindowOptions {
-    /// Allowed lateness in microseconds: the time that windows stay open after the watermark has reached their end.
-    pub lateness: Micros,
-    /// True if rows carry the place that they were read from.
-    pub places: bool,
-    /// The positions that rows carry.
-    pub carry: Carry,
-    /// True if the query cannot run with updating results. Then OVER by event time waits for the watermark in every dialect, and one bound
-    /// of a window stands for the window.
-    pub append_only: bool,
-    /// Set for `ON CONFLICT DO NOTHING` over changes, to an index into `Planner::tables_of_first_rows`. A group then has the position of
-    /// its first row, and an updated row keeps its own.
-    pub keeps_first_rows_of: Option<usize>,
-    /// Set in the input of windows, if `state_ttl` retracts rows there.
-    pub feeds_windows: Option<WindowInput>,
-    /// True if only other queries need [TTL refreshes](crate::planner::order::positions::Demand::Renewals). False in shared views, which serve all readers.
-    pub skips_renewals: bool,
-}
 
 impl Planner<'_> {
     /// Adds a branch for the late rows of `stream`, whose windows are pending.
@@ -81,7 +58,7 @@ impl Planner<'_> {
         let mut exprs = Vec::new();
         for (column, field) in late.columns.iter().zip(late.schema.fields()) {
             let number = |row: usize| Logical::Column(datafusion_common::Column::from_name(row.to_string()));
-            let time = |row: usize| match (self.zone.filter(|_| local), field.data_type()) {
+            let time = |row: usize| match (self.env.zone.filter(|_| local), field.data_type()) {
                 (Some(zone), DataType::Timestamp(_, Some(_))) => from_local(number(row), zone.0, lit(false)),
                 _ => number(row),
             };
@@ -126,24 +103,19 @@ impl Planner<'_> {
             let base =
                 self.step(format!("late rows for {table}"), action, vec![input], Arc::clone(&rows), Emit::Append);
             self.steps[base].lateness = self.steps[base].lateness.max(behind);
-            self.steps[base].zone = self.zone.filter(|_| local);
+            self.steps[base].zone = self.env.zone.filter(|_| local);
             let mut branch = Stream::of_step(base, Arc::clone(&schema), Emit::Append);
             branch.stages.push(Stage { transform: Transform::Project(values), schema });
-            self.late.push(branch);
+            self.query.late.push(branch);
         }
     }
 
     pub(crate) fn sources_of(&self, id: StepId) -> Vec<StepId> {
-        highwater_plan::sources_of(&self.steps, id)
+        self.steps.properties(id).sources.all.clone()
     }
 
     /// The step at or before `id` that waits for windows to close, or for the watermark to pass a row.
     pub(in crate::planner) fn waits_for_windows(&self, id: StepId) -> Option<StepId> {
-        upstream(&self.steps, id, |step| &step.inputs).find(|id| match &self.steps[*id].action {
-            Action::Aggregate(aggregation) => aggregation.grouping.windowed(),
-            Action::Rank(_) | Action::EmitOnClose(_) | Action::AssignSessions(_) => true,
-            Action::Join(join) => matches!(join.scope, JoinScope::InWindows(_) | JoinScope::AsOf(_)),
-            _ => false,
-        })
+        self.steps.properties(id).order.waiting_step
     }
 }
