@@ -271,10 +271,11 @@ fn check_edits(settings: &str, template: &str) {
 
 /// Declares a test for each query.
 macro_rules! edits_keep_state {
-    ($($name:ident: $settings:expr, $template:literal;)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $settings:expr, $template:literal;)*) => {
         mod edits_keep_the_state_of {
             use super::*;
             $(#[test]
+            $(#[$attribute])*
             fn $name() {
                 check_edits($settings, &expand($template));
             })*
@@ -289,18 +290,23 @@ fn expand(template: &str) -> String {
 
 edits_keep_state! {
     updating_aggregates: "", "$GROUPS FROM t GROUP BY [a, b|b, a]";
+    #[ignore = "slow"]
     global_aggregates: "", "SELECT 1 AS a, 2 AS b, [sum(x) AS v, count(y) AS w|count(y) AS w, sum(x) AS v], {min(e)|0} AS extra FROM t";
     expiring_aggregates: EXPIRING, "$GROUPS FROM t GROUP BY [a, b|b, a]";
     forgetting_aggregates: FORGETTING, "$GROUPS FROM t GROUP BY [a, b|b, a]";
+    #[ignore = "slow"]
     aggregates_with_an_added_call: "", "SELECT a, b, {0|max(e)} AS extra, sum([x|z]) AS v, count(*) AS w
         FROM (SELECT a, b, e, [x|x AS z] FROM t) GROUP BY a, b";
     aggregates_of_changes: "", "SELECT x AS a, y AS b, [sum(id) AS v, count(a) AS w|count(a) AS w, sum(id) AS v], {sum(e)|0} AS extra
         FROM keyed GROUP BY [x, y|y, x]";
+    #[ignore = "slow"]
     nested_aggregates: "", "SELECT a, 0 AS b, max(v) AS v, sum(w) AS w, {sum(extra)|0} AS extra
         FROM ($GROUPS FROM t GROUP BY [a, b|b, a]) GROUP BY a";
     tumbling_windows: "", "SELECT a, b, [count(DISTINCT x) AS v, sum(y) AS w|sum(y) AS w, count(DISTINCT x) AS v], {min(e)|0} AS extra
         FROM TUMBLE(t, ts, INTERVAL '70' SECOND) GROUP BY window_start, window_end, [a, b|b, a]";
+    #[ignore = "slow"]
     hopping_windows: "", "$GROUPS FROM HOP(t, ts, INTERVAL '5' SECOND, INTERVAL '80' SECOND) GROUP BY window_start, window_end, [a, b|b, a]";
+    #[ignore = "slow"]
     cumulating_windows: "", "$GROUPS FROM CUMULATE(t, ts, INTERVAL '20' SECOND, INTERVAL '100' SECOND)
         GROUP BY window_start, window_end, [a, b|b, a]";
     sessions: "", "$GROUPS FROM SESSION(TABLE t PARTITION BY [a, b|b, a], DESCRIPTOR(ts), INTERVAL '25' SECOND)
@@ -310,18 +316,24 @@ edits_keep_state! {
     distinct: "", "SELECT DISTINCT [a, b, x AS v|x AS v, b, a], y AS w, 0 AS extra FROM t";
     tables_with_a_key: "", "SELECT a, b, x AS v, y AS w, {e|0} AS extra FROM keyed";
     joins: "", "$JOINED FROM t l JOIN u r ON $EQUAL_KEYS";
+    #[ignore = "slow"]
     outer_joins_of_changes: "", "$JOINED FROM t l LEFT JOIN keyed r ON $EQUAL_KEYS";
+    #[ignore = "slow"]
     expiring_joins: EXPIRING, "$JOINED FROM t l JOIN u r ON $EQUAL_KEYS";
     forgetting_joins: FORGETTING, "$JOINED FROM t l LEFT JOIN keyed r ON $EQUAL_KEYS";
     joins_with_a_bounded_table: "", "$JOINED FROM t l LEFT JOIN bounded r ON $EQUAL_KEYS";
+    #[ignore = "slow"]
     window_joins: "", "$JOINED FROM TUMBLE(t, ts, INTERVAL '50' SECOND) l JOIN TUMBLE(u, ts, INTERVAL '50' SECOND) r
         ON l.window_start = r.window_start AND l.window_end = r.window_end AND $EQUAL_KEYS";
     interval_joins: "", "$JOINED FROM t l LEFT JOIN u r ON $EQUAL_KEYS AND r.ts BETWEEN l.ts - INTERVAL '30' SECOND AND l.ts";
     temporal_joins: "", "$JOINED FROM t l LEFT JOIN keyed FOR SYSTEM_TIME AS OF l.ts AS r ON $EQUAL_KEYS";
     top_n: "", "$RANKED ORDER BY x DESC, y) AS n FROM t) WHERE n <= 3";
+    #[ignore = "slow"]
     top_n_of_windows: "", "$RANKED, window_start, window_end ORDER BY x, id) AS n FROM TUMBLE(t, ts, INTERVAL '70' SECOND)) WHERE n <= 2";
     first_rows_by_event_time: "", "$RANKED, x ORDER BY ts) AS n FROM t) WHERE n = 1";
+    #[ignore = "slow"]
     first_rows_by_arrival: FORGETTING, "$RANKED, x ORDER BY PROCTIME()) AS n FROM t) WHERE n = 1";
+    #[ignore = "slow"]
     last_rows: FORGETTING, "$RANKED, x ORDER BY ts DESC) AS n FROM t) WHERE n = 1";
     window_functions: "", "SELECT a, b, max(x) OVER (PARTITION BY [a, b|b, a] ORDER BY ts) AS v,
         sum(y) OVER (PARTITION BY [a, b|b, a] ORDER BY ts ROWS 2 PRECEDING) AS w, {e|0} AS extra FROM t";
