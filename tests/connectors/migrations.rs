@@ -115,7 +115,7 @@ impl Database<'_> {
             // it fails for a row that lacks the column
             ("refill_copy", "SELECT id AS k, 100 % coalesce(a.?, 0) AS v FROM refill a WHERE g < 8"),
             // its key is not known to be unique, so it reads the arrival order
-            ("refill_last", "SELECT id % 1000 AS k, ? AS v FROM refill"),
+            ("refill_last", "SELECT id % 1000 AS k, ? % 1000 AS v FROM refill"),
             ("refill_sums", "SELECT g AS k, sum(?) AS v FROM refill GROUP BY g"),
             ("refill_pairs", "SELECT a.id AS k, b.? AS v FROM refill a JOIN refill b ON b.id = a.g"),
         ];

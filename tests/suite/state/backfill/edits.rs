@@ -350,13 +350,19 @@ fn following_the_advice_about_sinks_gives_right_results() {
         &[Runs(second, ""), refused, empty_x, Gives(&files("c", "x", ", 'backfill' = 'always'"), "", "x: 0, 1, 2")],
     );
 
+    let appending = &files("a", "x", ", 'sink.append' = 'true'");
     let fill_x = Prepare(|world| {
         fs::create_dir(world.folder.path().join("x")).unwrap();
         fs::write(world.folder.path().join("x/part-0-0.csv"), "9\n").unwrap();
     });
     check(
         second,
-        &[fill_x, Refused(first, "", "is not empty … empty the target"), empty_x, Gives(first, "", "x: 0, 1, 2")],
+        &[
+            fill_x,
+            Refused(appending, "", "is not empty … empty the target"),
+            empty_x,
+            Gives(appending, "", "x: 0, 1, 2"),
+        ],
     );
 
     // without the record of its stop, the run seems to have crashed before it published its only checkpoint
@@ -376,4 +382,12 @@ fn following_the_advice_about_sinks_gives_right_results() {
             Gives(renamed, "", "x: 0, 1, 2"),
         ],
     );
+}
+
+#[test]
+fn append_only_view_that_gains_a_column_keeps_its_rows() {
+    let old = &view("v", "SELECT id FROM events");
+    let new = &view("v", "SELECT id, nullif(amount, 0) AS paid FROM events");
+    check(old, &[Gives(new, "", "v: 0 1, 1 9, 2 7")]);
+    check(old, &[Gives(new, "--from-now", "v: 0 NULL, 1 NULL, 2 7")]);
 }

@@ -13,6 +13,7 @@ use highwater_plan::copies::source_of;
 use highwater_plan::state::{StateColumn, StateDescriptor};
 use highwater_plan::{Action, Position, StepId, type_name};
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 impl Decider<'_> {
     /// The losses of operator state and of read positions. `matches` include the states that no step takes.
@@ -175,8 +176,10 @@ fn retyped_columns<'a>(
     pairs.filter(|(old, new)| old.data_type != new.data_type)
 }
 
-/// The column of `state` with the name of `column`. An aggregate may have several, so one of the same type is preferred.
+/// The column of `state` with the name of `column`. An aggregate may have several, so the most similar one is chosen.
 fn find_column<'a>(state: &'a StateDescriptor, column: &StateColumn) -> Option<&'a StateColumn> {
     let named = state.columns.iter().filter(|other| other.name == column.name && other.input == column.input);
-    named.min_by_key(|other| other.data_type != column.data_type)
+    named.min_by_key(|other| {
+        (other.lineage() != column.lineage(), discriminant(&other.data_type) != discriminant(&column.data_type))
+    })
 }
