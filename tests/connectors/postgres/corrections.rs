@@ -51,6 +51,8 @@ fn check_table(delivery: &str, settings: &str) {
         }
         let expected = sql(url, &format!("({query}) UNION ALL VALUES (1, -1) ORDER BY 1"));
         let mut run = Program::run(folder.path(), &workers, None);
+        // the killed run may have written all rows, and a process that has only just started does not handle the stop
+        run.until(|run| number == 0 || run.log().contains("resuming from a checkpoint"));
         run.until(|_| sql(url, "TABLE results ORDER BY 1") == expected);
         run.stop();
         // the order that was just deleted may be written once more, before its deletion is read from the log
