@@ -3,7 +3,7 @@
 use highwater_checkpoint::decide::{Verdict, match_states};
 use highwater_checkpoint::legacy::{may_be_unlisted, translate};
 use highwater_checkpoint::manifest::Manifest;
-use highwater_plan::Plan;
+use highwater_plan::{Action, Plan, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Fit {
@@ -55,7 +55,17 @@ impl Fit {
                 continue;
             };
             misfit.alters_results |= identity.alters_results(&state.identity) && identity.takes(&state.identity);
-            misfit.changed_states += usize::from(matched.migration.is_some() || matched.differences.is_other_query());
+            let differences = &matched.differences;
+            let has_other_columns = if let Action::Upsert { every, .. } = plan.steps[identity.step].action {
+                // A table has the columns that any query reads. Only an arrival order cannot always be added to its rows.
+                let adds_order = differences.added.iter().any(|name| Position::is_column(name));
+                let is_lost = adds_order && (every || stored.lineages.is_empty());
+                misfit.dropped_states += usize::from(is_lost);
+                is_lost || !differences.widened.is_empty()
+            } else {
+                matched.migration.is_some()
+            };
+            misfit.changed_states += usize::from(has_other_columns || differences.is_other_query());
             for output in outputs {
                 states.entry(output.clone()).or_default().insert(state.name.clone());
             }

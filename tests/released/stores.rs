@@ -99,9 +99,10 @@ fn check_release(release: &str, repetitions: &[&str]) {
     assert!(stores.len() >= 5, "{release} has {} stores", stores.len());
     let is_chosen = |store: &&PathBuf| is_soak() || !repetitions.contains(&name_of(store).trim_end_matches(".tar.gz"));
     for (number, store) in stores.iter().filter(is_chosen).enumerate() {
+        let definition = if number % 2 == 1 { Definition::Extended } else { Definition::Unchanged };
         // most stores were written by two workers, so each variant rescales
         for (workers, state_memory) in rotate(number, [("1", ""), ("1", "0"), ("3", "")]) {
-            check_store(store, Definition::Extended, workers, state_memory);
+            check_store(store, definition, workers, state_memory);
         }
     }
 }
