@@ -24,6 +24,8 @@ pub(crate) fn describe_steps(plan: &Plan) -> Vec<String> {
             Action::Source(source) => describe_table(&source.table),
             Action::Sink(_) | Action::View(_) => describe_output(&step.name),
             Action::Custom(_) => format!("operator \"{}\" for {readers}", step.name),
+            // the clause would list the calls that the planner has added
+            Action::Aggregate(_) if caption.clause.starts_with("SELECT") => format!("the aggregation for {readers}"),
             // steps that no query spells out have captions in lower case
             _ if caption.clause.starts_with(char::is_lowercase) && !caption.clause.contains('(') => {
                 format!("the query of {readers}")

@@ -26,7 +26,7 @@ use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Lineage, Plan, StepId, upstream};
+use highwater_plan::{Action, Emit, Lineage, Plan, StepId, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 const EARLIER_RELEASE: &str = "the checkpoint is of an earlier release";
@@ -225,7 +225,8 @@ impl<'a> Decider<'a> {
         decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
         decision.matches.clone_from(&comparison.matches);
         take_states_away(&mut decision.matches, plan, suppliers.empty);
-        decision.inexact = find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()));
+        decision.inexact =
+            find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), decision.has_edits);
         let (dropped, refusal) = comparison.describe_losses(losses);
         decision.dropped = dropped;
         decision.refusal_of_losses = refusal.filter(|_| !options.drop_state);
@@ -259,7 +260,9 @@ impl<'a> Decider<'a> {
             }
         }
         let added = self.matches[&id].differences.added.join(", ");
-        let adds_aggregates = !added.is_empty() && matches!(self.plan.steps[id].action, Action::Aggregate(_));
+        // a column that is added to an append-only view is treated alike
+        let adds_aggregates = !added.is_empty()
+            && matches!(self.plan.steps[id].action, Action::Aggregate(_) | Action::CollectionInput(_));
         if adds_aggregates && let Some(supplies) = self.past_for_added_aggregate(id)? {
             self.fill(id, &supplies, "is backfilled");
         } else if is_outdated || follows_new_changelog {
@@ -280,7 +283,14 @@ impl<'a> Decider<'a> {
             _ => false,
         };
         let mut outdated = self.upstream(id).filter(|step| *step == id || self.is_outdated(*step));
-        if outdated.any(|step| back_to_state(self.plan, step).any(is_lost)) {
+        let is_uncorrectable = |output: StepId| {
+            let step = &self.plan.steps[output];
+            let needs_correction =
+                matches!(&step.action, Action::Sink(sink) if sink.replaces_by_key() || step.emit == Emit::Updating);
+            needs_correction && self.is_outdated(output) && !self.can_correct(output)
+        };
+        if outdated.any(|step| back_to_state(self.plan, step).any(is_lost)) || self.outputs_of(id).any(is_uncorrectable)
+        {
             ""
         } else {
             "; --recompute computes it again"

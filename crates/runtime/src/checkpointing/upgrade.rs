@@ -46,6 +46,7 @@ impl Loss {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Advice {
     MatchRetractions,
+    Recompute,
     StopFirst,
     Allow,
     NewTarget,
@@ -61,6 +62,9 @@ impl Advice {
         match self {
             Advice::MatchRetractions => {
                 "change the definition back, or read the input again with --reprocess beginning; --allow-dropped-state accepts wrong results"
+            }
+            Advice::Recompute => {
+                "change the definition back, or pass --allow-dropped-state or --recompute: the sources still have all rows for the new query"
             }
             Advice::StopFirst => {
                 "stop the pipeline under its old definition first, which publishes them; --allow-dropped-state gives them up"

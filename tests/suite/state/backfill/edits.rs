@@ -226,6 +226,16 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
         Refused(maxima, "", "GROUP BY user_id for view \"v\" would be dropped … change the definition back, or pass");
     check(sums, &[refused, Gives(sums, "", "v: 1 1, 2 16"), refused, Gives(maxima, DROP, "v: 1 9")]);
 
+    let distinct = &view("v", "SELECT user_id, sum(amount), count(DISTINCT amount) FROM events GROUP BY 1");
+    check(
+        sums,
+        &[
+            Refused(&log("SELECT id, amount FROM events"), "--recompute", "view \"v\" would be dropped"),
+            Refused(distinct, "", "--recompute: the sources still have all rows"),
+            Gives(distinct, "--recompute", "v: 1 1 1, 2 16 2"),
+        ],
+    );
+
     let by_parity = "SELECT id % 2, sum(age) FROM users GROUP BY 1";
     let changelog = |query| {
         format!(

@@ -109,5 +109,5 @@ impl Decider<'_> {
 }
 
 fn describe_other_columns(columns: &[String]) -> Option<String> {
-    (!columns.is_empty()).then(|| format!("the values of {} have changed", columns.join(", ")))
+    (!columns.is_empty()).then(|| format!("new or changed columns: {}", columns.join(", ")))
 }

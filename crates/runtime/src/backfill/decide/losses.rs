@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{StepState, StoredLineage};
 use highwater_plan::copies::source_of;
-use highwater_plan::state::{StateColumn, StateDescriptor};
+use highwater_plan::state::{Kind, StateColumn, StateDescriptor};
 use highwater_plan::{Action, Position, StepId, type_name};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -51,7 +51,7 @@ impl Decider<'_> {
     fn loss_of_dropped(&self, state: &StepState, descriptors: &BTreeMap<StepId, StateDescriptor>) -> Option<Loss> {
         let unknown = StoredLineage::default();
         let lineage = self.suppliers.manifest.lineages.get(&state.name).unwrap_or(&unknown);
-        let mut new_steps = descriptors.keys().copied().filter(|id| !self.states.contains_key(id));
+        let new_steps = descriptors.keys().copied().filter(|id| !self.states.contains_key(id));
         let what = describe_stored(state, lineage);
         if lineage.is_derived == Some(true) {
             let sink = self.former_outputs(lineage).find(|output| self.is_left_uncorrected(*output))?;
@@ -60,16 +60,34 @@ impl Decider<'_> {
             let has_target = self.plan.sinks().any(|(id, step)| id == sink && !step.target.name.is_empty());
             return Some(Loss::new(what, if has_target { Advice::NewTarget } else { Advice::Allow }).because([why]));
         }
-        let successor = new_steps.find(|id| {
+        let is_replaced = self.is_replaced_completely(lineage);
+        if is_replaced && self.options.recompute {
+            return None;
+        }
+        let successors = new_steps.filter(|id| {
             descriptors[id].kind == state.descriptor.kind
                 && self.outputs_of(*id).any(|output| lineage.outputs.contains(&self.plan.steps[output].name))
         });
-        let why = match successor {
+        let why = match successors.min_by_key(|id| self.captions[*id] != what) {
             Some(id) if self.captions[id] == what => describe_columns(&what, &state.descriptor, &descriptors[&id]),
             Some(id) => vec![format!("{} replaces it", self.captions[id])],
             None => Vec::new(),
         };
-        Some(Loss::new(what, Advice::Allow).because(why))
+        // --recompute would also affect other outdated queries, and may be refused for them
+        let advises_recompute = is_replaced && self.decision.backfill.outdated.is_empty();
+        Some(Loss::new(what, if advises_recompute { Advice::Recompute } else { Advice::Allow }).because(why))
+    }
+
+    /// True if all sinks and views that the state with this `lineage` has fed remain, and their queries are backfilled with all earlier input.
+    fn is_replaced_completely(&self, lineage: &StoredLineage) -> bool {
+        let backfill = &self.decision.backfill;
+        let is_complete = |output: &StepId| {
+            self.upstream(*output).any(|id| backfill.rereads.contains_key(&id))
+                && !self
+                    .upstream(*output)
+                    .any(|id| backfill.outdated.contains_key(&id) || self.decision.lossy.contains(&id))
+        };
+        !lineage.outputs.is_empty() && self.former_outputs(lineage).filter(is_complete).count() == lineage.outputs.len()
     }
 
     /// The loss of the rows of table `id`, which the plan still reads.
@@ -162,7 +180,9 @@ fn describe_columns(owner: &str, old: &StateDescriptor, new: &StateDescriptor) -
             type_name(&column.data_type)
         )),
         None if Position::is_column(&column.name) => Some("it lacks the arrival order that a query now needs".into()),
-        None => Some(format!("it lacks column \"{}\"", column.name)),
+        // the planner names the state of aggregates, and adds some of its own
+        None if new.kind() == Some(Kind::Aggregate) => Some(format!("{owner} has other aggregates")),
+        None => Some(format!("the state of {owner} lacks column \"{}\"", column.name)),
     };
     // the columns of a state of an earlier release may be unknown
     new.columns.iter().filter(|_| !old.columns.is_empty()).filter_map(describe).collect()
