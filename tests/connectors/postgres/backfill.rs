@@ -230,6 +230,11 @@ fn following_the_advice_about_another_target_fills_it() {
     warns(start("a", &other_address, "second", ""), "rename the table, too");
     fills(start("b", &other_address, "second", ""), "second");
 
+    sql(&url, "INSERT INTO first VALUES (9)");
+    warns(start("returned", &url, "first", ""), "empty its target and rename the table");
+    sql(&url, "TRUNCATE first");
+    fills(start("renamed", &url, "first", ""), "first");
+
     let as_appender = url.replace("postgres@", "appender@");
     let mut refused = start("c", &as_appender, "third", "");
     assert!(!refused.wait().success() && refused.log().contains("such as SELECT on a table"), "{}", refused.log());

@@ -93,8 +93,12 @@ impl Decider<'_> {
             !follows_new_changelog && self.former_states(id, sink).is_some_and(|former| former.iter().all(is_restored));
         let has_log =
             self.former_keys(id).is_some() && KeyedSink::of(self.plan, id).is_some_and(|sink| sink.can_have_log());
+        let is_correctable_later = has_same_keys || keys_of_state || has_log;
+        if !is_correctable_later {
+            self.decision.backfill.needs_refill.insert(id);
+        }
         let remedy = match key_change {
-            _ if has_same_keys || keys_of_state || has_log => "; --recompute corrects it".to_owned(),
+            _ if is_correctable_later => "; --recompute corrects it".to_owned(),
             _ if is_correctable => "; --recompute corrects it only together with this change".to_owned(),
             Some(key_change) => format!("; {key_change}, so {}", advise_refill(sink)),
             None if sink.target.name.is_empty() => String::new(),
@@ -190,6 +194,11 @@ impl Decider<'_> {
             } else {
                 self.decision.backfill.outdated.insert(id, KnownKeys::default());
             }
+        }
+        if sink.replaces_by_key() && *self.sink_changes.of(id) == SinkChange::Returned {
+            let note =
+                "has a target that an earlier definition wrote, and rows that were deleted since then stay there";
+            self.decision.outdated.insert(id, format!("{note}; to remove them, {}", advise_refill(sink)));
         }
         if sink.replaces_by_key() || !self.filled.contains(&id) {
             return Ok(());
