@@ -120,7 +120,9 @@ impl InputMapping<'_> {
             (None, Content::NamedRows) => blank_column(field.data_type(), rows)?,
             (None, _) => {
                 let missing = || Error::internal(format!("the stored state has no column \"{}\"", field.name()));
-                let empty = self.new.empty_state(column)?.ok_or_else(missing)?;
+                // the earlier rows of a view have NULL in an added column
+                let null = || field.is_nullable().then(|| new_null_array(field.data_type(), 1));
+                let empty = self.new.empty_state(column)?.or_else(null).ok_or_else(missing)?;
                 take(&empty, &UInt32Array::from_value(0, rows), None).map_err(from_arrow)?
             }
         };

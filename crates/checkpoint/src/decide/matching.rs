@@ -3,7 +3,7 @@
 use crate::manifest::{Manifest, StepState, StoredLineage};
 use highwater_core::error::{Error, Result};
 use highwater_plan::state::{Differences, Fit, Kind, Migration, StateDescriptor};
-use highwater_plan::{Plan, Step};
+use highwater_plan::{Action, Plan, Step};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -46,10 +46,13 @@ impl Match {
 pub(super) fn match_descriptors(manifest: &Manifest, plan: &Plan) -> Result<Vec<Match>> {
     manifest.steps.iter().try_for_each(|state| expect_known_version(manifest, state))?;
     let outputs = plan.outputs_by_step();
+    let other_readers = plan.steps.iter().filter(|step| !matches!(step.action, Action::View(_)));
+    let read_by_others: HashSet<_> = other_readers.flat_map(|step| &step.inputs).map(|input| input.from).collect();
     let planned = plan.state_descriptors().into_iter().map(|(id, descriptor)| Planned {
         step: &plan.steps[id],
         descriptor,
         outputs: &outputs[id],
+        is_view: !read_by_others.contains(&id),
         takes: None,
     });
     let mut matcher = Matcher { manifest, planned: planned.collect(), is_taken: vec![false; manifest.steps.len()] };
@@ -80,6 +83,8 @@ struct Planned<'a> {
     descriptor: StateDescriptor,
     /// The sinks and views that it feeds.
     outputs: &'a BTreeSet<String>,
+    /// True if only materialized views read it.
+    is_view: bool,
     /// The index in the manifest of the state that it restores.
     takes: Option<(usize, Fit)>,
 }
@@ -161,8 +166,10 @@ impl Matcher<'_> {
     }
 
     fn candidate(&self, new: usize, old: usize) -> Option<Candidate> {
-        let Planned { step, descriptor, .. } = &self.planned[new];
-        Some((new, old, descriptor.fit(step, &self.manifest.steps[old].descriptor)?))
+        let Planned { step, descriptor, is_view, .. } = &self.planned[new];
+        let stored = &self.manifest.steps[old].descriptor;
+        let fit = if *is_view { descriptor.fit_view(step, stored) } else { descriptor.fit(step, stored) };
+        Some((new, old, fit?))
     }
 
     fn evidence(&self, (new, old, Fit { migration, differences }): &Candidate) -> Evidence {

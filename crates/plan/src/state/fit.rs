@@ -59,6 +59,15 @@ impl Differences {
 impl StateDescriptor {
     /// How `step`, which this describes, can restore the state `stored`. None if it cannot.
     pub fn fit(&self, step: &Step, stored: &StateDescriptor) -> Option<Fit> {
+        self.fit_with(step, stored, false)
+    }
+
+    /// As [`StateDescriptor::fit`], for rows that only materialized views read. Unless they can be retracted, they may gain nullable columns.
+    pub fn fit_view(&self, step: &Step, stored: &StateDescriptor) -> Option<Fit> {
+        self.fit(step, stored).or_else(|| self.fit_with(step, stored, !self.retracts && !stored.retracts))
+    }
+
+    fn fit_with(&self, step: &Step, stored: &StateDescriptor, fills_with_null: bool) -> Option<Fit> {
         if self == stored {
             return Some(Fit::default());
         }
@@ -67,7 +76,7 @@ impl StateDescriptor {
             return None;
         }
         let kind = self.kind().filter(|kind| kind.restores(self.version, stored.version))?;
-        let mapping = |columns| Mapping { kind, step, planned: self, stored, columns };
+        let mapping = |columns| Mapping { kind, step, planned: self, stored, columns, fills_with_null };
         let by_lineage = Some(mapping(self.map_by_lineage(stored))).filter(Mapping::is_possible);
         by_lineage
             .or_else(|| self.map_in_place(stored).map(mapping).filter(Mapping::is_possible))
@@ -150,6 +159,7 @@ struct Mapping<'a> {
     step: &'a Step,
     planned: &'a StateDescriptor,
     stored: &'a StateDescriptor,
+    fills_with_null: bool,
     columns: Vec<Option<usize>>,
 }
 
@@ -175,6 +185,10 @@ impl Mapping<'_> {
         let is_complete = self.columns.iter().all(Option::is_some);
         match self.kind {
             Kind::Upsert => true,
+            Kind::CollectionInput if self.fills_with_null => {
+                let mut columns = self.planned.columns.iter().zip(&self.columns);
+                self.pairs().next().is_some() && columns.all(|(column, from)| from.is_some() || column.nullable)
+            }
             Kind::Aggregate => {
                 let calls = &self.columns[self.planned.key.len()..];
                 let has_only_keys = calls.is_empty() && self.stored.columns.len() == self.stored.key.len();

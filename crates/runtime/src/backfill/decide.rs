@@ -187,7 +187,8 @@ impl<'a> Decider<'a> {
         let plan = self.plan;
         self.find_lacking_columns();
         self.find_edits();
-        let up_to_date = self.states.keys().copied().filter(|id| self.is_up_to_date(*id)).collect();
+        let has_all_values = |id: &StepId| self.is_up_to_date(*id) && self.matches[id].differences.added.is_empty();
+        let up_to_date = self.states.keys().copied().filter(has_all_values).collect();
         self.suppliers.kept_by = kept_inputs(plan, &self.lineages, &up_to_date);
         self.snapshot_widened_tables();
         self.choose_recomputed()?;
