@@ -164,6 +164,12 @@ pub trait Source: Send + Sync {
     fn read_together(&self, tables: &mut [log::LogTable], context: &Context) -> Result<()> {
         self.wrapped().map_or(Ok(()), |source| source.read_together(tables, context))
     }
+    /// Opens one snapshot of `tables`, which share this source's [log](Source::log), without creating or changing anything in the database.
+    /// Returns a split for each table, or none if the connector cannot do this. The splits are read one after the other. They give plain
+    /// rows, whose columns are identified by name.
+    fn scan_together(&self, tables: &[log::TableScan], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        self.wrapped().map_or(Ok(Vec::new()), |source| source.scan_together(tables, context))
+    }
     /// The source's guarantee in a pipeline with or without checkpoints, as a line for EXPLAIN.
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         self.wrapped()?.guarantee(checkpoints)

@@ -3,6 +3,7 @@
 //! Transactions come whole, in the order of their *offsets*. Offsets grow along the log, and mean the same for all its tables.
 
 use crate::{Owner, Source, SplitStart};
+use arrow::datatypes::Fields;
 use std::any::Any;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -25,6 +26,14 @@ pub struct LogTable<'a> {
     pub owner: Option<Owner>,
     /// The restored splits that have not ended; none if the table was not read before.
     pub splits: Option<Vec<SplitStart>>,
+}
+
+/// A table with a [`Log`] whose current rows are read once: see [`Source::scan_together`].
+pub struct TableScan<'a> {
+    /// Its source.
+    pub source: &'a dyn Source,
+    /// The columns to read in addition to those of [`Source::schema`].
+    pub extra_columns: Fields,
 }
 
 /// An offset that several threads share.

@@ -26,6 +26,7 @@ pub const POLICY_ENV: &str = "HIGHWATER_ACCESS";
 const CREDENTIAL_VARIABLES: [&str; 2] = ["HIGHWATER_TOKEN", "HIGHWATER_MESH_SECRET"];
 
 static HAS_CHECKED_FILES: AtomicBool = AtomicBool::new(false);
+static IS_READ_ONLY: AtomicBool = AtomicBool::new(false);
 
 /// Allow lists for definitions. All directories are [resolved](resolve). Of those that contain a path, the innermost decides.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -215,7 +216,12 @@ pub fn python() -> Result<Option<PathBuf>> {
 
 /// True if this process checks or previews a definition, so that sources must have no side effects.
 pub fn is_read_only() -> bool {
-    policy().is_some_and(|policy| policy.read_only)
+    IS_READ_ONLY.load(Ordering::Relaxed) || policy().is_some_and(|policy| policy.read_only)
+}
+
+/// Makes this process [read-only](is_read_only) for good, also if it has no policy.
+pub fn set_read_only() {
+    IS_READ_ONLY.store(true, Ordering::Relaxed);
 }
 
 #[cfg(test)]

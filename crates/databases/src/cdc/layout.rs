@@ -5,7 +5,7 @@ use super::{Feed, START_OVER, SnapshotId, set_field};
 use crate::scan::{
     CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TRUNCATE,
 };
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
 use highwater_connector::bad::{OnError, RecordDecoder};
 use highwater_connector::catalog::ADDED_COLUMNS;
 use highwater_connector::metadata::differs_in_retractions;
@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The part of a table's definition that is the same for all databases.
+#[derive(Clone)]
 pub struct Layout {
     /// The columns that are read from the database.
     pub schema: SchemaRef,
@@ -57,6 +58,10 @@ pub struct TableNames {
     /// Empty in a database without schemas.
     pub schema: String,
     pub table: String,
+}
+
+fn labels_of(rows: &Schema) -> Vec<String> {
+    rows.fields().iter().map(|field| format!("{}:", serde_json::Value::from(DeclaredField::of(field).name))).collect()
 }
 
 impl Layout {
@@ -101,7 +106,6 @@ impl Layout {
         }
         let schema = Arc::new(table.schema.project(&wanted).map_err(from_arrow)?);
         let rows = Arc::new(table.schema.project(&[wanted.as_slice(), &metadata].concat()).map_err(from_arrow)?);
-        let label = |field: &Arc<Field>| format!("{}:", serde_json::Value::from(DeclaredField::of(field).name));
         let follows_columns = options.choice(&ADDED_COLUMNS)? == "restart";
         let names = |schema: &Schema| Vec::from_iter(schema.fields().iter().map(|field| DeclaredField::of(field).name));
         let digest = blake3::hash(names(&schema).join("\0").as_bytes()).to_hex()[..12].to_owned();
@@ -121,7 +125,7 @@ impl Layout {
             snapshots_after_gap,
             declared: follows_columns.then(|| names(&table.schema)),
             on_bad: OnError::of(options)?.on_bad,
-            labels: rows.fields().iter().map(label).collect(),
+            labels: labels_of(&rows),
             metadata: metadata.iter().map(|column| table.metadata[column].spec.name).collect(),
             schema,
             rows,
@@ -129,6 +133,14 @@ impl Layout {
         // fails now if rows cannot have these columns
         layout.decoder()?;
         Ok(layout)
+    }
+
+    /// The layout for a single scan of the table, which gives plain rows and also has `extra_columns`.
+    pub fn for_scan(&self, extra_columns: &Fields) -> Layout {
+        let (stored, metadata) = self.rows.fields().split_at(self.schema.fields().len());
+        let schema = Arc::new(Schema::new([stored, &extra_columns[..]].concat()));
+        let rows = Arc::new(Schema::new([stored, &extra_columns[..], metadata].concat()));
+        Layout { labels: labels_of(&rows), schema, rows, retracts: false, ..self.clone() }
     }
 
     /// The columns of `rows` that have the time of a change.

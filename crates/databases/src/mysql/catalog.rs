@@ -22,6 +22,7 @@ const SETTINGS: [(&str, &str); 4] = [
 pub(super) const UNCONVERTED: [&str; 5] = ["utf8mb4", "utf8mb3", "utf8", "ascii", "binary"];
 
 /// The definition of a table that is read.
+#[derive(Clone)]
 pub(super) struct SourceTable {
     pub server: Server,
     pub name: String,

@@ -26,7 +26,7 @@ const SETTINGS: &str = "\
 SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', net_write_timeout = 86400, lock_wait_timeout = 10, autocommit = 1";
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Server {
     url: Secret,
     username: Option<String>,

@@ -41,11 +41,11 @@ impl Progress {
 }
 
 /// Reads the rows that are left of `split`.
-pub(super) fn read(mut conn: Conn, table: &SourceTable, split: &SplitStart, feed: &mut Feed) -> Result<()> {
-    let (relation, layout) = (Relation::describe(&mut conn, table)?, &table.layout);
+pub(super) fn read(conn: &mut Conn, table: &SourceTable, split: &SplitStart, feed: &mut Feed) -> Result<()> {
+    let (relation, layout) = (Relation::describe(conn, table)?, &table.layout);
     let time: Micros = field(split, "time").unwrap_or(0);
     let is_resumable = cdc::phase(split.id()) == Phase::ResumableSnapshot;
-    let key = if is_resumable { ordering_key(&mut conn, &relation)? } else { Vec::new() };
+    let key = if is_resumable { ordering_key(conn, &relation)? } else { Vec::new() };
     let select = select(&relation, &key, cdc::facts(split));
     // a result that is dropped early would read the rest of the table first
     let mut rows = std::mem::ManuallyDrop::new(conn.exec_iter(select, ()).map_err(error_of)?);

@@ -14,8 +14,9 @@ use crate::cdc::{
     scan_in_turn,
 };
 use arrow::datatypes::SchemaRef;
-use highwater_connector::log::{Log, LogProgress, LogTable};
+use highwater_connector::log::{Log, LogProgress, LogTable, TableScan};
 use highwater_connector::{Context, Gives, Phase, Source, Split, SplitStart, Table};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use mysql::Conn;
@@ -109,8 +110,8 @@ impl MysqlSource {
         if split.name.starts_with(SNAPSHOT) {
             let (begun, changes, start) = (self.snapshot().take(), Arc::clone(changes), split.clone());
             let scan = move |feed: &mut Feed| {
-                let conn = begun.map_or_else(|| snapshot_now(&table, changes.get(), feed), Ok)?;
-                snapshot::read(conn, &table, &start, feed)
+                let mut conn = begun.map_or_else(|| snapshot_now(&table, changes.get(), feed), Ok)?;
+                snapshot::read(&mut conn, &table, &start, feed)
             };
             return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
         }
@@ -223,6 +224,33 @@ impl Source for MysqlSource {
             group.iter().for_each(|source| *source.gathering() = Some(Arc::clone(&gathering)));
         }
         Ok(())
+    }
+
+    /// Connections cannot share a snapshot, so tables with the same `url` and user are read over one connection.
+    fn scan_together(&self, tables: &[TableScan], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        let mut connections: Vec<(&Server, Arc<Mutex<Conn>>)> = Vec::new();
+        let mut splits = Vec::new();
+        for TableScan { source, extra_columns } in tables {
+            let Some(source) = source.log().and_then(|log| log.source.downcast_ref::<MysqlSource>()) else {
+                return Ok(Vec::new());
+            };
+            let conn = match connections.iter().find(|(server, _)| **server == source.table.server) {
+                Some((_, conn)) => Arc::clone(conn),
+                None => source
+                    .connected(context, |mut conn| begin_snapshot(&mut conn).map(|()| Arc::new(Mutex::new(conn))))?,
+            };
+            connections.push((&source.table.server, Arc::clone(&conn)));
+            let layout = source.table.layout.for_scan(extra_columns);
+            let table = SourceTable { layout: layout.clone(), ..SourceTable::clone(&source.table) };
+            let place = source.place()?;
+            Relation::describe(&mut lock(&conn), &table).map_err(|error| error.within(&place))?;
+            let read =
+                move |feed: &mut Feed| snapshot::read(&mut lock(&conn), &table, &SplitStart::whole(SNAPSHOT), feed);
+            splits.push(FeedSplit::open(&SplitStart::whole(SNAPSHOT), &place, &layout, context, |feed| {
+                fill(feed, read)
+            })?);
+        }
+        Ok(splits)
     }
 
     fn guarantee(&self, checkpoints: bool) -> Option<String> {

@@ -74,6 +74,7 @@ impl Published {
 }
 
 /// The definition of a table that is read.
+#[derive(Clone)]
 pub(super) struct SourceTable {
     pub server: Server,
     pub name: TableName,

@@ -10,6 +10,7 @@
 
 mod gaps;
 mod resumed;
+mod scan;
 mod shared_slot;
 
 use super::catalog::{Relation, SourceTable};
@@ -28,7 +29,7 @@ use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
 use crate::cdc::{self, CHANGES, END, FeedSplit, Gathering, Layout, SNAPSHOT, fill, scan_in_turn};
 use arrow::datatypes::SchemaRef;
-use highwater_connector::log::{Log, LogTable};
+use highwater_connector::log::{Log, LogTable, TableScan};
 use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
@@ -408,6 +409,10 @@ impl Source for PostgresSource {
 
     fn read_together(&self, tables: &mut [LogTable], context: &Context) -> Result<()> {
         shared_slot::read_together(tables, context)
+    }
+
+    fn scan_together(&self, tables: &[TableScan], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        self.scan_in_one_snapshot(tables, context)
     }
 
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
