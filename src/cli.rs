@@ -25,6 +25,7 @@ mod server;
 mod shell;
 mod signals;
 mod telemetry;
+mod wrapping;
 
 use crate::cli::local::verify::redirect::Redirected;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};

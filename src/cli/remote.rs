@@ -2,6 +2,7 @@
 
 pub(super) mod client;
 pub(super) mod context;
+mod effects;
 pub(super) mod node;
 pub(super) mod pipelines;
 pub(super) mod query;

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod diffs;
 mod files;
 mod http;
 mod idempotent;

@@ -70,6 +70,22 @@ test("a step that holds rows of the old query", async () => {
   await shows(page, "100");
 });
 
+test("an outdated view is marked until it is recomputed", async () => {
+  write("marked.jsonl", 100, 5);
+  const before = ordersIn("marked.jsonl") + TOTALS;
+  const page = await change("marked", before, before.replace("GROUP BY", "WHERE n > 10 GROUP BY"));
+  await submitVersion(page);
+  const warning = page.getByRole("region", { name: "Outdated results" });
+  await warning.getByText('view "totals" holds results of an earlier query').waitFor();
+  await page.getByRole("link", { name: "Pipelines" }).click();
+  await page.getByRole("row", { name: /^marked.*outdated: totals/ }).getByRole("link").click();
+  await warning.getByRole("button", { name: "Recompute" }).click();
+  await page.getByRole("checkbox", { name: "Recompute" }).check();
+  await submitVersion(page);
+  await shows(page, "100");
+  await warning.waitFor({ state: "detached" });
+});
+
 test("a past that is gone, and a gap in the input of a pipeline that does not run", async () => {
   write("gap.jsonl", 100, 5);
   const before = ordersIn("gap.jsonl") + TOTALS;

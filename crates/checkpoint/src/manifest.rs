@@ -101,6 +101,12 @@ pub struct StoredLineage {
     /// True if `rows` is empty only because the step, or one of its aggregates, started without the earlier input.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub began_late: bool,
+    /// True if `rows` is empty, but the results become right by themselves as windows close or rows expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ages_out: bool,
+    /// True for an outdated sink that `--recompute` cannot correct.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_refill: bool,
     /// True if the rows follow from the states upstream, or from a database's snapshot. None before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_derived: Option<bool>,

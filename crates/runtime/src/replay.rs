@@ -7,19 +7,20 @@
 //! All results follow from the epochs, so the number of workers may differ from that of the original run. The store is only
 //! read: a replay is no generation, takes no checkpoint, and opens no sink.
 
-mod changed;
+pub mod changed;
 mod inputs;
+pub mod scans;
+pub mod stateless;
 
-pub use changed::{Change, start_changed, unrepeatable_table};
 pub use inputs::EpochInput;
 
-use crate::checkpointing::restore_point::{Beginning, Checkpoints, skips, state_names};
-use crate::checkpointing::upgrade::match_states;
+use crate::checkpointing::restore_point::{Beginning, Checkpoints, migrations, skips, state_names};
 use crate::metrics::Snapshot;
 use crate::{Environment, Running, Workers, start_with};
 use arrow::datatypes::SchemaRef;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use highwater_checkpoint::decide::Verdict;
+use highwater_checkpoint::decide::{Match, match_states};
 use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::SplitState;
@@ -29,7 +30,7 @@ use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch, Watermark};
-use highwater_plan::{Action, Emit, Plan, Route, Step, StepId};
+use highwater_plan::{Action, Emit, Plan, Route, SourceStep, Step, StepId};
 use inputs::Inputs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -107,10 +108,6 @@ pub struct RunningReplay {
     pub first: Epoch,
     /// The steps that get the rows from before that epoch.
     pub with_past: BTreeSet<StepId>,
-    /// The steps that hold other rows than their queries give, each with that in words.
-    pub outdated: BTreeMap<StepId, String>,
-    /// The state that the pipeline would lose under this definition, in words.
-    pub dropped: Vec<String>,
     extras: Extras,
     running: Running,
     results: Receiver<EpochResults>,
@@ -157,11 +154,13 @@ pub fn start(
         return Err(Error::invalid("the pipeline writes no table, so there is nothing to replay")
             .help("`highwater run FILE --ask` queries its views"));
     }
-    let states = fit(&plan, &recorded)?;
+    let matches = fit(&plan, &recorded)?;
+    let states = recorded.checkpoint.as_ref().map(|manifest| state_names(manifest, &matches)).unwrap_or_default();
     let context = Context { embedded_broker, clock, workers };
-    let splits = splits(&plan, &recorded, &context)?;
-    let beginning =
+    let splits = splits(plan.sources().map(|(_, step)| step), &recorded, &context)?;
+    let mut beginning =
         Beginning::for_replay(recorded.checkpoint.clone(), states, recorded.first(), skips(&Log::read(store)?));
+    beginning.migrations = migrations(&matches);
     let replay =
         |results| Replay { recorded, splits, results, extras: Extras::default(), beginning, store: store.clone() };
     launch(plan, replay, &context)
@@ -176,16 +175,7 @@ fn launch(plan: Plan, replay: impl FnOnce(Sender<EpochResults>) -> Replay, conte
     let (embedded_broker, replay) = (context.embedded_broker.clone(), Some(Arc::new(replay)));
     let environment = Environment { embedded_broker, replay, ..Environment::new(Arc::clone(&context.clock)) };
     let running = start_with(plan, Workers::Threads(context.workers), environment)?;
-    Ok(RunningReplay {
-        tables,
-        first,
-        with_past,
-        outdated: BTreeMap::new(),
-        dropped: Vec::new(),
-        extras,
-        running,
-        results,
-    })
+    Ok(RunningReplay { tables, first, with_past, extras, running, results })
 }
 
 /// A table with all its rows.
@@ -232,7 +222,7 @@ impl RunningReplay {
         }
     }
 
-    /// What the sources of a [stateless](Change::Stateless) replay have read in its closed epochs, in their order.
+    /// What the sources of a [stateless] replay have read in its closed epochs, in their order.
     pub fn take_inputs(&self) -> Vec<EpochInput> {
         let mut inputs =
             self.extras.inputs.as_ref().map_or_else(Vec::new, |inputs| std::mem::take(&mut lock(inputs).closed));
@@ -251,12 +241,12 @@ impl RunningReplay {
 }
 
 /// Refuses a plan that cannot take the state or does not read the recorded tables. Warns if the plan may give other results.
-/// Returns, for each step, the name of its state in the checkpoint before them.
-fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String>> {
+/// Returns the matches of its steps with the states in the checkpoint before them.
+fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<Vec<Match>> {
     let hint = "replay with the definition as it was then";
-    let mut states = BTreeMap::new();
+    let mut matches = Vec::new();
     if let Some(manifest) = &recorded.checkpoint {
-        let matches = match_states(manifest, plan, &plan.identities());
+        matches = match_states(manifest, plan)?;
         if let Some(other) = matches.iter().find(|matched| matched.verdict != Verdict::Kept) {
             return Err(Error::invalid(format!(
                 "the definition has changed since checkpoint {}: step \"{}\" differs",
@@ -264,7 +254,6 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
             ))
             .help(hint));
         }
-        states = state_names(manifest, &matches);
     }
     let read = |table: &str| plan.sources().any(|(_, source)| source.table == table);
     let bound = recorded.bindings.iter().flat_map(|binding| &binding.sources);
@@ -282,13 +271,17 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
     if recorded.has_changes || recorded.fingerprints.iter().any(|known| !fingerprints.contains(known)) {
         warn!("the definition or a setting is not what it was when these epochs were recorded: rows may differ");
     }
-    Ok(states)
+    Ok(matches)
 }
 
 /// The positions of the splits before the recorded epochs. Fails if the input behind them is gone.
-fn splits(plan: &Plan, recorded: &RecordedEpochs, context: &Context) -> Result<BTreeMap<String, Vec<SplitState>>> {
+fn splits<'a>(
+    sources: impl Iterator<Item = &'a SourceStep>,
+    recorded: &RecordedEpochs,
+    context: &Context,
+) -> Result<BTreeMap<String, Vec<SplitState>>> {
     let mut splits = BTreeMap::new();
-    for (_, source) in plan.sources() {
+    for source in sources {
         let place = |error: Error| error.within(format!("table \"{}\"", source.table));
         let saved = recorded.checkpoint.iter().flat_map(|manifest| &manifest.sources);
         let before = saved.clone().find(|saved| saved.table == source.table);

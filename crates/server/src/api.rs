@@ -82,6 +82,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 /// List the pipelines
 #[utoipa::path(get, path = "/pipelines", responses((status = 200, description = "All pipelines, by name", body = [Summary])))]
 async fn list(State(server): Shared) -> Json<Vec<Summary>> {
+    server.refresh_all_outdated().await;
     Json(server.list())
 }
 

@@ -4,6 +4,8 @@ pub mod audit;
 pub(crate) mod history;
 pub mod live;
 pub mod members;
+mod outdated;
+pub mod outputs;
 pub mod rows;
 pub(crate) mod samples;
 pub(crate) mod sinks;

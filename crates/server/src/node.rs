@@ -9,6 +9,7 @@ use crate::cluster::state::{Attempt, State};
 use crate::cluster::transitions::Readiness;
 use crate::diagnosis::cause::StartTimes;
 use crate::model::history::Histories;
+use crate::model::outputs::OutdatedCache;
 use highwater_broker::{self as broker, Broker};
 use highwater_checkpoint::seal::checksum;
 use highwater_core::access::Policy;
@@ -90,6 +91,7 @@ pub struct Server {
     pub(crate) appended: Notify,
     pub(crate) store_errors: Mutex<StoreErrors>,
     pub(crate) start_times: Mutex<StartTimes>,
+    pub(crate) outdated: Mutex<OutdatedCache>,
     pub(crate) histories: Mutex<Histories>,
     pub(crate) readiness: Mutex<Readiness>,
     pub(crate) rebalance_after: Option<Duration>,
@@ -175,6 +177,7 @@ impl Server {
             appended: Notify::new(),
             store_errors: Mutex::default(),
             start_times: Mutex::default(),
+            outdated: Mutex::default(),
             histories: Mutex::default(),
             places,
             network,

@@ -11,6 +11,7 @@ use clap::Args;
 use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
+use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, SystemClock};
 use highwater_plan::{Connectors, Plan};
@@ -69,6 +70,9 @@ struct ChangeArguments {
     /// Compare as if NEW were started with --accept-gap
     #[arg(long)]
     accept_gap: bool,
+    /// Compare as if NEW were started with --allow-dropped-state
+    #[arg(long)]
+    allow_dropped_state: bool,
 }
 
 /// Arguments of `diff-old`, which a server runs.
@@ -94,8 +98,8 @@ pub struct NewArguments {
 struct Side {
     #[command(flatten)]
     definition: Definition,
-    /// The file with the results of the old definition
-    #[arg(long, value_name = "FILE")]
+    /// The folder with the results of the old definition, and with the input that both share
+    #[arg(long, value_name = "FOLDER")]
     spool: PathBuf,
 }
 
@@ -118,11 +122,12 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
     let Arguments { set, epochs, change, server, .. } = arguments;
     let mut new = Definition { file: arguments.new.clone(), set: set.clone() };
     if let Some((client, name)) = server.pipeline_named(&arguments.old, &[])? {
-        let ChangeArguments { examples, recompute, from_now, accept_gap } = *change;
-        let options = StartOptions { recompute, from_now, accept_gap, ..StartOptions::default() };
+        let ChangeArguments { examples, recompute, from_now, accept_gap, allow_dropped_state } = *change;
+        let options = StartOptions { recompute, from_now, accept_gap, allow_dropped_state, ..StartOptions::default() };
         let query = DiffQuery { from: epochs.from.map(name_of), until: epochs.until, examples };
         return submit::diff(&client, &name, &new, options, query);
     }
+    access::set_read_only();
     let old = Definition { file: arguments.old.clone(), set: set.clone() };
     let planned = old.planned(connectors)?;
     let (store, _) = old.stored(&planned)?;
@@ -131,15 +136,18 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
     new.set.push(("pipeline.name".to_owned(), settings.name.clone()));
     new.set.extend(settings.checkpoint_store.clone().map(|store| ("checkpoint_store".to_owned(), store)));
     let new = checked(&new, connectors)?;
-    let spool =
-        tempfile::NamedTempFile::new().map_err(|error| Error::unavailable(format!("no temporary file: {error}")))?;
+    let spool = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary folder: {error}")))?;
     let within = |file: &Path| {
         let file = file.display().to_string();
         move |error: Error| error.within(file)
     };
-    write_spool(planned.plan, &store, (epochs.from, epochs.until), spool.path(), &context())
-        .map_err(within(&arguments.old))?;
-    change.compare(new, &store, spool.path()).map_err(within(&arguments.new))
+    loop {
+        write_spool(planned.plan.clone(), &store, (epochs.from, epochs.until), spool.path(), &context())
+            .map_err(within(&arguments.old))?;
+        if let Some(diff) = change.compare(new.clone(), &store, spool.path()).map_err(within(&arguments.new))? {
+            return Ok(diff);
+        }
+    }
 }
 
 /// Replays the old definition for a server.
@@ -149,7 +157,7 @@ pub fn replay_old(OldArguments { side, epochs }: &OldArguments, connectors: &dyn
     print_data(serde_json::Value::Null)
 }
 
-/// Replays the new definition for a server, and prints the difference.
+/// Replays the new definition for a server, and prints the difference, or null if both have to be replayed again.
 pub fn replay_new(NewArguments { side, change }: &NewArguments, connectors: &dyn Connectors) -> Result<()> {
     let (plan, store) = side.open(connectors)?;
     print_data(serde_json::json!(change.compare(plan, &store, &side.spool)?))
@@ -166,10 +174,9 @@ impl Side {
 }
 
 impl ChangeArguments {
-    fn compare(&self, plan: Plan, store: &Store, spool: &Path) -> Result<Diff> {
-        let ChangeArguments { examples, recompute, from_now, accept_gap } = *self;
-        // nothing is lost by a diff
-        let options = BackfillOptions { recompute, from_now, accept_gap, drop_state: true };
+    fn compare(&self, plan: Plan, store: &Store, spool: &Path) -> Result<Option<Diff>> {
+        let ChangeArguments { examples, recompute, from_now, accept_gap, allow_dropped_state: drop_state } = *self;
+        let options = BackfillOptions { recompute, from_now, accept_gap, drop_state };
         compare_with_spool(plan, store, options, spool, examples, &context())
     }
 }

@@ -20,7 +20,7 @@ use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::time::{Clock, Epoch, SystemClock};
 use highwater_plan::expr::Expr;
 use highwater_plan::{Connectors, Plan};
-use highwater_runtime::replay::{self, Change, EpochResults, Written};
+use highwater_runtime::replay::{self, EpochResults, Written};
 use highwater_server::model::view::Details;
 use highwater_sql::{self as sql, Text};
 use std::collections::BTreeMap;
@@ -207,7 +207,7 @@ fn write_test(
         None => String::new(),
     };
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-    let replaying = replay::start_changed(plan.clone(), store, recorded, Change::Stateless, &context)?;
+    let replaying = replay::stateless::start_stateless(plan.clone(), store, recorded, &context)?;
     let (name, head) = (file.display().to_string(), as_test::head(&arguments.definition, file)?);
     let statements = as_test::statements(&plan, replaying)?;
     let text = format!(

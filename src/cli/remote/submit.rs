@@ -1,6 +1,7 @@
 //! `highwater submit`: sends a definition with its files to a server, and may wait until it has a checkpoint.
 
 use super::client::{Client, ServerArguments};
+use super::effects::{dry_run_text, note_recomputed, warn_of_outdated};
 use super::pipelines::{FirstStartArguments, headline};
 use crate::cli::local::definition::{Definition, read};
 use crate::cli::print_note;
@@ -44,7 +45,7 @@ pub struct Arguments {
     /// Timeout of --wait
     #[arg(long, value_name = "DURATION", default_value = "5m", requires = "wait", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// Report which state would be kept, without changing anything
+    /// Report what would become of each view and sink, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Do not take a savepoint before changing a stateful pipeline
@@ -71,18 +72,28 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let name = arguments.name.clone().map(|name| ("name", name));
         let effect: DryRun =
             send(&client, Method::POST, &["dry-run"], name.as_slice(), submission).inspect_err(note_missing)?;
-        client.show(&effect, effect_text)?;
+        client.show(&effect, dry_run_text)?;
+        if effect.refusal.is_none() {
+            warn_of_outdated([(&effect.name, &effect.outdated_outputs)]);
+        }
         return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
     }
-    let summary: Summary = match &arguments.name {
+    let mut summary: Summary = match &arguments.name {
         Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission).inspect_err(note_missing)?,
         None => send(&client, Method::POST, &["pipelines"], &[], submission).inspect_err(note_missing)?,
     };
     if !missing.is_empty() {
         note_files_from_server(&client, &summary, &missing)?;
     }
-    let summary = if arguments.wait { wait(&client, &summary, arguments.timeout)? } else { summary };
-    client.show(&summary, headline)
+    note_recomputed(&summary.effects);
+    if arguments.wait {
+        let running = wait(&client, &summary, arguments.timeout)?;
+        // only the response to the submission names the results that age out
+        summary = Summary { effects: summary.effects, outdated_outputs: summary.outdated_outputs, ..running };
+    }
+    client.show(&summary, headline)?;
+    warn_of_outdated([(&summary.name, &summary.outdated_outputs)]);
+    Ok(())
 }
 
 /// Prints a note for each of the files that are `missing` on this machine, and that the server has read from its own disk instead.
@@ -199,23 +210,4 @@ fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summa
         }
         clock.sleep(POLL_INTERVAL);
     }
-}
-
-fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, captions, .. }: &DryRun) -> String {
-    let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
-    let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
-    let states = groups.iter().flat_map(|(verdict, all)| all.iter().map(move |step| (*verdict, step)));
-    let is_sink = |step: &&String| !kept.contains(step) && !new.contains(step);
-    let outdated_sinks = outdated.keys().filter(|step| !pasts.contains_key(*step));
-    let sinks = pasts.keys().chain(outdated_sinks).filter(is_sink).map(|step| ("writes", step));
-    let lines = states.chain(sinks).map(|(verdict, step)| {
-        let notes = [pasts, outdated].into_iter().filter_map(|notes| notes.get(step)).filter(|_| verdict != "dropped");
-        // only stateful steps with a note show their SQL caption, to keep the list short
-        let caption = captions.get(step).filter(|_| verdict != "writes" && notes.clone().next().is_some());
-        notes
-            .chain(caption)
-            .fold(format!("\n  {verdict:8} {step}"), |lines, note| format!("{lines}\n  {:8}   {note}", ""))
-    });
-    let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
-    format!("{name}, compared with checkpoint {epoch}:{}", lines.as_deref().unwrap_or(" no step has state"))
 }

@@ -1,6 +1,7 @@
 //! `highwater why`: what a pipeline of a server waits for.
 
 use super::pipelines::{PipelineArguments, seconds};
+use crate::cli::wrapping::fit_to_stdout;
 use highwater_core::error::Result;
 use highwater_server::diagnosis::why::Cause;
 use highwater_server::model::live::Live;
@@ -13,12 +14,7 @@ pub fn run(arguments: &PipelineArguments) -> Result<()> {
         true => keeps_up(&arguments.name, &client.get(&["pipelines", &arguments.name, "live"])?),
         false => causes.iter().map(paragraph).collect::<Vec<_>>().join("\n\n"),
     };
-    // only a terminal has a width, so a script gets each message on one line
-    let text = match comfy_table::Table::new().width().filter(|width| *width > 0) {
-        Some(width) => text.lines().map(|line| wrap(line, width.into())).collect::<Vec<_>>().join("\n"),
-        None => text,
-    };
-    client.show(&causes, |_| text)
+    client.show(&causes, |_| fit_to_stdout(&text))
 }
 
 fn keeps_up(name: &str, live: &Live) -> String {
@@ -37,34 +33,4 @@ fn paragraph(cause: &Cause) -> String {
         text.push_str(&format!("\n  help: {help}"));
     }
     text
-}
-
-/// Breaks `line` between words so that it fits into `width` columns, and indents the lines that follow.
-fn wrap(line: &str, width: usize) -> String {
-    const INDENT: &str = "    ";
-    let mut words = line.split(' ');
-    let mut text = words.next().unwrap_or_default().to_owned();
-    let mut column = text.chars().count();
-    for word in words {
-        let length = word.chars().count();
-        if column + 1 + length > width {
-            text.push_str(&format!("\n{INDENT}{word}"));
-            column = INDENT.len() + length;
-        } else {
-            text.push_str(&format!(" {word}"));
-            column += 1 + length;
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn long_lines_break_between_words() {
-        assert_eq!(
-            super::wrap("  help: raise the quota of the user", 17),
-            "  help: raise the\n    quota of the\n    user"
-        );
-    }
 }

@@ -428,3 +428,9 @@ fn latest_offset_survives_an_early_crash() {
         |id| server.sql(&format!("INSERT INTO latest VALUES ({id})")),
     );
 }
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_diff_equals_the_except_of_both_queries() {
+    with_database(|database| crate::diffs::check_diffs(database, "SHOW TABLES LIKE '%item%'"));
+}

@@ -2,7 +2,8 @@
 
 use super::{Machine, broker_with, topic, wait_for};
 use crate::support::kafka::produce_texts;
-use serde_json::json;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
 use std::fs;
 
 /// Orders of a topic or a file, their totals in a view, and the large ones in a table.
@@ -51,20 +52,20 @@ totals: 1 row vanishes, 1 row changes
   ~  ann  105 → 100
   -  eve  2
 note: these are the pipeline's first epochs, so all results are computed from scratch, as --recompute would
-";
-    assert_eq!((code, diff.split_once('\n').map(|(_, tables)| tables)), (1, Some(expected)), "{error}");
+note: after a submission, view \"totals\" holds results of an earlier query";
+    assert!(code == 1 && diff.contains(expected), "{diff}{error}");
 
     let dry_run = machine.ask(&["submit", "shop.sql", "--dry-run"]);
-    let says = |step: &str, note: &str| dry_run.contains(&format!("step \"{step}\"\n             {note}"));
-    assert!(
-        says("sum by who", "holds rows of the old query") && says("count", "is backfilled from table \"orders\""),
-        "{dry_run}"
-    );
+    let backfilled = "new      view \"seen\"\n             is backfilled from table \"orders\"";
+    assert!(dry_run.contains("outdated view \"totals\"") && dry_run.contains(backfilled), "{dry_run}");
+    assert!(!dry_run.contains("step \""), "{dry_run}");
     machine.submit("shop", &changed, &["--recompute", "--wait"]);
     machine.wait_for_answer("shop", "SELECT * FROM totals ORDER BY who", json!([["ann", 100], ["bob", 20]]));
     produce_texts(&broker.address(), "orders", 2, &ORDERS[..1]);
     machine.wait_for_answer("shop", "SELECT n, spent FROM seen, totals WHERE who = 'ann'", json!([[5, 200]]));
-    assert!(!machine.ask(&["submit", "shop.sql", "--dry-run"]).contains("holds rows"));
+    fs::write(machine.path("shop.sql"), shop(&source, 6)).unwrap();
+    let dry_run = machine.run(&["submit", "shop.sql", "--dry-run"]).1;
+    assert!(dry_run.contains("kept     view \"totals\"\n  removed  view \"seen\""), "{dry_run}");
     // the epochs before the change would give the old side other totals than it has
     fs::write(machine.path("back.sql"), changed.replace(">= 6", ">= 1")).unwrap();
     machine.ask(&["stop", "shop"]);
@@ -127,7 +128,7 @@ fn a_replay_asks_the_server_for_the_store_of_a_file_that_names_none() {
 
 #[test]
 fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
-    let old = "SET 'checkpoint_store' = 'store';
+    let old = "SET 'checkpoint_store' = 'store'; SET 'checkpoint_retain' = '1000';
         CREATE TABLE t (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)
           WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true');
         CREATE TABLE hours WITH ('connector' = 'blackhole') AS SELECT sum(n) AS s FROM tumble(t, ts, INTERVAL '1' HOUR) GROUP BY window_start;
@@ -149,6 +150,26 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
         let found = machine.run(&["diff", "p", "new.sql"]);
         assert!(found.0 == code && found.1.contains(expected), "{to}: {found:?}");
     }
+}
+
+#[test]
+fn only_the_submission_warns_of_outdated_windows() {
+    let broker = broker_with(&[("hours", 1)]);
+    let old = format!(
+        "CREATE TABLE t (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts) WITH ({FOLLOWED});
+         CREATE TABLE hours (starts TIMESTAMP PRIMARY KEY NOT ENFORCED, s BIGINT) WITH ('connector' = 'upsert-kafka',
+           'properties.bootstrap.servers' = '{}', 'topic' = 'hours', 'key.format' = 'json', 'value.format' = 'json', 'delivery' = 'at-least-once');
+         INSERT INTO hours SELECT window_start, sum(n) FROM tumble(t, ts, INTERVAL '1' HOUR) WHERE n > 0 GROUP BY window_start;",
+        broker.address()
+    );
+    let new = old.replace("> 0", "> 1") + "CREATE TABLE copies WITH ('connector' = 'blackhole') AS SELECT n FROM t;";
+    let machine = Machine::new(&[("in.jsonl", "{\"n\":1}\n")]);
+    machine.submit("p", &old, &["--wait"]);
+    fs::write(machine.path("p.sql"), new).unwrap();
+    let (_, _, warnings) = machine.run(&["submit", "p.sql", "--from-now", "--wait"]);
+    assert!(warnings.contains("table \"hours\" holds results") && !warnings.contains("copies"), "{warnings}");
+    assert!(warnings.contains("an empty target") && !warnings.contains("--recompute"), "{warnings}");
+    assert_eq!(machine.run(&["ls"]).2, "");
 }
 
 #[test]
@@ -178,4 +199,95 @@ fn a_file_sink_is_renamed_while_its_pipeline_runs() {
     let mut rows: Vec<String> = parts.flat_map(|part| part.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
     rows.sort();
     assert_eq!(rows, ["0", "1", "2", "3"]);
+}
+
+const FOLLOWED: &str = "'connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true'";
+
+#[test]
+fn outdated_views_are_reported_until_they_are_recomputed() {
+    let mut machine = Machine::new(&[("in.jsonl", &(ORDERS.join("\n") + "\n"))]);
+    machine.submit("shop", &shop(FOLLOWED, 1), &["--wait"]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
+    machine.ask(&["stop", "shop"]);
+    assert_eq!(machine.run(&["ls"]).2, "");
+    let changed = shop(FOLLOWED, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
+    fs::write(machine.path("shop.sql"), changed).unwrap();
+    let expect_warnings = |machine: &Machine, command: &[&str]| {
+        let (code, _, warnings) = machine.run(command);
+        let expected =
+            ["shop: view \"totals\" holds results of an earlier query", "shop: view \"seen\"", "--recompute"];
+        assert!(code == 0 && expected.iter().all(|text| warnings.contains(text)), "{command:?}: {warnings}");
+    };
+    expect_warnings(&machine, &["submit", "shop.sql", "--from-now", "--dry-run"]);
+    expect_warnings(&machine, &["submit", "shop.sql", "--from-now"]);
+    // a diff waits for the first checkpoint of that version
+    let (_, diff, error) = machine.run(&["diff", "shop", "shop.sql", "--recompute"]);
+    assert!(diff.contains("~  ann  105 → 100") && diff.contains("+  4"), "{diff}{error}");
+    expect_warnings(&machine, &["ls"]);
+
+    machine.end(Signal::SIGTERM);
+    machine.start();
+    let listed: Value = serde_json::from_str(&machine.ask(&["ls", "--output", "json"])).unwrap();
+    let outdated = listed[0]["outdated_outputs"].as_array().unwrap();
+    let cause = |name: &str| outdated.iter().find(|output| output["name"] == name).unwrap()["cause"].clone();
+    assert_eq!([cause("totals"), cause("seen")], ["earlier_query", "began_late"]);
+    expect_warnings(&machine, &["submit", "shop.sql", "--wait"]);
+    expect_warnings(&machine, &["describe", "shop"]);
+
+    let (code, _, notes) = machine.run(&["submit", "shop.sql", "--recompute", "--wait"]);
+    assert_eq!((code, notes.as_str()), (0, "note: this change recomputes view \"totals\", view \"seen\"\n"));
+    machine.wait_for_answer("shop", "SELECT max(n), sum(spent) FROM seen, totals", json!([[4, 120]]));
+    assert_eq!(machine.run(&["ls"]).2, "");
+}
+
+#[test]
+fn a_diff_reads_further_input_and_names_what_it_cannot_read() {
+    let machine =
+        Machine::new(&[("in.jsonl", &(ORDERS.join("\n") + "\n")), ("more.jsonl", &format!("{}\n", ORDERS[2]))]);
+    let broker = broker_with(&[("members", 3)]);
+    produce_texts(&broker.address(), "members", 0, &[r#"{"who":"ann"}"#]);
+    produce_texts(&broker.address(), "members", 2, &[r#"{"who":"eve"}"#]);
+    let old = format!("SET 'unbounded_state' = 'true'; {}", shop(FOLLOWED, 1));
+    machine.submit("shop", &old, &["--wait"]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
+    machine.ask(&["stop", "shop"]);
+    let checkpoint = machine.describe("shop")["checkpoint"].to_string();
+    machine.submit("shop", &old, &["--wait"]);
+    machine.ask(&["stop", "shop"]);
+
+    let joined = |source: &str| {
+        let query = old.replace("orders WHERE amount >=", "orders JOIN members USING (who) WHERE amount >=");
+        query.replace(
+            "CREATE MATERIALIZED",
+            &format!("CREATE TABLE members (who STRING) WITH ({source}); CREATE MATERIALIZED"),
+        )
+    };
+    for (new, expected) in [
+        (joined(&topic(&broker.address(), "members")), "totals: 1 row vanishes\n     who  spent\n  -  bob  20\n"),
+        (joined("'connector' = 'datagen'"), "the rows of table \"members\" were not compared"),
+        (old.replace("in.jsonl", "more.jsonl"), "~  bob  20 → 40"),
+        (shop(FOLLOWED, 6).replace("AS spent", "AS paid"), "who  paid\n  ~  ann  105 → 100"),
+    ] {
+        fs::write(machine.path("new.sql"), &new).unwrap();
+        let (code, diff, error) = machine.run(&["diff", "shop", "new.sql", "--recompute", "--from", &checkpoint]);
+        assert!(code == 1 && diff.contains(expected), "{new}\n{diff}{error}");
+    }
+}
+
+#[test]
+fn a_webhook_does_not_keep_other_tables_from_being_replayed() {
+    let machine = Machine::new(&[("in.jsonl", "")]);
+    let definition = |least| {
+        shop(FOLLOWED, least)
+            + "CREATE TABLE hooks (n INT) WITH ('connector' = 'http', 'url' = 'http://127.0.0.1:0/', 'format' = 'json');
+               CREATE MATERIALIZED VIEW calls AS SELECT count(*) AS n FROM hooks;"
+    };
+    machine.submit("shop", &definition(1), &["--wait"]);
+    machine.append_text("in.jsonl", &(ORDERS.join("\n") + "\n"));
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
+    machine.ask(&["stop", "shop"]);
+    fs::write(machine.path("new.sql"), definition(6)).unwrap();
+    let (_, diff, error) = machine.run(&["diff", "shop", "new.sql"]);
+    let expected = ["calls: the same", "large: 1 row vanishes", "105 → 100", "table \"hooks\" cannot be replayed"];
+    assert!(expected.iter().all(|text| diff.contains(text)), "{diff}{error}");
 }

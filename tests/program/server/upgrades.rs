@@ -81,12 +81,9 @@ fn changed_windows_are_refused_until_they_are_read_again_once() {
     let (code, effect, error) = machine.run(&["submit", "spans.sql", "--dry-run"]);
     let lines: Vec<&str> = effect.lines().map(str::trim).collect();
     assert!(
-        lines[1].starts_with("new")
-            && lines[1].contains("20s")
-            && lines[2] == "is backfilled from table \"seconds\", read again"
-            && lines[3] == "windows: GROUP BY TUMBLE(ts, 20s)"
-            && lines[4].starts_with("dropped")
-            && lines[4].contains("10s"),
+        lines[1].ends_with(" table \"windows\"")
+            && lines[2] == "its state is backfilled from table \"seconds\", read again"
+            && lines.last().is_some_and(|last| last.starts_with("dropped") && last.contains("10s")),
         "{effect}"
     );
     assert!(code == 2 && error.contains("--allow-dropped-state"), "{error}");

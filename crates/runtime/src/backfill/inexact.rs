@@ -1,7 +1,9 @@
 //! The views and sinks whose rows differ from those of a fresh run.
 
+use super::roles::{input_states, retracts};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
-use std::collections::BTreeMap;
+use highwater_plan::{Action, Grouping, JoinScope, Plan, StepId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A view or sink whose rows differ from those of a fresh run.
@@ -13,6 +15,8 @@ pub struct InexactOutput {
     pub is_view: bool,
     /// The reason.
     pub cause: Inexact,
+    /// True for a sink that `--recompute` cannot correct.
+    pub needs_refill: bool,
 }
 
 /// The reason why results differ from those of a fresh run.
@@ -26,12 +30,43 @@ pub enum Inexact {
 
 /// The inexact outputs of the pipeline that has written `manifest`.
 pub fn inexact_outputs(manifest: &Manifest) -> Vec<InexactOutput> {
-    find_inexact(&manifest.lineages)
+    find_inexact(&manifest.lineages, false)
 }
 
-pub(super) fn find_inexact(lineages: &BTreeMap<String, StoredLineage>) -> Vec<InexactOutput> {
+/// The steps that lose the effects of an earlier query by themselves, as windows close or rows expire.
+pub(super) fn ageing_steps(plan: &Plan) -> BTreeSet<StepId> {
+    let mut ageing = BTreeSet::new();
+    for (id, step) in plan.steps.iter().enumerate() {
+        let is_bounded_in_time = match &step.action {
+            Action::Aggregate(spec) => !matches!(spec.grouping, Grouping::Updating | Grouping::Final),
+            Action::Join(spec) => matches!(spec.scope, JoinScope::InWindows(_) | JoinScope::Interval(_)),
+            Action::Earliest(spec) => spec.ttl.is_some(),
+            Action::AssignSessions(_) | Action::Rank(_) | Action::EmitOnClose(_) | Action::Match(_) => true,
+            Action::TopWithinTtl(..) | Action::OverWithinTtl(_) => true,
+            _ => false,
+        };
+        // a state keeps the results of closed windows for good, but loses those that its inputs retract
+        let follows_inputs =
+            matches!(step.action, Action::Sink(_)) || step.inputs.iter().all(|input| retracts(plan, input.from));
+        let has_ageing_inputs =
+            || input_states(plan, id).next().is_some() && input_states(plan, id).all(|state| ageing.contains(&state));
+        if is_bounded_in_time
+            || step.expiry.is_some()
+            || step.retracts_expired_rows()
+            || (follows_inputs && has_ageing_inputs())
+        {
+            ageing.insert(id);
+        }
+    }
+    ageing
+}
+
+/// Results that age out count only `at_edit`, since no checkpoint tells when the last of them has gone.
+pub(super) fn find_inexact(lineages: &BTreeMap<String, StoredLineage>, at_edit: bool) -> Vec<InexactOutput> {
     let mut causes: BTreeMap<&String, Inexact> = BTreeMap::new();
-    for (name, lineage) in lineages.iter().filter(|(_, lineage)| lineage.rows.is_empty()) {
+    for (name, lineage) in
+        lineages.iter().filter(|(_, lineage)| lineage.rows.is_empty() && (at_edit || !lineage.ages_out))
+    {
         let cause = if lineage.began_late { Inexact::BeganLate } else { Inexact::EarlierQuery };
         // only a sink or a view has no outputs
         for output in lineage.outputs.iter().chain(lineage.outputs.is_empty().then_some(name)) {
@@ -40,7 +75,8 @@ pub(super) fn find_inexact(lineages: &BTreeMap<String, StoredLineage>) -> Vec<In
     }
     let output = |(step, cause): (&String, Inexact)| {
         let (kind, name) = step.split_once(' ')?;
-        Some(InexactOutput { name: name.to_owned(), is_view: kind == "view", cause })
+        let needs_refill = lineages.get(step).is_some_and(|lineage| lineage.needs_refill);
+        Some(InexactOutput { name: name.to_owned(), is_view: kind == "view", cause, needs_refill })
     };
     causes.into_iter().filter_map(output).collect()
 }

@@ -2,9 +2,10 @@
 
 use super::captions::describe_steps;
 use super::derived::is_derived;
+use super::inexact::ageing_steps;
 use super::roles::{Backfill, holds_rows, input_states};
 use highwater_checkpoint::manifest::StoredLineage;
-use highwater_plan::{Action, Lineage, Plan, Step, StepId, Trace};
+use highwater_plan::{Action, Emit, Lineage, Plan, Step, StepId, Trace};
 use std::collections::BTreeMap;
 
 impl Backfill {
@@ -12,6 +13,7 @@ impl Backfill {
     pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
         let outputs = plan.outputs_by_step();
         let captions = describe_steps(plan);
+        let ageing = ageing_steps(plan);
         let traces = plan.traces();
         let stored = |(id, lineage): (StepId, Lineage)| {
             let step = &plan.steps[id];
@@ -24,6 +26,7 @@ impl Backfill {
                 outputs: outputs[id].clone(),
                 has_gap: self.with_gaps.contains(&id),
                 began_late: self.began_late.contains(&id),
+                needs_refill: self.needs_refill.contains(&id),
                 // a state without rows has nothing to lose
                 is_derived: Some(is_derived(plan, id) || (step.has_state() && !holds_rows(step))),
                 caption: captions[id].clone(),
@@ -33,7 +36,11 @@ impl Backfill {
                 stored.sink_rows = traces[id].rows();
                 stored.sink_columns = sink_columns(step, &traces[id]);
             }
-            if let Some(known) = self.outdated.get(&id) {
+            // appended rows are history, which no later start corrects
+            let appends =
+                matches!(&step.action, Action::Sink(sink) if !sink.replaces_by_key() && step.emit != Emit::Updating);
+            if let Some(known) = self.outdated.get(&id).filter(|_| !appends) {
+                stored.ages_out = ageing.contains(&id);
                 stored.latest_query = std::mem::take(&mut stored.rows);
                 if !known.keys {
                     stored.keys.clear();

@@ -84,6 +84,8 @@ pub struct Backfill {
     pub(super) outdated: BTreeMap<StepId, KnownKeys>,
     /// Those of them that only lack results for earlier input.
     pub(super) began_late: BTreeSet<StepId>,
+    /// The outdated sinks that a later `--recompute` cannot correct.
+    pub(super) needs_refill: BTreeSet<StepId>,
     /// The steps that were filled from what was left in a source, in this run or an earlier one.
     pub(super) with_gaps: BTreeSet<StepId>,
     /// True in the dataflow that computes the former rows of sinks.
@@ -127,6 +129,7 @@ impl Backfill {
         former: None,
         outdated: BTreeMap::new(),
         began_late: BTreeSet::new(),
+        needs_refill: BTreeSet::new(),
         with_gaps: BTreeSet::new(),
         is_former: false,
     };

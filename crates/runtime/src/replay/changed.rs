@@ -1,18 +1,20 @@
 //! Replays of another definition than the one that has run: what it would have written, had it been submitted before the recorded epochs.
 
+use super::scans::{ScanReason, Scans};
 use super::{Extras, Replay, RunningReplay, launch, splits};
 use crate::backfill::{BackfillOptions, Decision};
-use crate::checkpointing::restore_point::{Beginning, retain_taken, skips, state_names};
+use crate::checkpointing::restore_point::{Beginning, migrations, skips};
 use crate::checkpointing::startup::{StartFrom, checkpoint_to_restore};
-use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::history::RecordedEpochs;
-use highwater_checkpoint::log::Log;
-use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::legacy::translate;
+use highwater_checkpoint::log::{Binding, Log, SourceBinding};
+use highwater_checkpoint::manifest::{Manifest, SourceState};
 use highwater_checkpoint::store::Store;
-use highwater_connector::Context;
+use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Plan, SourceStep};
-use std::collections::BTreeMap;
+use highwater_core::time::{SplitReport, Watermark};
+use highwater_plan::{Action, Plan, SourceStep};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The way in which a definition is replayed.
 #[derive(Debug, Clone, Copy)]
@@ -21,94 +23,201 @@ pub enum Change {
     Before,
     /// As if it had been submitted with these options.
     After(BackfillOptions),
-    /// Without the state that it had, and with the records that it [reads](RunningReplay::take_inputs).
-    Stateless,
 }
 
-/// Starts to replay the epochs `recorded` of the pipeline in `store` with `plan`, on one worker. Its views count as tables. Unless it is
-/// stateless, open windows close at the end.
-///
-/// # Errors
-/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if `plan` reads what the epochs do not have, or its new steps cannot get
-/// their past; otherwise as [`start`](super::start).
-pub fn start_changed(
+/// One side of a diff, ready to start. Its views count as tables, and open windows close at the end.
+pub struct ChangedReplay {
+    /// What a start of the definition would do. A replay of the pipeline's first epochs has no state, and so does not follow it.
+    pub decision: Decision,
+    /// The tables whose rows are neither in state nor in recorded epochs.
+    pub needed_scans: BTreeMap<String, ScanReason>,
+    /// Sentences for the user about how a submission would differ from the replay.
+    pub notes: Vec<String>,
     plan: Plan,
-    store: &Store,
-    mut recorded: RecordedEpochs,
+    store: Store,
+    recorded: RecordedEpochs,
     change: Change,
-    context: &Context,
-) -> Result<RunningReplay> {
-    if recorded.has_changes && !matches!(change, Change::Stateless) {
-        let error = Error::invalid("the pipeline's queries were changed or computed again within these epochs");
-        return Err(error.help("begin with a later checkpoint"));
-    }
-    let reads = recorded.bindings.iter().any(|binding| !binding.sources.is_empty());
-    let mut dropped = Vec::new();
-    if let Some(mut newest) = checkpoint_to_restore(store, &StartFrom::Latest)? {
-        // the stop before a change publishes them
-        newest.targets.mark_published();
-        dropped = compare_recorded(&plan, &newest, context)?.dropped;
-        if let Some(table) = unrepeatable_table(&plan, &newest).filter(|_| reads) {
-            return Err(Error::invalid(format!("table \"{table}\" cannot be read again"))
-                .help("recorded epochs need topics, files or generators"));
-        }
-    }
-    let splits = if reads { splits(&plan, &recorded, context)? } else { BTreeMap::new() };
-    let mut outdated = BTreeMap::new();
-    let mut beginning = Beginning::for_replay(None, BTreeMap::new(), recorded.first(), skips(&Log::read(store)?));
-    let options = match change {
-        Change::Before => Some(BackfillOptions { drop_state: true, ..BackfillOptions::default() }),
-        Change::After(options) => Some(options),
-        Change::Stateless => None,
-    };
-    if let Some((mut manifest, options)) = recorded.checkpoint.take().zip(options) {
-        let comparison = Comparison::new(&manifest, &plan, context)?;
-        let shows_keyed_sinks = matches!(change, Change::Before);
-        let mut decision = Decision::showing(&manifest, &plan, &comparison, options, context, shows_keyed_sinks)?;
-        // before the refusals, whose advice is about taking that snapshot
-        if let Some(table) = decision.snapshots.first() {
-            return Err(Error::invalid(format!(
-                "the state of table \"{table}\" lacks a column, or has it with another type, so it needs a new snapshot"
-            ))
-            .help("a preview shows a definition on its live input"));
-        }
-        decision.expect_possible()?;
-        let mut matches = comparison.matches;
-        decision.apply(&plan, &manifest, &mut matches);
-        beginning.states = state_names(&manifest, &matches);
-        retain_taken(&mut manifest, &matches);
-        (beginning.manifest, beginning.backfill, outdated) = (Some(manifest), decision.backfill, decision.outdated);
-    }
-    let shift = beginning.backfill.epochs();
-    beginning.first += shift;
-    recorded.bindings.iter_mut().for_each(|binding| binding.epoch += shift);
-    let is_stateless = matches!(change, Change::Stateless);
-    let has_own_watermarks = matches!(change, Change::After(_));
-    let extras =
-        Extras { views: true, drains: !is_stateless, has_own_watermarks, inputs: is_stateless.then(Default::default) };
-    let replay = |results| Replay { recorded, splits, results, beginning, extras, store: store.clone() };
-    Ok(RunningReplay { outdated, dropped, ..launch(plan, replay, context)? })
+    beginning: Beginning,
+    /// The tables that read nothing in the recorded epochs.
+    unread: BTreeSet<String>,
 }
 
-/// A table of `plan` that cannot give the rows again which checkpoint `newest` has read of it.
-pub fn unrepeatable_table<'a>(plan: &'a Plan, newest: &Manifest) -> Option<&'a str> {
+impl ChangedReplay {
+    /// Prepares to replay the epochs `recorded` of the pipeline in `store` with `plan`.
+    ///
+    /// # Errors
+    /// The refusal that a submission would get even with `--allow-dropped-state`, and the errors of the store and the sources.
+    pub fn new(
+        plan: Plan,
+        store: &Store,
+        mut recorded: RecordedEpochs,
+        change: Change,
+        context: &Context,
+    ) -> Result<Self> {
+        let mut manifest = recorded.checkpoint.clone().map_or_else(|| newest_checkpoint(store), Ok)?;
+        translate(&mut manifest, &plan);
+        // the stop before a change publishes them
+        manifest.targets.mark_published();
+        let mut notes = Vec::new();
+        let decision = decide(&manifest, &plan, change, &mut notes, context)?;
+        match decision.expect_possible() {
+            Err(refusal) if recorded.checkpoint.is_none() => {
+                notes.push(format!("a submission would be refused: {refusal}"))
+            }
+            possible => possible?,
+        }
+        let stored_sources = manifest.sources.clone();
+        let states = decision.restore(&mut manifest);
+        remove_former_splits(&mut recorded, &stored_sources, &manifest);
+
+        let mut needed_scans = BTreeMap::new();
+        for (_, step) in plan.sources() {
+            let saved = manifest.sources.iter().find(|saved| saved.table == step.table);
+            if let Some(reason) = scan_reason(step, saved, &decision) {
+                needed_scans.insert(step.table.clone(), reason);
+            } else if saved.is_some_and(|saved| saved.input.is_some() && saved.input != step.source.input()) {
+                notes.push(format!(
+                    "of table \"{}\", only the input that the pipeline has read so far was compared",
+                    step.table
+                ));
+            }
+        }
+        let mut unread = unrepeatable_tables(&plan, &manifest);
+        unread.extend(needed_scans.keys().cloned());
+        recorded.remove_tables(&unread);
+
+        let mut beginning = Beginning::for_replay(None, BTreeMap::new(), recorded.first(), skips(&Log::read(store)?));
+        if let Some(checkpoint) = &mut recorded.checkpoint {
+            checkpoint.sources.clone_from(&manifest.sources);
+            beginning.states = states;
+            beginning.migrations = migrations(&decision.matches);
+            beginning.backfill = decision.backfill.clone();
+            beginning.manifest = Some(manifest);
+        }
+        Ok(ChangedReplay {
+            decision,
+            needed_scans,
+            notes,
+            plan,
+            store: store.clone(),
+            recorded,
+            change,
+            beginning,
+            unread,
+        })
+    }
+
+    /// Starts the replay on one worker. The rows of `scans` arrive in its first epoch.
+    ///
+    /// # Errors
+    /// As [`start`](super::start).
+    pub fn start(self, scans: &Scans, context: &Context) -> Result<RunningReplay> {
+        let ChangedReplay { mut plan, store, mut recorded, change, mut beginning, unread, .. } = self;
+        let is_new = matches!(change, Change::After(_));
+        let reads = recorded.bindings.iter().any(|binding| !binding.sources.is_empty());
+        let sources = plan.sources().map(|(_, step)| step).filter(|step| reads && !unread.contains(&step.table));
+        let splits = splits(sources, &recorded, context)?;
+        for step in plan.steps.iter_mut() {
+            let Action::Source(step) = &mut step.action else { continue };
+            let scan = scans.tables.get(&step.table).filter(|scan| is_new || scan.reason == ScanReason::SharedSnapshot);
+            let Some(scan) = scan else { continue };
+            step.source = scan.in_place_of(&step.source);
+            record_scan(&mut recorded, step, scan.rows);
+            if scan.reason != ScanReason::NewInput || beginning.backfill.awaited_tables.contains(&step.table) {
+                beginning.new_snapshots.insert(step.table.clone());
+            }
+        }
+        let shift = beginning.backfill.epochs();
+        beginning.first += shift;
+        recorded.bindings.iter_mut().for_each(|binding| binding.epoch += shift);
+        let has_own_watermarks = is_new || scans.has_shared_snapshot();
+        let extras = Extras { views: true, drains: true, has_own_watermarks, inputs: None };
+        launch(plan, |results| Replay { recorded, splits, results, beginning, extras, store }, context)
+    }
+}
+
+/// Decides as a start would. A diff loses nothing, so where that needs `--allow-dropped-state`, it adds a note and goes on with the flag.
+fn decide(
+    manifest: &Manifest,
+    plan: &Plan,
+    change: Change,
+    notes: &mut Vec<String>,
+    context: &Context,
+) -> Result<Decision> {
+    let Change::After(options) = change else {
+        let options = BackfillOptions { drop_state: true, ..BackfillOptions::default() };
+        return Decision::showing(manifest, plan, options, context, true);
+    };
+    let decision = Decision::new(manifest, plan, options, context)?;
+    if options.drop_state || decision.expect_possible().is_ok() {
+        return Ok(decision);
+    }
+    let with_flag = Decision::new(manifest, plan, BackfillOptions { drop_state: true, ..options }, context)?;
+    if !decision.dropped.is_empty() {
+        notes.push(format!("the change needs --allow-dropped-state, for {}", decision.dropped.join(", ")));
+    } else if with_flag.expect_possible().is_ok() {
+        notes.push("the change needs --allow-dropped-state".to_owned());
+    }
+    Ok(with_flag)
+}
+
+/// The reason why the table of `step`, which resumes from `saved`, has to be scanned.
+fn scan_reason(step: &SourceStep, saved: Option<&SourceState>, decision: &Decision) -> Option<ScanReason> {
+    let Some(saved) = saved else { return Some(ScanReason::NewInput) };
+    let starts: Vec<SplitStart> = saved.splits.iter().map(|split| split.start.clone()).collect();
+    let is_requested = step.source.wants_new_snapshot(&starts);
+    let is_other_table = is_requested && saved.input != step.source.input();
+    if decision.snapshots.contains(&step.table) && !is_other_table {
+        return Some(ScanReason::SharedSnapshot);
+    }
+    is_requested.then_some(ScanReason::Resynchronization)
+}
+
+/// Removes the splits from `recorded` that are among the `stored` ones, but that the new definition has not `kept`.
+fn remove_former_splits(recorded: &mut RecordedEpochs, stored: &[SourceState], kept: &Manifest) {
+    for source in stored {
+        let kept = kept.sources.iter().filter(|kept| kept.table == source.table).flat_map(|kept| &kept.splits);
+        let kept: BTreeSet<u32> = kept.map(|split| split.number).collect();
+        let former: BTreeSet<u32> =
+            source.splits.iter().map(|split| split.number).filter(|number| !kept.contains(number)).collect();
+        let bound = recorded.bindings.iter_mut().flat_map(|binding| &mut binding.sources);
+        for bound in bound.filter(|bound| bound.source == source.table) {
+            bound.splits.retain(|split| !former.contains(&split.split));
+        }
+        if let Some(names) = recorded.names.get_mut(&source.table) {
+            names.retain(|number, _| !former.contains(number));
+        }
+    }
+}
+
+/// Adds a split with the scanned `rows` of `step` to the first epoch. A snapshot needs a further epoch, which deletes the keys that it lacks.
+fn record_scan(recorded: &mut RecordedEpochs, step: &SourceStep, rows: u64) {
+    if let [Binding { epoch, wall, .. }] = recorded.bindings[..] {
+        recorded.bindings.push(Binding { epoch: epoch + 1, wall, sources: Vec::new() });
+    }
+    let watermark = if step.source.bounded() { Watermark::END } else { Watermark::NONE };
+    recorded.names.insert(step.table.clone(), [(0, "current rows".to_owned())].into());
+    recorded.bindings[0].sources.push(SourceBinding {
+        source: step.table.clone(),
+        waits: false,
+        waking: false,
+        when_all_idle: Watermark::NONE,
+        reached: Watermark::NONE,
+        floor: Watermark::NONE,
+        ceiling: None,
+        splits: vec![SplitReport { split: 0, position: rows, rows, watermark, idle: false }],
+    });
+}
+
+pub(super) fn newest_checkpoint(store: &Store) -> Result<Manifest> {
+    checkpoint_to_restore(store, &StartFrom::Latest)?.ok_or_else(|| Error::invalid("the pipeline has no checkpoint"))
+}
+
+/// The tables of `plan` that cannot give the rows again which `checkpoint` has read.
+pub fn unrepeatable_tables(plan: &Plan, checkpoint: &Manifest) -> BTreeSet<String> {
     let is_unrepeatable = |step: &&SourceStep| {
-        let saved = newest.sources.iter().filter(|saved| saved.table == step.table);
+        let saved = checkpoint.sources.iter().filter(|saved| saved.table == step.table);
         saved.flat_map(|saved| &saved.splits).any(|split| !step.source.can_reread(split.start.id()))
     };
-    plan.sources().map(|(_, step)| step).find(is_unrepeatable).map(|step| step.table.as_str())
-}
-
-/// Compares `plan` with the pipeline's `newest` checkpoint, and refuses it if it reads other input.
-fn compare_recorded(plan: &Plan, newest: &Manifest, context: &Context) -> Result<Comparison> {
-    let mut tables = plan.sources().map(|(_, step)| &step.table);
-    if let Some(table) = tables.find(|table| newest.sources.iter().all(|saved| saved.table != **table)) {
-        let error =
-            Error::invalid(format!("the pipeline has not read table \"{table}\", so no recorded epoch has its rows"));
-        return Err(error.help("a preview shows a definition on its live input"));
-    }
-    let advice = "the recorded epochs have only the rows of what was read";
-    let comparison = Comparison::new(newest, plan, context)?;
-    comparison.expect_same_inputs().map_err(|error| error.help(advice))?;
-    Ok(comparison)
+    plan.sources().map(|(_, step)| step).filter(is_unrepeatable).map(|step| step.table.clone()).collect()
 }

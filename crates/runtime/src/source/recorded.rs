@@ -14,7 +14,7 @@ use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{PollInterval, Report, SplitReport, Watermark};
+use highwater_core::time::{PollInterval, Report, Reset, SplitReport, Watermark};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -318,6 +318,10 @@ impl Reader {
     fn close_recorded_epoch(&mut self, cursor: &mut ReplayCursor) -> Report {
         let recorded = &cursor.replay.recorded;
         let last = cursor.at + 1 == recorded.bindings.len();
+        // a diff gives a table its whole snapshot in the first epoch
+        if cursor.at == 1 && self.local.takes_new_snapshot(&self.step.table) {
+            self.reset = Some(Reset::Snapshot);
+        }
         let drains = last && cursor.replay.extras.drains;
         if drains {
             self.splits.iter_mut().flatten().for_each(|open| open.end(&mut self.reached));

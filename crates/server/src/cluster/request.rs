@@ -243,7 +243,8 @@ impl Server {
         let Accepted { name, definition, draft, first_start } = &accepted;
         // if the pipeline's store is unavailable or damaged, its attempts report that
         let checkpoint = newest_checkpoint(name, definition).unwrap_or_default();
-        if let Ok(DryRun { refusal: Some(refusal), .. }) = self.effect(&accepted, checkpoint) {
+        let DryRun { refusal, effects, outdated_outputs, .. } = self.effect(&accepted, checkpoint).unwrap_or_default();
+        if let Some(refusal) = refusal {
             return Err(refusal.into_error());
         }
         self.keep_files(&draft.files)?;
@@ -266,7 +267,7 @@ impl Server {
             Ok(Some(Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
         let state = self.append_change(caller, set_spec)?;
-        Ok(self.summary(&state, name, find_pipeline(&state, name)?))
+        Ok(Summary { effects, outdated_outputs, ..self.summary(&state, name, find_pipeline(&state, name)?) })
     }
 
     /// The effect that [`Server::submit`] would have on the pipeline's state.
@@ -515,7 +516,7 @@ fn expect_version(state: &State, name: &Name, replaces: Option<u64>) -> Result<(
     Err(Error::new(ErrorKind::Fenced, message).help(advice))
 }
 
-fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
+pub(crate) fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
     // opening a store would create its directory
     if local_path(&definition.store).is_some_and(|path| !path.join(definition.running_name(name).as_str()).exists()) {
         return Ok(None);

@@ -5,22 +5,27 @@
 //! new definition ─ replay ───────────────┴▶ compared epoch by epoch ─▶ Diff
 //! ```
 //! Each definition may have included files and functions of its own, so a server replays each in a process of its own.
+//! If the new one needs a snapshot of a table that both read, it takes one, and both are replayed again with it.
 
 mod compare;
+mod epochs;
 mod spool;
 
 pub use spool::{compare_with_spool, write_spool};
 
-use super::inspect::{Job, cannot_run};
+use super::inspect::{Job, TIMEOUT, cannot_run};
 use crate::cluster::record::Name;
-use crate::cluster::request::Submission;
+use crate::cluster::request::{Submission, newest_checkpoint};
+use crate::cluster::state::find_pipeline;
 use crate::node::Server;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
 
 const EXAMPLES_MAX: usize = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The epochs to compare, and how much to show.
 #[derive(Debug, Clone, Deserialize, IntoParams)]
@@ -126,17 +131,19 @@ impl Server {
             )
             .help("`recompute` computes the changed steps from all input"));
         }
+        self.await_own_checkpoint(name)?;
         let (definition, old) = self.submitted(name, None)?;
         let new = self.draft_of_submission(submission)?.placed(name, &definition);
         let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
         let folder = tempfile::tempdir().map_err(cannot_run)?;
-        let spool = format!("--spool={}", folder.path().join("old").display());
+        let spool = format!("--spool={}", folder.path().display());
         let range = [
             query.from.as_ref().map(|from| format!("--from={from}")),
             query.until.map(|until| format!("--until={until}")),
         ];
         let switches = [
             Some(format!("--examples={}", query.examples)),
+            options.allow_dropped_state.then(|| "--allow-dropped-state".to_owned()),
             options.from_now.then(|| "--from-now".to_owned()),
             options.recompute.then(|| "--recompute".to_owned()),
             options.accept_gap.then(|| "--accept-gap".to_owned()),
@@ -146,7 +153,27 @@ impl Server {
             ["diff-old", &spool].into_iter().chain(range.iter().flatten().map(String::as_str)).collect();
         let of_new: Vec<&str> =
             ["diff-new", &spool].into_iter().chain(switches.iter().flatten().map(String::as_str)).collect();
-        self.ask_child::<()>(&old.placed(name, &definition), &job(&of_old))?;
-        self.ask_child(&new, &job(&of_new))
+        let old = old.placed(name, &definition);
+        loop {
+            self.ask_child::<()>(&old, &job(&of_old))?;
+            if let Some(diff) = self.ask_child(&new, &job(&of_new))? {
+                return Ok(diff);
+            }
+        }
+    }
+
+    /// Waits a while for the first checkpoint of a version that was just submitted. Until then, the store has the state of its predecessor.
+    fn await_own_checkpoint(&self, name: &Name) -> Result<()> {
+        let deadline = self.clock.monotonic() + TIMEOUT / 2;
+        loop {
+            let checkpoint = newest_checkpoint(name, &self.version_of(name, None)?.1)?;
+            let state = self.state();
+            let pipeline = find_pipeline(&state, name)?;
+            let is_pending = checkpoint.is_none() || pipeline.pending_upgrade(checkpoint).is_some();
+            if !is_pending || !pipeline.is_due() || self.clock.monotonic() > deadline {
+                return Ok(());
+            }
+            self.clock.sleep(POLL_INTERVAL);
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::model::audit::Caller;
 use crate::node::{Server, program};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::savepoint;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
@@ -94,6 +95,7 @@ impl Server {
         let (definition, draft) = self.submitted(pipeline, None)?;
         let job = Job { read_only: false, ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--json"]) };
         let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
+        lock(&self.outdated).remove(pipeline);
         log_audit(caller, pipeline, "remove state");
         Ok(removed)
     }

@@ -9,14 +9,15 @@
 use crate::api::problem::Problem;
 use crate::cluster::record::{Spec, Upgrade};
 use crate::cluster::state::Pipeline;
+use crate::model::outputs::{Effect, OutdatedOutput, OutputEffect, OutputKind};
 use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
-use highwater_plan::{Caption, Plan, StepId};
+use highwater_plan::{Action, Caption, Plan, StepId, upstream};
 use highwater_runtime::backfill::{BackfillOptions, Decision};
-use highwater_runtime::checkpointing::upgrade::Comparison;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -28,6 +29,12 @@ pub struct DryRun {
     pub name: String,
     /// Epoch of the checkpoint or savepoint that was compared; null if there is none
     pub checkpoint: Option<Epoch>,
+    /// The effect on each view and sink
+    #[serde(default)]
+    pub effects: Vec<OutputEffect>,
+    /// The views and sinks that would be outdated afterwards
+    #[serde(default)]
+    pub outdated_outputs: Vec<OutdatedOutput>,
     /// Steps that keep their state
     pub kept: Vec<String>,
     /// Steps that begin without state
@@ -50,10 +57,10 @@ pub struct DryRun {
 impl DryRun {
     /// Compares `plan` with the checkpoint that it would restore.
     pub fn new(plan: &Plan, manifest: &Manifest, options: BackfillOptions, context: &Context) -> Result<DryRun> {
-        let comparison = Comparison::new(manifest, plan, context)?;
-        let mut decision = Decision::new(manifest, plan, &comparison, options, context)?;
-        let mut matches = comparison.matches.clone();
-        decision.apply(plan, manifest, &mut matches);
+        let manifest = &mut manifest.clone();
+        translate(manifest, plan);
+        let mut decision = Decision::new(manifest, plan, options, context)?;
+        let matches = decision.matches.clone();
         let of_past = decision.expect_possible().and_then(|()| decision.check_targets(false, context));
         decision.outdated.extend(of_past.clone().unwrap_or_default());
         let named = |step: &str| format!("step \"{step}\"");
@@ -72,17 +79,23 @@ impl DryRun {
         let listed = (0..).zip(plan.captions()).filter(|(id, _)| is_listed(id, &plan.steps[*id].name));
         let captions =
             listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
-        let of_state = comparison.expect_nothing_dropped().err().filter(|_| !options.drop_state);
+        let lineages = plan.lineages(|step| step.name.clone());
         Ok(DryRun {
             name: plan.settings.name.clone(),
             checkpoint: Some(manifest.epoch),
+            effects: plan
+                .outputs()
+                .filter_map(|id| effect_on(id, &lineages[&id].rows, plan, manifest, &decision))
+                .chain(removed_outputs(plan, manifest))
+                .collect(),
+            outdated_outputs: decision.inexact.iter().map(OutdatedOutput::from).collect(),
             kept: steps(&[Verdict::Kept]),
             new: steps(&[Verdict::New, Verdict::Changed]),
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
-            refusal: of_state.or(of_past.err()).as_ref().map(Problem::of),
-            dropped: comparison.dropped,
+            refusal: of_past.err().as_ref().map(Problem::of),
+            dropped: decision.dropped,
         })
     }
 
@@ -90,8 +103,61 @@ impl DryRun {
     pub(crate) fn reprocessed(mut self) -> DryRun {
         self.dropped.extend_from_slice(&self.kept);
         self.new.append(&mut self.kept);
+        self.outdated_outputs.clear();
+        for output in self.effects.iter_mut().filter(|output| output.effect != Effect::Removed) {
+            output.effect = Effect::Recomputed;
+            output.notes.clear();
+        }
         DryRun { refusal: None, pasts: BTreeMap::new(), outdated: BTreeMap::new(), ..self }
     }
+}
+
+/// The effect of `decision` on step `id`, if that is a view or a sink. `query` is the lineage of its rows.
+fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision: &Decision) -> Option<OutputEffect> {
+    let (name, kind) = match &plan.steps[id].action {
+        Action::View(name) => (name, OutputKind::View),
+        Action::Sink(sink) => (&sink.table, OutputKind::Table),
+        _ => return None,
+    };
+    // the last step that is filled names the origins of all earlier ones
+    let filled = upstream(&plan.steps, id, |step| &step.inputs).filter(|step| decision.pasts.contains_key(step)).max();
+    let outdated =
+        upstream(&plan.steps, id, |step| &step.inputs).filter(|step| decision.outdated.contains_key(step)).min();
+    let stored = manifest.lineages.get(&plan.steps[id].name);
+    // each start rebuilds a view from its state, so an edit after the last state needs no backfill
+    let is_rebuilt =
+        kind == OutputKind::View && (filled.is_some() || stored.is_some_and(|stored| !stored.is_of_query(query)));
+    let effect = if decision.inexact.iter().any(|output| output.name == *name) {
+        Effect::Outdated
+    } else if stored.is_none() {
+        Effect::New
+    } else if is_rebuilt || filled == Some(id) {
+        Effect::Recomputed
+    } else {
+        Effect::Kept
+    };
+    let past = filled.map(|filled| match kind {
+        OutputKind::Table if filled != id => format!("its state {}", decision.pasts[&filled]),
+        _ => decision.pasts[&filled].clone(),
+    });
+    let of_state = outdated.filter(|step| *step != id && effect == Effect::Outdated);
+    let reason = of_state.map(|step| format!("its state {}", decision.outdated[&step]));
+    let notes = past.into_iter().chain(reason).chain(decision.outdated.get(&id).cloned()).collect();
+    Some(OutputEffect { name: name.clone(), kind, effect, notes })
+}
+
+/// The views and sinks that `manifest` has and `plan` lacks.
+fn removed_outputs(plan: &Plan, manifest: &Manifest) -> Vec<OutputEffect> {
+    let removed = manifest.lineages.keys().filter(|stored| plan.steps.iter().all(|step| step.name != **stored));
+    let effect = |step: &String| {
+        let (kind, name) = match step.split_once(' ')? {
+            ("view", name) => (OutputKind::View, name),
+            ("sink", name) => (OutputKind::Table, name),
+            _ => return None,
+        };
+        Some(OutputEffect { name: name.to_owned(), kind, effect: Effect::Removed, notes: Vec::new() })
+    };
+    removed.filter_map(effect).collect()
 }
 
 /// The upgrade options for replacing the desired state of `pipeline` by `spec`. `checkpoint` is its newest one. None if

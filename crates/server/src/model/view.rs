@@ -1,5 +1,6 @@
 //! Pipelines as the API shows them.
 
+use super::outputs::{OutdatedOutput, OutputEffect};
 use super::time;
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
@@ -8,6 +9,7 @@ use crate::cluster::state::{Pipeline, State, find_pipeline};
 use crate::node::Server;
 use highwater_checkpoint::log::Log;
 use highwater_core::error::Result;
+use highwater_core::error::poison::lock;
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -94,6 +96,12 @@ pub struct Summary {
     /// Why it does not run
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
+    /// The outdated views and sinks as of the newest checkpoint; in the response to a submission, those after it
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outdated_outputs: Vec<OutdatedOutput>,
+    /// Only in the response to a submission for a pipeline with state: the effect on each view and sink
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<OutputEffect>,
 }
 
 /// A pipeline with its history
@@ -215,6 +223,10 @@ impl Server {
         // a pipeline must stay inspectable when its own store fails
         summary.error = summary.error.or(log.as_ref().err().map(Problem::of));
         let log = log.as_ref().ok().and_then(Option::as_ref);
+        if log.is_some() {
+            // after the log, so that they are not older than the checkpoint in the response
+            summary.outdated_outputs = self.refresh_outdated(name).unwrap_or(summary.outdated_outputs);
+        }
         Ok(Details {
             definition: self.with_log(|log| log.definition(name, summary.version))?,
             versions: pipeline.versions.iter().rev().map(version).collect(),
@@ -254,6 +266,8 @@ impl Server {
             nodes: last.iter().flat_map(|last| last.nodes()).map(Name::to_string).collect(),
             rollback: recorded.spec.rollback.as_deref().cloned(),
             error,
+            outdated_outputs: lock(&self.outdated).get(name).map(|known| known.outdated.clone()).unwrap_or_default(),
+            effects: Vec::new(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A diff as text: for each table a verdict, and its examples.
 
+use crate::cli::wrapping::fit_to_stdout;
 use comfy_table::{ContentArrangement, Table, presets};
 use highwater_core::terminal::visible;
 use highwater_server::definition::diff::{Diff, Example, TableDiff};
@@ -12,7 +13,8 @@ type Value = Option<String>;
 
 pub(super) fn text(Diff { first, last, records, notes, tables }: &Diff) -> String {
     let head = format!("epochs {first} to {last}, with {records} record{}", if *records == 1 { "" } else { "s" });
-    let lines = tables.iter().flat_map(lines_of).chain(notes.iter().map(|note| format!("note: {note}")));
+    let lines =
+        tables.iter().flat_map(lines_of).chain(notes.iter().map(|note| fit_to_stdout(&format!("note: {note}"))));
     lines.fold(head, |text, line| format!("{text}\n{line}"))
 }
 
@@ -32,7 +34,7 @@ fn lines_of(table: &TableDiff) -> Vec<String> {
     ];
     let verdicts = verdicts.into_iter().filter(|(applies, _)| *applies).map(|(_, words)| words.to_owned());
     let facts: Vec<String> = verdicts.chain(table.changes.iter().cloned()).chain(counts).collect();
-    let mut lines = vec![format!("{name}: {}", facts.join(", "))];
+    let mut lines = vec![fit_to_stdout(&format!("{name}: {}", facts.join(", ")))];
     lines.extend(examples_of(table, Table::new().width()));
     lines
 }

@@ -8,25 +8,34 @@ import { Grid, Value } from "./rows.js";
 
 const Stale = ({ stale }) => stale && html`<span class="soft">of the definition before your last change</span>`;
 
+/** Warns of the views and sinks whose rows are not those of their queries. */
+export const Outdated = ({ outputs = [] }) =>
+  outputs.length > 0 &&
+  html`<section class="why" aria-label="Outdated results">
+    <p>Outdated results</p>
+    ${outputs.map(({ text }) => html`<p>${text}</p>`)}
+    ${[...new Set(outputs.map(({ help }) => help))].map((help) => html`<p class="soft"><${Advice} text=${help} /></p>`)}
+  </section>`;
+
+const verdictRow = (verdict, subject, notes) =>
+  html`<tr><td>${verdict}</td><td class="text">${subject}</td><td class="text"><${Advice} text=${notes.join("; ")} /></td></tr>`;
+
 /** The answer of `/dry-run`. */
 export function DryRun({ result, stale }) {
-  const { checkpoint, kept, new: added, dropped, pasts, outdated, captions, refusal } = result;
-  const hasState = (step) => kept.includes(step) || added.includes(step);
-  const sinks = Object.keys({ ...pasts, ...outdated }).filter((step) => !hasState(step));
-  const rows = Object.entries({ kept, new: added, dropped, written: sinks }).flatMap(([verdict, steps]) =>
-    steps.map((step) => {
-      const notes = verdict === "dropped" ? [] : [pasts[step], outdated[step]].filter(Boolean);
-      const caption = verdict !== "dropped" && captions[step];
-      const name = caption ? html`${caption}<br /><span class="soft">${step}</span>` : step;
-      return html`<tr><td>${verdict}</td><td class="text">${name}</td><td class="text"><${Advice} text=${notes.join("; ")} /></td></tr>`;
-    }),
-  );
+  const { checkpoint, effects, outdated_outputs, new: added, dropped, refusal } = result;
+  // only with "Reprocess" is a step both dropped and new
+  const lost = dropped.some((state) => added.includes(state)) ? ["all state"] : dropped;
+  const rows = [
+    ...effects.map(({ effect, kind, name, notes }) => verdictRow(effect, `${kind} "${name}"`, notes)),
+    ...lost.map((state) => verdictRow("dropped", state, [])),
+  ];
   return html`
     <section id="result" aria-label="Dry run">
       <h2>Dry run <${Stale} stale=${stale} /></h2>
       <p class="soft">${checkpoint === null ? "There is no checkpoint: it begins without state." : `Compared with checkpoint ${checkpoint}.`}</p>
       ${refusal && html`<div class="why"><${Problem} problem=${refusal} /></div>`}
-      ${rows.length > 0 && html`<${Table} kind="verdicts" heads=${{ State: "", Step: "", Backfill: "" }}>${rows}<//>`}
+      ${rows.length > 0 && html`<${Table} kind="verdicts" heads=${{ Effect: "", "View or table": "", Details: "" }}>${rows}<//>`}
+      <${Outdated} outputs=${refusal ? [] : outdated_outputs} />
     </section>
   `;
 }

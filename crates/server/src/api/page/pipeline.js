@@ -7,6 +7,7 @@ import { Attempts, Checkpoints } from "./past.js";
 import { Dataflow } from "./dataflow.js";
 import { Component, createRef, html } from "./dom.js";
 import { DroppedRows } from "./dropped.js";
+import { Outdated } from "./effects.js";
 import { amount, counted, duration, secondsBetween, UNKNOWN } from "./format.js";
 import { History } from "./history.js";
 import { Output } from "./output.js";
@@ -148,6 +149,7 @@ export class PipelinePage extends Component {
       }
       ${!silent && error && !isExplained && html`<section class="why" aria-label="Last error"><${Problem} problem=${error} /></section>`}
       ${explains(live) && html`<${Why} live=${live} />`}
+      <${Outdated} outputs=${details.outdated_outputs} />
       ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
       <${History} name=${name} isCurrent=${status === "running" && !silent} />
       ${status === "running" && !silent && [Views, Sinks].map((view) => html`<${view} key=${view.name} name=${name} />`)}

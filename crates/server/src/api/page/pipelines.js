@@ -29,6 +29,11 @@ const HEADS = {
 const leftOut = (name, rows) =>
   html`<td class=${`number ${rows > 0 ? "behind" : ""}`} data-name=${name}>${amount(rows)}</td>`;
 
+/** Names the outdated views and sinks of a pipeline. Its page says what to do. */
+const outdatedNote = ({ outdated_outputs: outputs }) =>
+  outputs &&
+  html`<div class="outdated" title=${outputs.map(({ text }) => text).join("\n")}>outdated: ${outputs.map(({ name }) => name).join(", ")}</div>`;
+
 export class PipelineList extends Component {
   state = { pipelines: null, refused: null };
   samples = new Map();
@@ -68,7 +73,7 @@ export class PipelineList extends Component {
       <tr key=${name}>
         <th scope="row"><a href=${address(["pipelines", name])}>${name}</a></th>
         <td><${Status} status=${status} silent=${silent} /> <span class="soft">${silent ? "" : duration(since_ms / 1000)}</span></td>
-        <td data-name="Health">${isActive(status) ? html`<${Health} live=${live} />` : UNKNOWN}</td>
+        <td data-name="Health">${isActive(status) ? html`<${Health} live=${live} />` : UNKNOWN}${outdatedNote(pipeline)}</td>
         <td class="number" data-name="Rows/s">${live ? amount(samples.rate) : UNKNOWN}</td>
         <td class="number" data-name="Lag">${live ? samples.lagText : UNKNOWN}</td>
         <td class=${`number ${cause ? "behind" : ""}`} data-name="Behind" title=${cause?.text}>${duration(behind)}</td>

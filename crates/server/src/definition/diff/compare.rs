@@ -83,6 +83,8 @@ struct Table {
     places: [Option<(usize, Vec<usize>)>; 2],
     /// Indexes into the compared columns.
     key: Option<Vec<usize>>,
+    /// The new name of each column that has another one.
+    renamed: BTreeMap<String, String>,
     is_view: bool,
     has_other_query: bool,
     /// True once it has got a row in the epochs that are compared, and a row of the new definition before them.
@@ -121,17 +123,33 @@ impl Comparer {
         }
     }
 
-    /// The differences, with up to `examples` of each kind. If the past `is_recomputed`, its rows test the new query, too.
-    pub(super) fn finish(self, examples: usize, is_recomputed: bool) -> Vec<TableDiff> {
-        self.tables.into_iter().map(|table| table.finish(examples, is_recomputed)).collect()
+    /// Says which columns are compared although their names differ.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        self.tables.iter().flat_map(|Table { diff, renamed, .. }| {
+            renamed.iter().map(move |(old, new)| {
+                format!("column \"{new}\" of \"{}\" was compared with the former \"{old}\"", diff.name)
+            })
+        })
+    }
+
+    /// The differences, with up to `examples` of each kind. If the past of a table `is_recomputed`, its rows test the new query, too.
+    pub(super) fn finish(self, examples: usize, is_recomputed: impl Fn(&str) -> bool) -> Vec<TableDiff> {
+        let finish = |table: Table| {
+            let is_recomputed = is_recomputed(&table.diff.name);
+            table.finish(examples, is_recomputed)
+        };
+        self.tables.into_iter().map(finish).collect()
     }
 }
 
 impl Table {
     fn new(name: &str, shapes: [Option<(usize, &Shape)>; 2]) -> Table {
         let present = || shapes.iter().flatten().map(|(_, shape)| *shape);
-        let index_in = |shape: &Shape, name: &str| shape.columns.iter().position(|column| column.name == name);
-        let names = present().take(1).flat_map(|shape| &shape.columns).map(|column| column.name.clone());
+        let both = shapes[0].zip(shapes[1]).map(|((_, old), (_, new))| (old, new));
+        let renamed = both.map(|(old, new)| renamed_columns(old, new)).unwrap_or_default();
+        let name_of = |column: &Column| renamed.get(&column.name).unwrap_or(&column.name).clone();
+        let index_in = |shape: &Shape, name: &str| shape.columns.iter().position(|column| name_of(column) == name);
+        let names = present().take(1).flat_map(|shape| &shape.columns).map(name_of);
         let columns: Vec<String> =
             names.filter(|name| present().all(|shape| index_in(shape, name).is_some())).collect();
         let key_of = |shape: &Shape| -> Option<Vec<usize>> {
@@ -139,11 +157,10 @@ impl Table {
                 .key
                 .as_ref()?
                 .iter()
-                .map(|key| columns.iter().position(|name| *name == shape.columns[*key].name))
+                .map(|key| columns.iter().position(|name| *name == name_of(&shape.columns[*key])))
                 .collect()
         };
         let key = present().map(key_of).reduce(|old, new| old.filter(|old| Some(old) == new.as_ref())).flatten();
-        let both = shapes[0].zip(shapes[1]).map(|((_, old), (_, new))| (old, new));
         let place = |(index, shape): (usize, &Shape)| {
             (index, columns.iter().filter_map(|name| index_in(shape, name)).collect())
         };
@@ -167,6 +184,7 @@ impl Table {
                 ..TableDiff::default()
             },
             key,
+            renamed,
         }
     }
 
@@ -225,6 +243,14 @@ impl Table {
         }
         diff
     }
+}
+
+/// Pairs each column that only `old` has with a column of the same position and type that only `new` has.
+fn renamed_columns(old: &Shape, new: &Shape) -> BTreeMap<String, String> {
+    let lacks = |shape: &Shape, name: &str| shape.columns.iter().all(|column| column.name != name);
+    let pairs = old.columns.iter().zip(&new.columns);
+    let renamed = pairs.filter(|(a, b)| a.data_type == b.data_type && lacks(new, &a.name) && lacks(old, &b.name));
+    renamed.map(|(a, b)| (a.name.clone(), b.name.clone())).collect()
 }
 
 /// The differences between the declarations of a table, in words.

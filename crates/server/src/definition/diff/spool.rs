@@ -1,38 +1,64 @@
 //! Replays the two definitions of a diff. The results of the old one wait in a file, as a line of JSON for each epoch.
 
 use super::compare::{Changes, Comparer, Shape, Side, names_among};
+use super::epochs::Epochs;
 use super::{Diff, TableDiff};
+use crate::model::outputs::OutdatedOutput;
 use crate::model::rows::columns_of;
 use arrow::array::Array;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{Action, Plan, unique_key};
-use highwater_runtime::backfill::BackfillOptions;
-use highwater_runtime::replay::{Change, EpochResults, RunningReplay, Written, start_changed, unrepeatable_table};
-use highwater_runtime::{StartFrom, checkpoint_to_restore};
+use highwater_plan::{Action, Plan};
+use highwater_runtime::backfill::{BackfillOptions, describe_step};
+use highwater_runtime::replay::changed::{Change, ChangedReplay};
+use highwater_runtime::replay::scans::{ReadColumns, ScanReason, Scans};
+use highwater_runtime::replay::{EpochResults, RunningReplay, Written};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
 
-/// The records that the epochs of a diff have at most, unless a user chooses them.
-const RECORDS: u64 = 1_000_000;
+/// The files in the folder of a diff, beside those of its scans.
+const SPOOL: &str = "old.jsonl";
+const EXTRA_INPUT: &str = "input.json";
 
 /// The first line of a spool.
 #[derive(Serialize, Deserialize)]
 struct Header {
-    /// The log may have dropped them by the time of the second replay.
-    recorded: RecordedEpochs,
-    /// The reason why there are no records, if that is not plain.
-    note: Option<String>,
+    epochs: Epochs,
+    columns: ReadColumns,
     tables: Vec<Shape>,
+    /// The sinks whose targets have other rows than their state shows.
+    outdated_sinks: Vec<String>,
+}
+
+/// The input that the new definition turns out to need. Each field is set only once, so a diff takes at most three rounds.
+#[derive(Default, Serialize, Deserialize)]
+struct ExtraInput {
+    /// None until the new definition has read its tables.
+    scans: Option<Scans>,
+    /// The diff at the newest checkpoint, if it left queries untested for which records can be replayed.
+    without_records: Option<Diff>,
+}
+
+impl ExtraInput {
+    fn load(folder: &Path) -> Result<Self> {
+        match File::open(folder.join(EXTRA_INPUT)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(ExtraInput::default()),
+            file => Ok(read_line(&mut BufReader::new(file.map_err(cannot_spool)?))?.unwrap_or_default()),
+        }
+    }
+
+    fn save(&self, folder: &Path) -> Result<()> {
+        write_line(&mut File::create(folder.join(EXTRA_INPUT)).map_err(cannot_spool)?, self)
+    }
 }
 
 /// The changes of an epoch, by the index of their table.
@@ -43,32 +69,40 @@ struct Line {
     tables: Vec<Changes>,
 }
 
-/// Replays `plan`, the pipeline in `store`, over its epochs after `from` up to `until`, and writes the results to `spool`.
+/// Replays `plan`, the pipeline in `store`, over a `range` of its epochs, and writes the results to `folder`.
 ///
 /// # Errors
-/// As [`start_changed`], and those of the replay.
+/// As [`ChangedReplay::new`], and those of the replay.
 pub fn write_spool(
     plan: Plan,
     store: &Store,
-    (from, until): (Option<ReplayStart>, Option<Epoch>),
-    spool: &Path,
+    range: (Option<ReplayStart>, Option<Epoch>),
+    folder: &Path,
     context: &Context,
 ) -> Result<()> {
-    let newest = checkpoint_to_restore(store, &StartFrom::Latest)?;
-    let unrepeatable =
-        newest.and_then(|newest| unrepeatable_table(&plan, &newest)).filter(|_| from.is_none() && until.is_none());
-    let preset = if unrepeatable.is_some() { ReplayStart::Present } else { ReplayStart::Newest { records: RECORDS } };
-    let recorded = RecordedEpochs::read(store, from.unwrap_or(preset), until)?;
-    let note = unrepeatable
-        .map(|table| format!("table \"{table}\" cannot be read again, so only what follows from state is compared"));
-    let replaying = start_changed(plan.clone(), store, recorded.clone(), Change::Before, context)?;
-    let mut file = BufWriter::new(File::create(spool).map_err(cannot_spool)?);
-    write_line(&mut file, &Header { recorded, note, tables: shapes(&plan, &replaying) })?;
+    let ExtraInput { scans, without_records } = ExtraInput::load(folder)?;
+    let epochs = Epochs::choose(&plan, store, range, without_records.is_some())?;
+    let replay = ChangedReplay::new(plan.clone(), store, epochs.recorded.clone(), Change::Before, context)?;
+    if let Some((table, _)) = replay.needed_scans.iter().find(|(_, reason)| **reason == ScanReason::NewInput) {
+        return Err(Error::invalid(format!(
+            "the old definition has not read the input of table \"{table}\" in these epochs"
+        ))
+        .help("compare with the definition that has run, or wait for the first checkpoint of this one"));
+    }
+    let outdated_sinks =
+        replay.decision.inexact.iter().filter(|output| !output.is_view).map(|output| output.name.clone()).collect();
+    let replaying = replay.start(&scans.unwrap_or_default(), context)?;
+    let mut file = BufWriter::new(File::create(folder.join(SPOOL)).map_err(cannot_spool)?);
+    write_line(
+        &mut file,
+        &Header { epochs, columns: ReadColumns::of(&plan)?, tables: shapes(&plan, &replaying), outdated_sinks },
+    )?;
     each_epoch(replaying, |line| write_line(&mut file, &line))?;
     file.flush().map_err(cannot_spool)
 }
 
-/// Replays `plan` over the epochs of `spool`, as if it had been submitted with `options` before them, and compares the results.
+/// Replays `plan` over the epochs of the spool in `folder`, as if it had been submitted with `options` before them, and compares the
+/// results. Returns `None` if both definitions need more input: then [`write_spool`] and this function have to be called again.
 ///
 /// # Errors
 /// As [`write_spool`].
@@ -76,59 +110,138 @@ pub fn compare_with_spool(
     plan: Plan,
     store: &Store,
     options: BackfillOptions,
-    spool: &Path,
+    folder: &Path,
     examples: usize,
     context: &Context,
-) -> Result<Diff> {
-    let mut file = BufReader::new(File::open(spool).map_err(cannot_spool)?);
-    let Header { recorded, note, tables } =
-        read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
-    let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
-    let is_from_start = recorded.checkpoint.is_none();
-    let replaying = start_changed(plan.clone(), store, recorded, Change::After(options), context)?;
-    let mut notes = Vec::from_iter(note);
-    if is_from_start && !options.recompute {
-        notes.push(
-            "these are the pipeline's first epochs, so all results are computed from scratch, as --recompute would"
-                .to_owned(),
-        );
-    }
-    notes.extend(replaying.outdated.iter().map(|(id, rows)| format!("step \"{}\" {rows}", plan.steps[*id].name)));
-    if !replaying.dropped.is_empty() {
-        notes.push(format!("the change needs --allow-dropped-state, for {}", replaying.dropped.join(", ")));
-    }
+) -> Result<Option<Diff>> {
+    let mut file = BufReader::new(File::open(folder.join(SPOOL)).map_err(cannot_spool)?);
+    let header: Header = read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
+    let recorded = &header.epochs.recorded;
+    let replay = ChangedReplay::new(plan.clone(), store, recorded.clone(), Change::After(options), context)?;
+    let ExtraInput { scans, without_records } = ExtraInput::load(folder)?;
+    let scans = match scans {
+        Some(scans) => scans,
+        None => {
+            let scans = Scans::read(&plan, &replay.needed_scans, &header.columns, folder, context)?;
+            if scans.has_shared_snapshot() {
+                return ExtraInput { scans: Some(scans), without_records }.save(folder).map(|()| None);
+            }
+            scans
+        }
+    };
+    let mut notes = [input_notes(&header.epochs, &scans, options), submission_notes(&plan, &replay)].concat();
+    let outdated: Vec<String> = replay.decision.inexact.iter().map(|output| output.name.clone()).collect();
+    let replaying = replay.start(&scans, context)?;
+    let outputs = replaying.tables.clone();
     let new_tables = shapes(&plan, &replaying);
-    let mut comparer = Comparer::new(&tables, &new_tables);
-    let mut next: Option<Line> = read_line(&mut file)?;
-    // in step with each other, equal rows cancel out before they take memory
+    let mut comparer = Comparer::new(&header.tables, &new_tables);
+    compare_epochs(&mut file, replaying, &mut comparer)?;
+    notes.extend(comparer.notes());
+    let is_from_start = recorded.checkpoint.is_none();
+    let tables = comparer.finish(examples, |name| is_from_start || outdated.iter().all(|outdated| outdated != name));
+    if !is_from_start {
+        notes.extend(sink_notes(&header, &new_tables, &tables));
+    }
+    let diff = Diff { first: recorded.first(), last: recorded.last(), records: recorded.records(), notes, tables };
+    if let Some(without_records) = without_records {
+        return Ok(Some(fill_in_untested(without_records, diff)));
+    }
+
+    let could_have_records = |output: &Written| {
+        let read = plan.sources_of(output.step);
+        plan.sources().any(|(id, step)| {
+            read.contains(&id) && !header.epochs.unrepeatable.contains(&step.table) && !scans.contains(&step.table)
+        })
+    };
+    let is_untested = |output: &&Written| diff.tables.iter().any(|table| table.name == output.table && table.untested);
+    if header.epochs.is_present && outputs.iter().filter(is_untested).any(could_have_records) {
+        return ExtraInput { scans: Some(scans), without_records: Some(diff) }.save(folder).map(|()| None);
+    }
+    Ok(Some(diff))
+}
+
+/// Takes the tables that `latest` left untested from `replayed`. The others stay, since the replay began with older state.
+fn fill_in_untested(mut latest: Diff, replayed: Diff) -> Diff {
+    for (table, with_records) in latest.tables.iter_mut().zip(replayed.tables) {
+        if table.untested && !with_records.untested {
+            latest.notes.push(format!(
+                "\"{}\" was compared over the recorded epochs of the other tables, starting from the state before them",
+                table.name
+            ));
+            *table = with_records;
+        }
+    }
+    Diff { first: replayed.first, last: replayed.last, records: replayed.records, ..latest }
+}
+
+/// Gives `comparer` the results in `spool` and those of the new definition. They advance together, so equal rows cancel out early.
+fn compare_epochs(spool: &mut impl BufRead, replaying: RunningReplay, comparer: &mut Comparer) -> Result<()> {
+    let mut next: Option<Line> = read_line(spool)?;
     let mut catch_up = |comparer: &mut Comparer, epoch: Option<Epoch>| -> Result<()> {
         while let Some(line) = next.take_if(|line| line.epoch <= epoch) {
             comparer.add(if line.epoch.is_some() { Side::Old } else { Side::Before }, line.tables);
-            next = read_line(&mut file)?;
+            next = read_line(spool)?;
         }
         Ok(())
     };
     each_epoch(replaying, |line| {
-        catch_up(&mut comparer, line.epoch)?;
+        catch_up(comparer, line.epoch)?;
         comparer.add(if line.epoch.is_some() { Side::New } else { Side::NewPast }, line.tables);
         Ok(())
     })?;
-    catch_up(&mut comparer, Some(Epoch::MAX))?;
-    let names = names_among(&tables, &new_tables);
-    let lacks_past = |table: &TableDiff| {
-        tables.iter().zip(&names).any(|(old, name)| *name == table.name && old.replaces && !old.has_past)
-    };
-    let diffs = comparer.finish(examples, options.recompute || is_from_start);
-    for table in diffs
-        .iter()
-        .filter(|table| !is_from_start && table.in_new && table.appear + table.vanish > 0 && lacks_past(table))
-    {
-        notes.push(format!(
-            "no state has the earlier rows of table \"{}\", so a row that appears or vanishes may replace one",
-            table.name
-        ));
+    catch_up(comparer, Some(Epoch::MAX))
+}
+
+/// Notes on the input that was compared.
+fn input_notes(epochs: &Epochs, scans: &Scans, options: BackfillOptions) -> Vec<String> {
+    let mut notes = Vec::from_iter(epochs.note.clone());
+    let from_state: Vec<String> =
+        epochs.unrepeatable.iter().filter(|table| !scans.contains(table)).map(|table| format!("\"{table}\"")).collect();
+    match &epochs.recorded.checkpoint {
+        Some(checkpoint) if !from_state.is_empty() => notes.push(format!(
+            "the changes of {} {} cannot be replayed, so the rows and results in checkpoint {} were compared",
+            if from_state.len() == 1 { "table" } else { "tables" },
+            from_state.join(", "),
+            checkpoint.epoch
+        )),
+        None if !options.recompute => notes.push(
+            "these are the pipeline's first epochs, so all results are computed from scratch, as --recompute would"
+                .to_owned(),
+        ),
+        _ => {}
     }
-    Ok(Diff { first, last, records, notes, tables: diffs })
+    notes.extend_from_slice(&scans.notes);
+    notes
+}
+
+/// Notes on the flags that a submission needs, and on the results that it leaves as they are.
+fn submission_notes(plan: &Plan, replay: &ChangedReplay) -> Vec<String> {
+    let decision = &replay.decision;
+    let mut notes = replay.notes.clone();
+    for OutdatedOutput { text, help, .. } in decision.inexact.iter().map(OutdatedOutput::from) {
+        notes.push(format!("after a submission, {text}; {help}"));
+    }
+    for (id, _) in plan.sinks().filter(|(_, sink)| decision.inexact.iter().all(|output| output.name != sink.table)) {
+        notes.extend(decision.outdated.get(&id).map(|text| format!("{} {text}", describe_step(plan, id))));
+    }
+    notes
+}
+
+/// Notes on the keyed sinks whose present rows are not known, since targets are not read.
+fn sink_notes(header: &Header, new_tables: &[Shape], diffs: &[TableDiff]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (old, name) in header.tables.iter().zip(names_among(&header.tables, new_tables)).filter(|(old, _)| old.replaces)
+    {
+        let Some(diff) = diffs.iter().find(|diff| diff.name == name && diff.in_new) else { continue };
+        if !old.has_past && diff.appear + diff.vanish > 0 {
+            notes.push(format!(
+                "no state has the earlier rows of table \"{name}\", so a row that appears or vanishes may replace one"
+            ));
+        } else if header.outdated_sinks.contains(&old.name) {
+            notes.push(format!("table \"{name}\" is outdated already: its rows in state were compared, and those in its target may differ"));
+        }
+    }
+    notes
 }
 
 fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
@@ -143,7 +256,7 @@ fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
             columns: columns_of(&table.schema),
             key: Some(primary_key.clone())
                 .filter(|key| !key.is_empty())
-                .or_else(|| unique_key(&plan.steps, step.inputs[0].from)),
+                .or_else(|| plan.steps.properties(step.inputs[0].from).keys.first_unique()),
             primary_key,
             options: sink.map(|sink| sink.options.clone()).unwrap_or_default(),
             lineage: lineages[&table.step].rows.clone(),

@@ -14,6 +14,8 @@ fn summary(status: Status) -> Summary {
     Summary {
         nodes: Vec::new(),
         rollback: None,
+        outdated_outputs: Vec::new(),
+        effects: Vec::new(),
         name: "words".to_owned(),
         status,
         since: "2024-05-01T11:00:00Z".to_owned(),

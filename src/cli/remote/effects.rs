@@ -1,0 +1,83 @@
+//! Says what a change does to views and sinks. Notes and warnings go to standard error, because scripts parse standard output.
+
+use crate::cli::print_note;
+use crate::cli::wrapping::{fit_to_stderr, fit_to_stdout};
+use highwater_core::terminal::visible;
+use highwater_server::definition::upgrade::DryRun;
+use highwater_server::model::outputs::{Effect, OutdatedOutput, OutputEffect, OutputKind};
+use std::collections::BTreeSet;
+
+fn label(output: &OutputEffect) -> String {
+    let kind = if output.kind == OutputKind::View { "view" } else { "table" };
+    format!("{kind} \"{}\"", output.name)
+}
+
+fn print_wrapped(text: &str) {
+    fit_to_stderr(&visible(text)).lines().for_each(print_note);
+}
+
+/// Names the views and sinks that a submission recomputes.
+pub(super) fn note_recomputed(effects: &[OutputEffect]) {
+    let recomputed: Vec<String> =
+        effects.iter().filter(|output| output.effect == Effect::Recomputed).map(label).collect();
+    if !recomputed.is_empty() {
+        print_wrapped(&format!("note: this change recomputes {}", recomputed.join(", ")));
+    }
+}
+
+/// Warns of the outdated outputs of some pipelines, which are given with their names, and says once what to do.
+pub(super) fn warn_of_outdated<'a>(pipelines: impl IntoIterator<Item = (&'a String, &'a Vec<OutdatedOutput>)>) {
+    let mut advice = BTreeSet::new();
+    for (pipeline, outputs) in pipelines {
+        for OutdatedOutput { text, help, .. } in outputs {
+            print_wrapped(&format!("warning: {pipeline}: {text}"));
+            advice.insert(help);
+        }
+    }
+    advice.iter().for_each(|help| print_wrapped(&format!("help: {help}")));
+}
+
+/// A dry run as a list of verdicts, each with its notes below it.
+pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
+    let DryRun { name, checkpoint, effects, new, dropped, .. } = dry_run;
+    let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
+    let verdict = |effect| match effect {
+        Effect::Kept => "kept",
+        Effect::New => "new",
+        Effect::Recomputed => "recomputed",
+        Effect::Outdated => "outdated",
+        Effect::Removed => "removed",
+    };
+    let mut rows: Vec<Row> =
+        effects.iter().map(|output| (verdict(output.effect), label(output), output.notes.clone())).collect();
+    if effects.is_empty() {
+        rows = rows_by_step(dry_run);
+    }
+    // only with --reprocess is a step both dropped and new
+    if !effects.is_empty() && dropped.iter().any(|state| new.contains(state)) {
+        rows.push(("dropped", "all state".to_owned(), Vec::new()));
+    } else {
+        rows.extend(dropped.iter().map(|state| ("dropped", state.clone(), Vec::new())));
+    }
+    let width = rows.iter().map(|(verdict, ..)| verdict.len()).fold(8, usize::max);
+    let mut text = format!("{name}, compared with checkpoint {epoch}:");
+    for (verdict, subject, notes) in rows {
+        text += &format!("\n  {verdict:width$} {subject}");
+        text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
+    }
+    fit_to_stdout(&text)
+}
+
+/// A verdict, its subject, and notes.
+type Row = (&'static str, String, Vec<String>);
+
+/// The rows for a server of 0.3.0 or earlier, which reports only steps.
+fn rows_by_step(DryRun { kept, new, pasts, outdated, .. }: &DryRun) -> Vec<Row> {
+    let steps: BTreeSet<&String> = kept.iter().chain(new).chain(pasts.keys()).chain(outdated.keys()).collect();
+    let row = |step: &String| {
+        let verdict = [("kept", kept), ("new", new)].into_iter().find(|(_, steps)| steps.contains(step));
+        let notes = pasts.get(step).into_iter().chain(outdated.get(step)).cloned().collect();
+        (verdict.map_or("writes", |(verdict, _)| verdict), step.clone(), notes)
+    };
+    steps.into_iter().map(row).collect()
+}
