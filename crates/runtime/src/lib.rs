@@ -15,6 +15,7 @@ mod collections;
 #[doc(hidden)]
 pub mod dataflow;
 mod epochs;
+mod legacy;
 pub mod mesh;
 pub mod metrics;
 pub mod process;
