@@ -16,7 +16,7 @@ case ${1:-} in
       mariadbd:mariadb-server-core my_print_defaults:mariadb-client-core) ;;
   dist) needed=("${compile[@]}" jq:jq strip:binutils) useful=() ;;
   kafka) needed=(java:openjdk-17-jre-headless mvn:maven) useful=() ;;
-  drill) needed=(java:openjdk-17-jre-headless mvn:maven curl:curl openssl:openssl venv:python3-venv) useful=() ;;
+  drill) needed=(java:openjdk-17-jre-headless mvn:maven curl:curl openssl:openssl postgres:postgresql venv:python3-venv) useful=() ;;
   *) echo "need.sh: build, quick, check, test, dist, kafka or drill?" >&2; exit 2 ;;
 esac
 

@@ -7,7 +7,7 @@ import acls
 from brokers import NODES
 from credentials import USER
 from on_call import OnCall
-from pipelines import OUTPUT_RECORD_BYTES_MAX, PIPELINES
+from pipelines import EDITS, OUTPUT_RECORD_BYTES_MAX, PIPELINES
 from rig import Rig
 from system import DrillError, wait_until
 
@@ -120,3 +120,14 @@ def oversized(rig: Rig, _: OnCall) -> None:
     """One row just fits the output topics, and one does not."""
     rig.feed.send("x" * (OUTPUT_RECORD_BYTES_MAX - 10_000))
     rig.feed.send("x" * (OUTPUT_RECORD_BYTES_MAX * 2))
+
+
+@event
+def edits(rig: Rig, on_call: OnCall) -> None:
+    """Queries over a topic and a database are edited."""
+    for version in rig.random.sample(EDITS, len(EDITS)):
+        try:
+            rig.submit(version, "--wait")
+        except DrillError as error:
+            on_call.record(f"gave up an edit of {version.name}: {error}")
+        on_call.wait_for_output()

@@ -35,6 +35,7 @@ class Feed:
         self.random = random.Random(seed)
         self.orders_per_second = orders_per_second
         self.orders: list[Order] = []
+        self.new_orders: list[Order] = []
         self.last_id = 0
         self.partitions = partitions
         self.is_probing = False
@@ -52,6 +53,7 @@ class Feed:
             customer = PROBE_CUSTOMER if self.is_probing else self.random.randint(1, CUSTOMERS)
             now_ms = int((time.monotonic() + self.clock_offset) * 1000)
             order = Order(self.last_id, customer, self.random.randrange(10000), now_ms, note)
+            self.new_orders.append(order)
             value = json.dumps({**order._asdict(), "padding": "x" * padding_bytes})
             for copy in range(2 if order.id % 10 == 0 else 1):
                 while len(self.producer) > 50_000:
@@ -59,6 +61,12 @@ class Feed:
                 self.producer.produce(TOPIC, value, partition=(order.id + copy) % self.partitions)
                 if customer != PROBE_CUSTOMER:
                     self.orders.append(order)
+
+    def take_new_orders(self) -> list[Order]:
+        """The orders since the last call, with those of the probe customer."""
+        with self.lock:
+            orders, self.new_orders = self.new_orders, []
+        return orders
 
     def send_due_orders(self) -> None:
         now = time.monotonic()

@@ -1,4 +1,4 @@
-"""Puts three servers, a bucket and three Kafka brokers through routine events.
+"""Puts three servers, a bucket, PostgreSQL and three Kafka brokers through routine events.
 Fails if a pipeline needs an intervention or writes a wrong row.
 """
 
@@ -83,7 +83,7 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="highwater-drill-"))
     logging.basicConfig(filename=folder / "drill.log", level=logging.INFO, format="%(asctime)s %(name)s: %(message)s")
     handle_stop_signals(ignore=False)
-    print(f"Seed {options.seed}. Starting a bucket, three brokers and three servers.")
+    print(f"Seed {options.seed}. Starting a bucket, PostgreSQL, three brokers and three servers.")
     started = time.monotonic()
     code = 1
     cleanup = ExitStack()

@@ -1,12 +1,14 @@
 """The pipelines, each with a recomputation of its result in plain Python. To add one, write a function with `@pipeline`.
+A function with `@edit_of` adds a later version of one.
 
 Every result has the columns `customer` and `id`. The latter is the newest order in the row, and shows how far the output has come.
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from database import changed_lines
 from feed import TOPIC, Order
 
 Row = tuple[object, ...]
@@ -31,24 +33,27 @@ class Pipeline:
     def topic(self) -> str:
         return f"shop.out.{self.name}"
 
-    def definition(self, properties: dict[str, str]) -> str:
+    def definition(self, properties: dict[str, str], database_url: str) -> str:
         kafka = "'connector' = 'kafka', 'format' = 'json'" + "".join(
             f",\n  'properties.{name}' = '{value}'" for name, value in properties.items()
         )
         columns = [f"{name} {'STRING' if name == 'note' else 'BIGINT'}" for name in self.columns]
         if self.is_upsert:
             columns.append(f"PRIMARY KEY ({', '.join(self.columns[: self.key_length])}) NOT ENFORCED")
-        return f"""SET 'checkpoint_interval' = '5 s';
-SET 'tick' = '500 ms';
-SET 'expression_errors' = 'bad_record';
-SET 'unbounded_state' = 'true';
-CREATE TABLE orders (
+        source = f"""CREATE TABLE orders (
   id BIGINT, customer BIGINT, cents BIGINT, placed_ms BIGINT, note STRING, seen AS PROCTIME(),
   placed AS TO_TIMESTAMP_LTZ(placed_ms, 3), WATERMARK FOR placed AS placed - INTERVAL '1' SECOND
 ) WITH (
   'topic' = '{TOPIC}', 'properties.group.id' = 'shop.group.{self.name}', 'on_error' = 'skip',
   {kafka}
-);
+)"""
+        if "FROM carts" in self.query:
+            source = f"CREATE TABLE carts WITH ('connector' = 'postgres', 'url' = '{database_url}', 'table-name' = 'carts')"
+        return f"""SET 'checkpoint_interval' = '5 s';
+SET 'tick' = '500 ms';
+SET 'expression_errors' = 'bad_record';
+SET 'unbounded_state' = 'true';
+{source};
 CREATE TABLE results ({", ".join(columns)}) WITH (
   'topic' = '{self.topic}', 'sink.id-prefix' = 'shop.',
   {kafka}
@@ -58,6 +63,7 @@ INSERT INTO results {self.query};
 
 
 PIPELINES: list[Pipeline] = []
+EDITS: list[Pipeline] = []
 
 
 def pipeline(query: str, *, key: str, values: str, is_upsert: bool = False, processes: int = 1) -> Callable[[Recomputation], Recomputation]:
@@ -65,6 +71,14 @@ def pipeline(query: str, *, key: str, values: str, is_upsert: bool = False, proc
         PIPELINES.append(
             Pipeline(recompute.__name__, recompute, query, key.split() + values.split(), len(key.split()), is_upsert, processes)
         )
+        return recompute
+
+    return register
+
+
+def edit_of(name: str, query: str) -> Callable[[Recomputation], Recomputation]:
+    def register(recompute: Recomputation) -> Recomputation:
+        EDITS.extend(replace(first, query=query, recompute=recompute) for first in PIPELINES if first.name == name)
         return recompute
 
     return register
@@ -110,3 +124,39 @@ def windows(orders: list[Order]) -> Iterable[Row]:
 )
 def totals(orders: list[Order]) -> Iterable[Row]:
     return aggregate(orders, lambda order: (order.customer,))
+
+
+@edit_of(
+    "totals",
+    """WITH swapped AS (SELECT max(id) AS newest, sum(cents) AS spent, count(*) AS n, customer FROM orders GROUP BY customer)
+    SELECT customer, n, spent, newest FROM swapped""",
+)
+def totals_with_swapped_aggregates(orders: list[Order]) -> Iterable[Row]:
+    return totals(orders)
+
+
+def cart_lines(orders: list[Order]) -> list[Order]:
+    return sorted(filter(None, changed_lines(orders).values()))
+
+
+CART_TOTALS = "SELECT customer, count(*), sum(cents), max(id) FROM carts"
+
+
+@pipeline(f"{CART_TOTALS} GROUP BY customer", key="customer", values="orders cents id", is_upsert=True)
+def carts(orders: list[Order]) -> Iterable[Row]:
+    return totals(cart_lines(orders))
+
+
+@edit_of("carts", f"{CART_TOTALS} WHERE cents > 5000 GROUP BY customer")
+def carts_with_a_filter(orders: list[Order]) -> Iterable[Row]:
+    return totals([line for line in cart_lines(orders) if line.cents > 5000])
+
+
+@edit_of("carts", f"{CART_TOTALS} WHERE placed_ms % 3 > 0 GROUP BY customer")
+def carts_by_a_further_column(orders: list[Order]) -> Iterable[Row]:
+    return totals([line for line in cart_lines(orders) if line.placed_ms % 3 > 0])
+
+
+@edit_of("carts", f"{CART_TOTALS} GROUP BY customer HAVING count(*) <> 2")
+def carts_with_having(orders: list[Order]) -> Iterable[Row]:
+    return [row for row in carts(orders) if row[1] != 2]

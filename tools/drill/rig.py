@@ -11,6 +11,7 @@ import acls
 from brokers import Brokers
 from bucket import serve_bucket
 from credentials import Credentials
+from database import Database
 from feed import Feed
 from outputs import Output
 from pipelines import PIPELINES, Pipeline
@@ -46,7 +47,7 @@ class Rig:
         self.credentials = Credentials(self.brokers, folder / "secrets")
         acls.grant(self.brokers)
 
-        flags = ["--secrets", str(self.credentials.folder), "--slots", "2", "--memory-limit", options.memory_limit]
+        flags = ["--secrets", str(self.credentials.folder), "--slots", "3", "--memory-limit", options.memory_limit]
         program = options.program.resolve()
         self.servers = [Server(name, program, folder, port + n * PORTS_PER_SERVER, env, flags) for n, name in enumerate("abc", start=1)]
         for server in self.servers:
@@ -56,9 +57,11 @@ class Rig:
         wait_until("the servers form a cluster", lambda: [node["status"] for node in self.get("nodes") or []] == ["ready"] * 3)
 
         self.feed = Feed(self.brokers, options.seed, options.rate, options.partitions)
+        self.database = Database(self.feed)
         self.outputs = {pipeline.name: Output(self.brokers, pipeline) for pipeline in PIPELINES}
         self.peak_memory_bytes = 0
-        tasks = [(self.feed.send_due_orders, 1.0), (self.sample_memory, 0.5), *((output.read, 0.25) for output in self.outputs.values())]
+        tasks = [(self.feed.send_due_orders, 1.0), (self.database.apply_new_orders, 1.0), (self.sample_memory, 0.5)]
+        tasks.extend((output.read, 0.25) for output in self.outputs.values())
         self.threads = [cleanup.enter_context(repeating(*task)) for task in tasks]
 
     def sample_memory(self) -> None:
@@ -83,8 +86,9 @@ class Rig:
     def statuses(self) -> dict[str, Any]:
         return {status["name"]: status for status in self.get("pipelines") or []}
 
-    def submit(self, pipeline: Pipeline) -> None:
+    def submit(self, pipeline: Pipeline, *flags: str) -> None:
         properties = {"bootstrap.servers": ",".join(self.brokers.tls_addresses), **self.credentials.properties(as_references=True)}
         file = self.folder / f"{pipeline.name}.sql"
-        file.write_text(pipeline.definition(properties))
-        self.command("submit", file, "--processes", pipeline.processes)
+        file.write_text(pipeline.definition(properties, self.database.url))
+        self.command("submit", file, "--processes", pipeline.processes, *flags)
+        self.outputs[pipeline.name].pipeline = pipeline
