@@ -50,7 +50,12 @@ fn list_revisions(definition: &Definition) -> Vec<String> {
 
 fn describe_revision(definition: &Definition, revision: &str) -> String {
     let plan = if revision == WITH_DOUBLES { definition.plan_with_doubles() } else { definition.plan(Some(revision)) };
-    let plan = plan.inspect(|plan| assert_matches_itself(&definition.title, plan));
+    // the search of the released digests takes longer than planning
+    if let Ok(plan) = &plan
+        && (highwater_testkit::is_soak() || definition.path.starts_with("tests/released/pipelines"))
+    {
+        assert_matches_itself(&definition.title, plan);
+    }
     plan.map_or_else(|_| "refused".to_owned(), |plan| describe_plan(&plan).join("\n  "))
 }
 
