@@ -16,12 +16,17 @@ fn print_wrapped(text: &str) {
     fit_to_stderr(&visible(text)).lines().for_each(print_note);
 }
 
-/// Names the views and sinks that a submission recomputes.
+/// Names the views and sinks that a submission recomputes, and prints the warnings about those that it fills.
 pub(super) fn note_recomputed(effects: &[OutputEffect]) {
     let recomputed: Vec<String> =
         effects.iter().filter(|output| output.effect == Effect::Recomputed).map(label).collect();
     if !recomputed.is_empty() {
         print_wrapped(&format!("note: this change recomputes {}", recomputed.join(", ")));
+    }
+    for output in effects {
+        if let Some(warning) = &output.warning {
+            print_wrapped(&format!("warning: {} {warning}", label(output)));
+        }
     }
 }
 

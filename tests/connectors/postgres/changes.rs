@@ -147,9 +147,11 @@ fn a_large_value_that_was_not_read_before_does_not_become_null() {
     run.stop();
     std::fs::write(folder.path().join("pipeline.sql"), pipeline("body")).unwrap();
     sql(&url, "UPDATE t SET views = 1");
-    let mut run = Program::run(folder.path(), "", None);
+    let mut run = Program::run(folder.path(), "--from-now", None);
     assert!(!run.wait().success());
     assert!(run.log().contains("which the kept row lacks"), "{}", run.log());
+    let mut run = Program::run(folder.path(), "--recompute", None);
+    run.until(|_| sql(&url, "SELECT views, length(body) FROM copy") == "1|4000");
 }
 
 const EVENTS: &str = "\

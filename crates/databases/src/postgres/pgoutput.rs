@@ -189,7 +189,12 @@ impl<'a> Decoder<'a> {
             let kind = if let Location::Logged(place) = location { Some(table.kinds[place]) } else { None };
             if before.get(column).is_some_and(|before| before.kind.is_some() && before.kind != kind) {
                 let table = &self.relation.name;
-                warn!(table, column = name, "its type has changed; rows that were already read keep their old values");
+                warn!(
+                    table,
+                    column = name,
+                    "its type has changed; earlier rows keep their old values, and new ones may be rounded to the old type; restart the \
+                     pipeline to correct both, with the new type if the table declares its columns"
+                );
             }
             self.columns.push(Column { location, kind });
         }

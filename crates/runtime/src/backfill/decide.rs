@@ -214,8 +214,9 @@ impl<'a> Decider<'a> {
         Ok(())
     }
 
-    fn finish(self, comparison: &Comparison) -> Decision {
+    fn finish(mut self, comparison: &Comparison) -> Decision {
         let losses = self.find_losses(&comparison.matches);
+        self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
         decision.has_edits = !edited.is_empty();
         // reading the sources again would not give the rows of a former input either
@@ -283,7 +284,8 @@ impl<'a> Decider<'a> {
             Action::Source(source) => !self.suppliers.can_reread(source) && self.suppliers.kept_by.is_empty(),
             _ => false,
         };
-        let mut outdated = self.upstream(id).filter(|step| *step == id || self.is_outdated(*step));
+        let is_inexact = |step: &StepId| self.is_outdated(*step) || self.decision.backfill.began_late.contains(step);
+        let mut outdated = self.upstream(id).filter(|step| *step == id || is_inexact(step));
         let is_uncorrectable = |output: StepId| {
             let step = &self.plan.steps[output];
             let needs_correction =
@@ -443,7 +445,7 @@ impl<'a> Decider<'a> {
             Some(edit) => format!("holds rows of the old query ({edit})"),
             None if stored.began_late => {
                 self.decision.backfill.began_late.insert(id);
-                "lacks results for the input before it was added".to_owned()
+                "lacks results for the input before it, or one of its columns, was added".to_owned()
             }
             None if stored.rows.is_empty() => "holds rows of an older query".to_owned(),
             None if known.keys => {

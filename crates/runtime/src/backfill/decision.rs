@@ -42,7 +42,7 @@ pub struct Decision {
     pub(crate) comparison: Comparison,
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
-    pub(crate) snapshots: BTreeSet<String>,
+    pub snapshots: BTreeSet<String>,
 }
 
 impl Decision {

@@ -11,7 +11,7 @@
 use super::restore_point::{Checkpoints, Maintenance, SplitNames};
 use super::sweeper::Sweeper;
 use super::writer::{Ack, Acks};
-use crate::backfill::captions::describe_step;
+use crate::backfill::captions::describe_steps;
 use crate::backfill::sink_keys::describe_sink_keys;
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::{Watermarks, are_waking};
@@ -364,6 +364,7 @@ impl ManifestBuilder {
         let mut lineages = beginning.backfill.lineages(plan, state_name);
         add_digests(&mut lineages, plan, &state_name);
         let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
+        let captions = describe_steps(plan);
         let mut builder = ManifestBuilder {
             generation: beginning.generation,
             fingerprint: beginning.fingerprint.clone(),
@@ -388,7 +389,7 @@ impl ManifestBuilder {
             leaving_out: plan
                 .steps_leaving_out_changes()
                 .into_iter()
-                .map(|step| (step.step, (describe_step(plan, step.step), step)))
+                .map(|step| (step.step, (captions[step.step].clone(), step)))
                 .collect(),
             watermarks: Watermarks::new(&sources, workers, 0),
             bindings: Vec::new(),

@@ -107,6 +107,7 @@ impl DryRun {
         for output in self.effects.iter_mut().filter(|output| output.effect != Effect::Removed) {
             output.effect = Effect::Recomputed;
             output.notes.clear();
+            output.warning = None;
         }
         DryRun { refusal: None, pasts: BTreeMap::new(), outdated: BTreeMap::new(), ..self }
     }
@@ -142,8 +143,16 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
     });
     let of_state = outdated.filter(|step| *step != id && effect == Effect::Outdated);
     let reason = of_state.map(|step| format!("its state {}", decision.outdated[&step]));
-    let notes = past.into_iter().chain(reason).chain(decision.outdated.get(&id).cloned()).collect();
-    Some(OutputEffect { name: name.clone(), kind, effect, notes })
+    let mut notes: Vec<String> = past.into_iter().chain(reason).chain(decision.outdated.get(&id).cloned()).collect();
+    // a table with a widened column takes a snapshot although no step is filled
+    if filled.is_none() {
+        let read = plan.sources_of(id);
+        let tables = plan.sources().filter(|(source, _)| read.contains(source)).map(|(_, source)| &source.table);
+        let with_snapshots = tables.filter(|table| decision.snapshots.contains(*table));
+        notes.extend(with_snapshots.map(|table| format!("waits for a new snapshot of table \"{table}\"")));
+    }
+    let warning = decision.outdated.get(&id).filter(|_| matches!(effect, Effect::New | Effect::Recomputed)).cloned();
+    Some(OutputEffect { name: name.clone(), kind, effect, notes, warning })
 }
 
 /// The views and sinks that `manifest` has and `plan` lacks.
@@ -155,7 +164,7 @@ fn removed_outputs(plan: &Plan, manifest: &Manifest) -> Vec<OutputEffect> {
             ("sink", name) => (OutputKind::Table, name),
             _ => return None,
         };
-        Some(OutputEffect { name: name.to_owned(), kind, effect: Effect::Removed, notes: Vec::new() })
+        Some(OutputEffect { name: name.to_owned(), kind, effect: Effect::Removed, notes: Vec::new(), warning: None })
     };
     removed.filter_map(effect).collect()
 }

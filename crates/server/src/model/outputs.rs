@@ -73,6 +73,8 @@ pub struct OutputEffect {
     pub effect: Effect,
     /// Details, such as where its earlier rows come from
     pub notes: Vec<String>,
+    /// The note that needs attention, if a new or recomputed sink has one
+    pub warning: Option<String>,
 }
 
 /// What a submission does to the rows of a view or sink

@@ -140,6 +140,19 @@ impl Decider<'_> {
         }
     }
 
+    /// Warns of each keyed changelog that is written again while only the keys of its old rows are known.
+    pub(super) fn warn_readers_of_rewritten_changelogs(&mut self) {
+        for (id, _) in
+            self.plan.sinks().filter(|(_, sink)| sink.replaces_by_key() && sink.sink.changes() == Changes::Paired)
+        {
+            if matches!(self.decision.backfill.corrected.get(&id), Some(Correction::Keys(_))) {
+                let warning = "is corrected by key, without the values of its old rows; its readers must declare the PRIMARY KEY, \
+                               or they count rows twice";
+                self.decision.outdated.entry(id).or_insert_with(|| warning.to_owned());
+            }
+        }
+    }
+
     /// Makes the decisions about sinks that depend on those about all other steps.
     pub(super) fn finish_sinks(&mut self) {
         self.await_snapshots();

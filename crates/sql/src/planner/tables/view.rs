@@ -7,7 +7,7 @@ use highwater_core::error::Result;
 use highwater_plan::{Action, Emit, Input, Route, StepId};
 
 /// Advice for a view whose rows would grow without bound.
-const BOUNDS: &str = "aggregate by key: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
+const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
                       long rows are kept, by event time; or allow it: SET 'unbounded_state' = 'true'";
 
 impl Planner<'_> {
