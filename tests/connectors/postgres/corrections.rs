@@ -109,3 +109,25 @@ fn an_upsert_topic_gets_tombstones_only_for_the_keys_that_it_loses() {
         old = new;
     }
 }
+
+#[test]
+#[ignore = "needs PostgreSQL and kcat"]
+fn correcting_a_debezium_topic_by_key_warns_about_its_readers() {
+    let url = &database("corrected_changelog", TABLES);
+    let folder = folder_with("");
+    let broker = Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap();
+    let bootstrap = &broker.address();
+    let topic = &create_topic(bootstrap, "results", 1);
+    let sink = format!(
+        "CREATE TABLE results (id INT, x BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'kafka',
+           'properties.bootstrap.servers' = '{bootstrap}', 'topic' = '{topic}', 'format' = 'debezium-json');"
+    );
+    for (limit, operation, is_corrected) in [(30, "c", false), (10, "d", true)] {
+        let query = format!("SELECT id, shop FROM orders WHERE id < {limit}");
+        define(folder.path(), &format!("{} {sink} INSERT INTO results {query};", sources(url)));
+        let mut run = Program::run(folder.path(), "", None);
+        run.until(|_| kcat(bootstrap, topic, "%s\n").contains(&format!(r#""op":"{operation}""#)));
+        assert_eq!(run.log().contains("its readers must declare the PRIMARY KEY"), is_corrected);
+        run.stop();
+    }
+}

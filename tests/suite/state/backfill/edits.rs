@@ -401,11 +401,3 @@ fn append_only_view_that_gains_a_column_keeps_its_rows() {
     check(old, &[Gives(new, "", "v: 0 1, 1 9, 2 7")]);
     check(old, &[Gives(new, "--from-now", "v: 0 NULL, 1 NULL, 2 7")]);
 }
-
-#[test]
-fn readers_of_a_changelog_that_is_corrected_by_key_are_warned() {
-    let old = "CREATE TABLE ages (id BIGINT, age BIGINT, PRIMARY KEY (id) NOT ENFORCED)
-         WITH ('connector' = 'file', 'path' = '@/ages/', 'format' = 'debezium-json');
-         INSERT INTO ages SELECT id, age FROM users WHERE age > 1;";
-    check(old, &[Silent(old), Warns(&old.replace("> 1", "> 10"), "its readers must declare the PRIMARY KEY")]);
-}
