@@ -1,4 +1,4 @@
-//! How well a plan fits a checkpoint, to choose between plans of one definition.
+//! Scores a definition's candidate plans by how much of a checkpoint's state each can restore.
 
 use highwater_checkpoint::decide::{Verdict, match_states};
 use highwater_checkpoint::legacy::{may_be_unlisted, translate};

@@ -47,7 +47,8 @@ impl Manifest {
         own.eq(others)
     }
 
-    /// Lets the old digests stand in for canonical ones, so that a reader without a plan can tell which steps are outdated.
+    /// Copies the digests of an untranslated manifest into the current lineage fields. An empty `rows` means outdated, so callers that
+    /// have no plan to translate it with, such as `ls`, would otherwise report every step.
     pub(crate) fn with_old_digests(mut self) -> Manifest {
         for stored in self.lineages.values_mut().filter(|_| !self.has_descriptors) {
             stored.rows.clone_from(&stored.legacy.rows);

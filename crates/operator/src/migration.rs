@@ -137,7 +137,8 @@ fn nullable(field: &Field) -> FieldRef {
 
 fn cast_exactly(values: &ArrayRef, name: &str, to: &DataType) -> Result<ArrayRef> {
     cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() }).map_err(|error| {
-        Error::invalid(format!("a stored value of \"{name}\" cannot be converted to {}: {error}", type_name(to)))
-            .help("keep the former type and 'expression_errors', or start with --reprocess beginning")
+        Error::invalid(format!("a stored value of \"{name}\" cannot be converted to {}: {error}", type_name(to))).help(
+            "undo the change of its type or of the setting 'expression_errors', or start with --reprocess beginning",
+        )
     })
 }

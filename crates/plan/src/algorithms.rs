@@ -99,7 +99,7 @@ impl WindowCall {
 }
 
 impl Step {
-    /// The operator of this step, which is the aggregate of `spec`.
+    /// Chooses the physical operator for this step, an [`Action::Aggregate`] with `spec`.
     pub fn aggregate_algorithm(&self, spec: &Aggregation) -> AggregateAlgorithm {
         if let Some(keep) = self.row_ttl() {
             return AggregateAlgorithm::Expiring(keep);
@@ -124,7 +124,7 @@ impl Step {
 }
 
 impl Plan {
-    /// The operator of `step`, if it is a join with [`JoinScope::Always`].
+    /// Chooses the physical operator for `step`, if it is a join with [`JoinScope::Always`].
     pub fn join_algorithm(&self, step: &Step) -> Option<JoinAlgorithm> {
         let spec = as_collection_join(step)?;
         let [left, right] = [0, 1].map(|side| &self.steps[step.inputs[side].from]);
@@ -145,7 +145,7 @@ impl Plan {
         indexes(join).any(|own| self.steps.iter().flat_map(indexes).filter(|index| *index == own).count() > 1)
     }
 
-    /// The operator of step `id`, which is the reduction of `spec`.
+    /// Chooses the physical operator for step `id`, an [`Action::Reduce`] with `spec`.
     pub fn reduce_algorithm(&self, id: StepId, spec: &ReduceStep) -> ReduceAlgorithm {
         if self.is_in_recursion(id) || !self.reduces_by_plain_keys(id, spec) {
             ReduceAlgorithm::Differential

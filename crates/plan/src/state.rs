@@ -16,7 +16,7 @@ pub use kinds::Kind;
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 
-/// The description of one step's state. The default stands for a state of an earlier release about which nothing is known.
+/// The description of one step's state. The default marks a state from before 0.4.0 that has not been matched with a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDescriptor {
     /// The [name](Kind::name) of the operator. It is text, so that the manifest of a later release can still be read.

@@ -488,7 +488,7 @@ fn describe_columns(descriptor: &StateDescriptor) -> String {
     columns.collect::<Vec<_>>().join(", ")
 }
 
-/// Null for a state of 0.3.0 or earlier.
+/// The descriptor for `state show --json`. Null for a checkpoint of 0.3.0 or earlier, which has none.
 fn descriptor_json(descriptor: &StateDescriptor) -> Value {
     if descriptor.is_unknown() {
         return Value::Null;

@@ -228,7 +228,7 @@ impl Trace {
     fn tell_sides_apart(&mut self, mirrored: Vec<String>, keep: &Expr, schema: &Schema, encoder: &mut Encoder) {
         let [own, swapped] = [&self.columns, &mirrored].map(|columns| encoder.expr(keep, Scope { columns, schema }));
         let (condition, columns) = if swapped < own { (swapped, &mirrored) } else { (own, &self.columns) };
-        // another condition may choose the other order, so it must not give the same lineages
+        // The lineages include the filter: an edited one may swap the sides, and stored columns must not match the wrong side.
         self.columns = columns.iter().map(|column| node(&condition, [column])).collect();
     }
 

@@ -38,7 +38,7 @@ fn flatten(sample: Sample) -> Result<Sample> {
     csv = settings.escape.into_iter().fold(csv, ArrowFormat::with_escape);
     csv = settings.comments.then_some(b'#').into_iter().fold(csv, ArrowFormat::with_comment);
     let found = csv.infer_schema(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text), None);
-    let (schema, _) = found.map_err(|error| Error::data(format!("its first lines are no CSV: {error}")))?;
+    let (schema, _) = found.map_err(|error| Error::data(format!("its first lines are not valid CSV: {error}")))?;
     Ok(Sample::Columns(Arc::new(schema)))
 }
 

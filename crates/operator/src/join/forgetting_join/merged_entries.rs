@@ -74,5 +74,5 @@ fn counts(entries: &Batch, column: usize) -> Result<&[i64]> {
 }
 
 fn damaged() -> Error {
-    Error::corrupt("the stored rows of a join lack their counts")
+    Error::corrupt("the checkpoint's state of a join is damaged: its rows have no counts")
 }

@@ -243,7 +243,7 @@ impl Planner<'_> {
     }
 }
 
-/// The time or the number in `column` of `rows`, as a position.
+/// Casts `column`, a timestamp or a number, to a [`Position`], so that it can serve as the arrival order.
 pub(in crate::planner) fn as_position(rows: &Schema, column: usize) -> Result<Expr> {
     let time = Schema::new(vec![rows.field(column).clone().with_name("time")]);
     let value = cast(cast(col("time"), DataType::Int64), Position::field().data_type().clone());

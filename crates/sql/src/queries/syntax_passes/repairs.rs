@@ -47,11 +47,11 @@ type Repair = fn(&Attempt) -> Option<Query>;
 /// What becomes of a repaired query, and of its plan or error.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Both replace those of the attempt.
+    /// The rewrite is applied once, and kept even if the query still fails.
     Once,
     /// As `Once`, until the repair no longer applies.
     Repeated,
-    /// As `Once`, but both are discarded if the query still fails.
+    /// The rewrite is applied once, and undone if the query still fails.
     IfSuccessful,
     /// The plan or error counts, but later repairs start from the query without this repair.
     Alternative,
