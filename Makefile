@@ -9,7 +9,7 @@ runner := python3 -B tools/runner/run.py
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page api-fuzz kills drill trial alerts sim soak fuzz bench bench-everyday bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page api-fuzz kills drill trial alerts sim soak fuzz bench bench-topics bench-everyday bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -100,6 +100,11 @@ bench: ## Build for speed and measure this machine, RUNS=5 times; needs 25 GB of
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@$(release) bench all large-state $(if $(RUNS),--runs $(RUNS))
+
+bench-topics: ## Five jobs from topic to topic beside kcat and Flink; needs Python, a JDK, Maven and kcat
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/topics/run.sh $(release) $(WITH)
 
 bench-everyday: ## Everyday jobs beside DuckDB, live with WITH=--live, beside Flink with WITH=--flink; needs Python
 	@tools/need.sh build

@@ -75,7 +75,7 @@ def run_duckdb(job: Job, setup: Setup, folder: Path) -> Usage:
     whole = measure(duckdb(job.duckdb_script(setup)), folder, setup.timeout_seconds)
     start = measure(duckdb("SELECT 1"), folder, setup.timeout_seconds)
     cpu_seconds = max(whole.cpu_seconds - start.cpu_seconds, 0.01)
-    return Usage(cpu_seconds, whole.peak_mib)
+    return Usage(cpu_seconds, whole.peak_mib, whole.seconds - start.seconds)
 
 
 def check_answer(job: Job, setup: Setup, folder: Path) -> None:

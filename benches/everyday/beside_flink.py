@@ -1,15 +1,11 @@
 """Times the same SQL text over the same bytes in Highwater and in Flink."""
 
-import shutil
-import subprocess
-from collections.abc import Callable
 from pathlib import Path
 
+import jvm
 import tables
 from beside_duckdb import Setup
-from processes import Failure, highwater, measure, median
-
-HERE = Path(__file__).parent
+from processes import highwater, measure, median
 
 QUERIES = {
     "filter": """SELECT id, user_id, lower(country) AS country, url, device.os AS os FROM clicks
@@ -29,42 +25,19 @@ QUERIES = {
 }
 
 
-def install(libraries: Path) -> None:
-    """Fetches Flink with Maven, once."""
-    if not (shutil.which("javac") and shutil.which("mvn")):
-        raise Failure("Flink needs a JDK and Maven: apt-get install -y openjdk-17-jdk-headless maven")
-    pom, installed = (HERE / "flink/pom.xml").read_text(), libraries / "pom.xml"
-    if not installed.exists() or installed.read_text() != pom:
-        shutil.rmtree(libraries, ignore_errors=True)
-        copy = ["dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={libraries}"]
-        if subprocess.run(["mvn", "-q", "-B", "-f", str(HERE / "flink/pom.xml"), *copy], check=False).returncode:
-            raise Failure("Maven could not fetch Flink")
-        installed.write_text(pom)
-
-
-def script(statements: list[str]) -> str:
-    return ";\n".join(["SET 'dialect' = 'flink'", *statements, ""])
-
-
 def over_file(query: str, setup: Setup) -> str:
     source = f"'connector' = 'filesystem', 'path' = {tables.quoted(setup.data / 'clicks.jsonl')}, 'format' = 'json'"
-    return script(
+    return jvm.script(
         [f"CREATE TABLE clicks ({tables.CLICK}) WITH ({source})", f"CREATE TABLE results WITH ('connector' = 'blackhole') AS {query}"]
     )
 
 
-def race(next_script: Callable[[], str], setup: Setup, libraries: Path, folder: Path) -> tuple[float, float]:
+def race(query: str, setup: Setup, libraries: Path, folder: Path) -> tuple[float, float]:
     """The CPU seconds of Highwater's whole process, and of Flink's second run in one JVM without its planning."""
-
-    def next_file(name: str) -> str:
-        (folder / name).write_text(next_script())
-        return name
-
-    commands = (highwater(setup.program, next_file("job.sql"), setup.workers) for _ in range(setup.runs))
-    ours = median([measure(command, folder, setup.timeout_seconds) for command in commands])
-
-    java = ["java", "-Xms6g", "-Xmx6g", "-XX:+UseParallelGC", "-cp", f"{libraries}/*"]
-    java += [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in ["lang", "time", "util"]]
-    java += [str(HERE / "flink/Race.java"), str(setup.workers), next_file("cold.sql"), next_file("warm.sql")]
-    measure(java, folder, 10 * setup.timeout_seconds)
-    return ours.cpu_seconds, float((folder / "log").read_text().split()[-1])
+    script = over_file(query, setup)
+    (folder / "job.sql").write_text(script)
+    command = highwater(setup.program, "job.sql", setup.workers)
+    ours = median([measure(command, folder, setup.timeout_seconds) for _ in range(setup.runs)])
+    with jvm.flink(libraries, setup.workers, folder) as flink:
+        _, warm = (flink.run(script, 5 * setup.timeout_seconds) for _ in range(2))
+    return ours.cpu_seconds, warm.cpu_seconds

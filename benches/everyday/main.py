@@ -9,18 +9,11 @@ from pathlib import Path
 
 import beside_duckdb
 import beside_flink
-import over_kafka
+import jvm
 import tables
+from arguments import positive
 from beside_duckdb import Job, Setup
 from processes import Failure
-
-OVER_KAFKA = "topic-to-topic"
-
-
-def positive(text: str) -> int:
-    if int(text) < 1:
-        raise argparse.ArgumentTypeError("at least 1 is needed")
-    return int(text)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -29,7 +22,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("pattern", nargs="?", default="", help="only the jobs that have this in their name")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--live", action="store_true", help="1,000 rows an epoch with checkpoints, not a backlog")
-    mode.add_argument("--flink", action="store_true", help="beside Flink; needs a JDK, Maven, kcat and 7 GB of memory")
+    mode.add_argument("--flink", action="store_true", help="beside Flink; needs a JDK, Maven and 7 GB of memory")
     parser.add_argument("--rows", type=positive, default=1_000_000, help="clicks in the input (default %(default)s)")
     parser.add_argument("--runs", type=positive, default=3, help="runs of each job (default %(default)s)")
     parser.add_argument("--workers", type=positive, default=1, help="threads of each engine (default %(default)s)")
@@ -46,18 +39,14 @@ def line_beside_duckdb(file: Path, setup: Setup, folder: Path) -> tuple[str, flo
 
 
 def line_beside_flink(name: str, setup: Setup, libraries: Path, folder: Path) -> tuple[str, float]:
-    if name == OVER_KAFKA:
-        ours, theirs = over_kafka.race(setup, libraries, folder)
-    else:
-        script = beside_flink.over_file(beside_flink.QUERIES[name], setup)
-        ours, theirs = beside_flink.race(lambda: script, setup, libraries, folder)
+    ours, theirs = beside_flink.race(beside_flink.QUERIES[name], setup, libraries, folder)
     return f"{ours:9.2f} {theirs:9.2f} {theirs / ours:7.2f}", theirs / ours
 
 
 def main() -> int:
     given = parse_arguments()
     jobs = {file.stem: file for file in sorted((Path(__file__).parent / "jobs").glob("*.sql"))}
-    known = [*beside_flink.QUERIES, OVER_KAFKA] if given.flink else list(jobs)
+    known = list(beside_flink.QUERIES if given.flink else jobs)
     names = [name for name in known if re.search(given.pattern, name)]
     if not names:
         raise Failure(f"no job has '{given.pattern}' in its name: there are {', '.join(known)}")
@@ -65,7 +54,7 @@ def main() -> int:
         raise Failure(f"there is no program at {given.program}: cargo build --release")
     libraries = given.cache.resolve() / "flink"
     if given.flink:
-        beside_flink.install(libraries)
+        jvm.install(libraries)
     data = tables.generate(given.cache, given.rows)
     setup = Setup(given.program.resolve(), data, given.workers, given.runs, given.timeout, given.live)
 

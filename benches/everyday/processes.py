@@ -5,6 +5,7 @@ import os
 import statistics
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,17 +21,19 @@ class Usage:
 
     cpu_seconds: float
     peak_mib: float
+    seconds: float
 
 
 def median(runs: list[Usage]) -> Usage:
     return Usage(
         statistics.median(run.cpu_seconds for run in runs),
         statistics.median(run.peak_mib for run in runs),
+        statistics.median(run.seconds for run in runs),
     )
 
 
 def measure(command: list[str], folder: Path, timeout_seconds: int) -> Usage:
-    log = folder / "log"
+    log, start = folder / "log", time.monotonic()
     with log.open("w") as output:
         limited = ["timeout", "--foreground", "-k", "5", str(timeout_seconds), *command]
         process = subprocess.Popen(limited, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
@@ -39,7 +42,7 @@ def measure(command: list[str], folder: Path, timeout_seconds: int) -> Usage:
         raise Failure(f"no end in {timeout_seconds} s: raise --timeout")
     if status:
         raise Failure(log.read_text().strip() or f"exit code {os.waitstatus_to_exitcode(status)}")
-    return Usage(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
+    return Usage(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024, time.monotonic() - start)
 
 
 def duckdb(sql: str) -> list[str]:

@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=$(tools/python.sh)
 
 worker=crates/functions/src/python/worker
-folders=(python "$worker" examples/python benches/{everyday,lake,python} tools/{docs,drill,foreign,runner})
+folders=(python "$worker" examples/python benches/{everyday,lake,python,topics} tools/{docs,drill,foreign,runner})
 "$python" -m ruff format --no-cache --check "${folders[@]}"
 "$python" -m ruff check --no-cache "${folders[@]}"
 
@@ -17,6 +17,7 @@ check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.p
 check_types tools "${without_libraries[@]}" benches/lake/main.py tools/{docs,foreign} tools/runner/run.py
 check_types drill "${without_libraries[@]}" tools/drill
 check_types everyday benches/everyday
+MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics
 
 # new_files PATTERN: the files with such a name that are not exempt
 new_files() {

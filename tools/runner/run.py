@@ -26,6 +26,7 @@ SCRIPTS = [
     ("tools/demo.sh", ""),
     (f"{CARGO} test --locked --doc", ""),
     ("benches/everyday/check.sh", "needs Python"),
+    ("benches/topics/check.sh", "slow, needs Kafka"),
     ("tools/docs/build.sh", "needs Python"),
     ("tools/manifests.sh schemas", "needs Python"),
     ("python3 -B tools/runner/test_run.py", ""),
