@@ -177,6 +177,9 @@ pub fn main() -> ExitCode {
 /// With `--processes` the other processes run this program, too.
 pub fn main_with(extensions: &Extensions) -> ExitCode {
     let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
+    if matches!(cli.command, Command::Run(_)) {
+        highwater_runtime::process::huge_pages::postpone();
+    }
     let telemetry = start_logging(&cli);
     let with_folder = child::folder().map(|folder| extensions.clone().in_folder(folder));
     let extensions = with_folder.as_ref().unwrap_or(extensions);

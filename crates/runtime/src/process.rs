@@ -2,6 +2,7 @@
 
 mod container;
 pub mod control;
+pub mod huge_pages;
 pub mod io_thread;
 pub mod memory;
 pub mod spawn;

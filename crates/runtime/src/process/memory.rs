@@ -6,7 +6,7 @@
 
 use super::container::Container;
 use super::control::RunControl;
-use super::usage;
+use super::{huge_pages, usage};
 use crate::metrics::Metrics;
 use crate::spill::budget::{Budget, Parts, Pressure};
 use highwater_core::batch::format_bytes;
@@ -42,6 +42,10 @@ const INTERVAL_MAX: f64 = 1.0;
 /// The interval under pressure, as long as the limit itself is far.
 const INTERVAL_TIGHT: f64 = 0.02;
 
+/// The interval while a process without huge pages grows by at least so many bytes between two checks.
+const INTERVAL_GROWING: f64 = 0.1;
+const GROWTH_BYTES_MIN: u64 = 1 << 20;
+
 /// Checks the budget until it is dropped.
 pub(crate) struct Watchdog {
     _running: Sender<()>,
@@ -66,6 +70,7 @@ impl Watchdog {
             budget: Arc::clone(budget),
             metrics: Arc::clone(metrics),
             has_warned: false,
+            last_bytes: 0,
         };
         // connectors ask for their allowances as soon as the workers start
         monitor.divide(monitor.budget_bytes(), Pressure::Low);
@@ -95,6 +100,8 @@ struct Monitor {
     budget: Arc<Budget>,
     metrics: Arc<Metrics>,
     has_warned: bool,
+    /// The size of the process at the last check.
+    last_bytes: u64,
 }
 
 impl Monitor {
@@ -116,9 +123,7 @@ impl Monitor {
         let children: u64 = memory::accounts().iter().filter_map(|(purpose, ..)| subprocess_bytes(*purpose)).sum();
         let mut own = usage::anonymous_memory();
         if own + children > percent(PURGE_PERCENT) {
-            // huge pages are faster, but one that is mostly free counts in full, which can double the size of a process with many threads
-            #[cfg(target_os = "linux")]
-            let _ = nix::sys::prctl::set_thp_disable(true);
+            huge_pages::forbid();
             mi_collect(true);
             own = usage::anonymous_memory();
         }
@@ -147,7 +152,9 @@ impl Monitor {
         }
         let seconds_for = |bytes: u64| bytes as f64 / GROWTH_MAX / self.workers as f64;
         let until_tight = seconds_for(percent(TIGHT_PERCENT).saturating_sub(used)).max(INTERVAL_TIGHT);
-        Ok(Duration::from_secs_f64(until_tight.min(seconds_for(self.limit - own)).clamp(INTERVAL_MIN, INTERVAL_MAX)))
+        let is_growing = own > std::mem::replace(&mut self.last_bytes, own) + GROWTH_BYTES_MIN;
+        let longest = if huge_pages::allow_if_large(own) && is_growing { INTERVAL_GROWING } else { INTERVAL_MAX };
+        Ok(Duration::from_secs_f64(until_tight.min(seconds_for(self.limit - own)).clamp(INTERVAL_MIN, longest)))
     }
 
     /// Describes the use of memory and its largest consumer.
