@@ -6,9 +6,11 @@
 //! State: the rows that have not [expired](TimeBounds::retention). A delta has the rows that came since the last one. Whether a row has had
 //! a match is not in it: its partners are kept for as long as that matters, so after a restore the rows are matched again, without output.
 
+mod index;
+
 use super::window_join::{SLICES, TABLES};
 use crate::aggregate::panes::event_times;
-use crate::rows::key_table::{KeyTable, columns_of};
+use crate::rows::key_table::columns_of;
 use crate::rows::row_store::RowStore;
 use crate::rows::timeline::Timeline;
 use arrow::array::{ArrayRef, new_null_array};
@@ -20,7 +22,7 @@ use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{JoinKind, JoinStep, TimeBounds};
-use smallvec::SmallVec;
+use index::{Index, NULL_KEY, TimedRow};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -28,23 +30,18 @@ use std::sync::Arc;
 /// Fewest expired rows that trigger a compaction, so that small states are not rewritten all the time.
 const EXPIRED_ROWS_MIN: usize = if cfg!(test) { 4 } else { BATCH_ROWS };
 
-/// The rows of a key in one input, as event time and row number, in ascending order. Expired ones stay until the state is compacted.
-type RowsOfKey = SmallVec<[(Micros, u32); 1]>;
-
 /// The interval join operator.
 pub struct IntervalJoin {
     spec: Arc<JoinStep>,
     bounds: TimeBounds,
     inputs: [SchemaRef; 2],
     schema: SchemaRef,
-    index: KeyTable<[RowsOfKey; 2]>,
+    index: Index,
     sides: [Side; 2],
-    /// The watermark of the last epoch whose results have all left.
+    /// The watermark of the last epoch whose pairs have all been found.
     mark: Watermark,
-    /// The watermark of the complete epoch, while it has results left.
+    /// The watermark of the complete epoch, while it has pairs left.
     completing: Option<Watermark>,
-    /// Rows whose partners have not all been found yet.
-    probes: VecDeque<Probe>,
     /// For each input, the rows from a checkpoint. They are indexed lazily, because compacting checkpoints restores the operator only to
     /// take a snapshot.
     restored: [Vec<Batch>; 2],
@@ -56,31 +53,21 @@ pub struct IntervalJoin {
 /// The rows of one input.
 struct Side {
     rows: RowStore,
-    /// By row: true once it has had a match.
+    /// By row: its event time, and whether it has had a match.
+    times: Vec<Micros>,
     matched: Vec<bool>,
-    /// The rows that came since the last epoch, without those that match nothing as their key has a NULL.
-    fresh: Vec<Probe>,
-    /// The number of the first row that came since then.
-    first_fresh: u32,
-    /// For an outer or anti join, the rows that may have to be emitted unmatched: those of the open epoch, and in `waiting` the earlier
-    /// ones.
-    undecided: Vec<(Micros, u32)>,
+    /// The key numbers of the last rows, which came since the last epoch.
+    fresh: Vec<u32>,
+    /// The number of fresh rows that have found all their partners, and the number of candidates that the next one has been through.
+    probed: usize,
+    seen: usize,
+    /// For an outer or anti join, the earlier rows that may have to be emitted unmatched, and those that are to be emitted so now.
     waiting: Timeline,
+    unmatched: VecDeque<u32>,
     /// The latest time and the length of each batch that has a row which has not expired.
     batches: BinaryHeap<Reverse<(Micros, usize)>>,
     /// The number of rows in batches that have expired entirely.
     expired: usize,
-}
-
-/// A new row that probes the index of the other input.
-#[derive(Clone, Copy)]
-struct Probe {
-    time: Micros,
-    row: u32,
-    key: u32,
-    side: u32,
-    /// The number of rows in its time range that were already probed. The probe resumes after them.
-    seen: u32,
 }
 
 impl Side {
@@ -89,12 +76,40 @@ impl Side {
             rows: RowStore::new(Arc::clone(input)),
             matched: Vec::new(),
             fresh: Vec::new(),
-            first_fresh: 0,
-            undecided: Vec::new(),
+            times: Vec::new(),
+            probed: 0,
+            seen: 0,
+            unmatched: VecDeque::new(),
             waiting: Timeline::default(),
             batches: BinaryHeap::new(),
             expired: 0,
         }
+    }
+
+    fn first_fresh(&self) -> usize {
+        self.times.len() - self.fresh.len()
+    }
+
+    /// Finds the rows without a match that are before `earliest_open`. Fresh rows before `earlier_open` were decided in an earlier epoch.
+    fn find_unmatched(&mut self, earlier_open: Micros, earliest_open: Micros) {
+        let mut due = self.waiting.take_due(|time| time < earliest_open);
+        due.retain(|row| !self.matched[*row as usize]);
+        let mut waiting = Vec::with_capacity(self.fresh.len().min(BATCH_ROWS));
+        for row in (self.first_fresh()..self.times.len()).filter(|row| !self.matched[*row]) {
+            let time = self.times[row];
+            if time >= earliest_open {
+                waiting.push((time, row as u32));
+            } else if time >= earlier_open {
+                due.push(row as u32);
+            }
+            // short runs cover less time each, so that most become due at once
+            if waiting.len() == BATCH_ROWS {
+                self.waiting.extend(std::mem::replace(&mut waiting, Vec::with_capacity(BATCH_ROWS)));
+            }
+        }
+        waiting.shrink_to_fit();
+        self.waiting.extend(waiting);
+        self.unmatched = due.into();
     }
 }
 
@@ -102,7 +117,7 @@ impl IntervalJoin {
     /// Makes the operator of `spec` over rows of `inputs`. The output has the columns of `schema`.
     pub fn new(spec: Arc<JoinStep>, bounds: TimeBounds, inputs: [SchemaRef; 2], schema: SchemaRef) -> Result<Self> {
         Ok(IntervalJoin {
-            index: KeyTable::new(&inputs[0], &spec.sides[0].keys)?,
+            index: Index::new(&inputs[0], &spec.sides[0].keys)?,
             sides: inputs.each_ref().map(Side::new),
             spec,
             bounds,
@@ -110,7 +125,6 @@ impl IntervalJoin {
             schema,
             mark: Watermark::NONE,
             completing: None,
-            probes: VecDeque::new(),
             restored: Default::default(),
             unsaved: None,
             late_rows: 0,
@@ -135,15 +149,18 @@ impl IntervalJoin {
         self.earliest_within(self.bounds.end(side, self.spec.kind).keep)
     }
 
-    /// The indices of the rows in `rows`, which are of input `side`, from time `earliest` on.
-    fn rows_from(&self, side: usize, rows: &Batch, earliest: Micros) -> Result<Vec<u32>> {
+    /// Those of `rows`, which are of input `side`, from time `earliest` on.
+    fn rows_from(&self, side: usize, rows: &Batch, earliest: Micros) -> Result<Batch> {
         let times = event_times(rows.column(self.bounds.times[side]))?;
-        Ok((0..).zip(times.iter()).filter(|(_, time)| **time >= earliest).map(|(row, _)| row).collect())
+        if times.iter().all(|time| *time >= earliest) {
+            return Ok(rows.clone());
+        }
+        select_rows(rows, (0..).zip(times.iter()).filter(|(_, time)| **time >= earliest).map(|(row, _)| row).collect())
     }
 
     /// The rows of `batches`, which are of input `side`, that have not expired.
     fn live_rows<'a>(&self, side: usize, batches: impl IntoIterator<Item = &'a Batch>) -> Result<Vec<Batch>> {
-        let live = |rows: &Batch| select_rows(rows, self.rows_from(side, rows, self.earliest_live(side))?);
+        let live = |rows: &Batch| self.rows_from(side, rows, self.earliest_live(side));
         batches.into_iter().map(live).collect()
     }
 
@@ -154,90 +171,89 @@ impl IntervalJoin {
         let keys = columns_of(rows, &self.spec.sides[side].keys);
         let numbers = self.index.numbers(&keys, rows.num_rows())?;
         let nulls = nulls_in(&keys).filter(|_| !self.spec.nulls_equal);
-        let earliest_open = self.earliest_open(side);
         let own = &mut self.sides[side];
-        let first = own.rows.rows();
         own.rows.push_trimmed(rows)?;
-        own.matched.resize(own.rows.rows() as usize, false);
+        own.times.extend_from_slice(&times);
+        own.matched.resize(own.times.len(), false);
         own.batches.push(Reverse((*latest, rows.num_rows())));
-        for (n, (&time, key)) in times.iter().zip(numbers).enumerate() {
-            if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(n)) {
-                own.fresh.push(Probe { time, row: first + n as u32, key: key as u32, side: side as u32, seen: 0 });
-            }
-        }
-        if self.spec.kind.gives_unmatched(side) {
-            own.undecided.extend(times.iter().copied().zip(first..).filter(|(time, _)| *time >= earliest_open));
+        let first = own.fresh.len();
+        own.fresh.extend(numbers.into_iter().map(|key| key as u32));
+        if let Some(nulls) = nulls {
+            own.fresh[first..].iter_mut().zip(&nulls).filter(|(_, valid)| !valid).for_each(|(key, _)| *key = NULL_KEY);
         }
         Ok(())
     }
 
-    /// Adds the rows that came since the last epoch to the index, and queues them to find their partners.
+    /// Adds the rows that came since the last epoch to the index.
     fn index_fresh_rows(&mut self) {
-        for side in 0..2 {
-            let fresh = std::mem::take(&mut self.sides[side].fresh);
-            // each key with rows out of order, the earliest of them, and its place
-            let mut disorder = Vec::new();
-            for &Probe { time, row, key, .. } in &fresh {
-                let rows = &mut self.index.values[key as usize][side];
-                if rows.last().is_some_and(|(last, _)| time < *last) {
-                    disorder.push((key, time, rows.len()));
-                }
-                rows.push((time, row));
-            }
-            disorder.sort_unstable();
-            for of_key in disorder.chunk_by(|a, b| a.0 == b.0) {
-                let (key, earliest, _) = of_key[0];
-                let rows = &mut self.index.values[key as usize][side];
-                let sorted = of_key.iter().map(|(.., place)| *place).min().unwrap_or_default();
-                let start = rows[..sorted].partition_point(|(time, _)| *time <= earliest);
-                rows[start..].sort();
-            }
-            self.probes.extend(fresh);
-        }
+        self.sides.iter().enumerate().for_each(|(side, own)| self.index.insert(side, &own.fresh, &own.times));
     }
 
-    /// Takes the next pairs with equal keys and times within the bounds, about a batch of them: the row numbers of each input. A new row of
-    /// the second input is paired only with old ones, as the new ones of the first have found it.
+    /// True if a fresh row has not found all its partners yet.
+    fn has_probes(&self) -> bool {
+        self.sides.iter().any(|side| side.probed < side.fresh.len())
+    }
+
+    /// Takes the next pairs with equal keys and times within the bounds, about a batch of them: the row numbers of each input.
     fn next_pairs(&mut self) -> [Vec<u32>; 2] {
         let mut pairs: [Vec<u32>; 2] = Default::default();
         let earliest_live = [self.earliest_live(0), self.earliest_live(1)];
-        let once = !self.spec.kind.gives_pairs();
-        let first_decides = once && self.spec.condition.is_none();
-        let left = &self.sides[0];
-        while let Some(probe) = self.probes.front_mut().filter(|_| pairs[0].len() < BATCH_ROWS) {
-            let side = probe.side as usize;
-            let rows = self.index.values[probe.key as usize][1 - side].as_slice();
-            let times = self.bounds.partners(side, probe.time);
-            let mut earliest = earliest_live[1 - side].max(*times.start());
-            if first_decides && side == 1 {
-                // skip the rows of the first input that an earlier row of the second has already matched
-                let own = self.index.values[probe.key as usize][1].as_slice();
-                let before = own[..own.partition_point(|(time, _)| *time < probe.time)].last();
-                let reached = before
-                    .filter(|(time, _)| *time >= earliest_live[1])
-                    .map(|(time, _)| self.bounds.partners(1, *time));
-                earliest = reached.map_or(earliest, |reached| earliest.max(reached.end().saturating_add(1)));
-            }
-            let start = rows.partition_point(|(time, _)| *time < earliest) + probe.seen as usize;
-            let partners = rows[start..]
-                .iter()
-                .take(if first_decides && side == 0 { 1 } else { BATCH_ROWS })
-                .take_while(|(time, _)| time <= times.end());
-            let mut seen = 0;
-            for &(_, partner) in partners {
-                let pair = if side == 0 { [probe.row, partner] } else { [partner, probe.row] };
-                if (side == 0 || partner < left.first_fresh) && !(once && left.matched[pair[0] as usize]) {
-                    pairs[0].push(pair[0]);
-                    pairs[1].push(pair[1]);
+        for side in 0..2 {
+            while pairs[0].len() < BATCH_ROWS {
+                let own = &mut self.sides[side];
+                let keys = own.fresh[own.probed..].iter();
+                own.probed += keys.take_while(|key| !self.index.has_rows(**key, 1 - side)).count();
+                if own.probed == own.fresh.len() {
+                    break;
                 }
-                seen += 1;
-            }
-            probe.seen += seen as u32;
-            if seen < BATCH_ROWS {
-                self.probes.pop_front();
+                let seen = self.probe(side, earliest_live, &mut pairs);
+                let own = &mut self.sides[side];
+                own.seen += seen;
+                if seen < BATCH_ROWS {
+                    own.probed += 1;
+                    own.seen = 0;
+                }
             }
         }
         pairs
+    }
+
+    /// Pairs the next fresh row of input `side` with up to a batch of candidates, and returns their number. A row of the second input is
+    /// paired only with old ones, as the fresh ones of the first have found it.
+    fn probe(&self, side: usize, earliest_live: [Micros; 2], pairs: &mut [Vec<u32>; 2]) -> usize {
+        let once = !self.spec.kind.gives_pairs();
+        let first_decides = once && self.spec.condition.is_none();
+        let left = &self.sides[0];
+        let own = &self.sides[side];
+        let key = own.fresh[own.probed];
+        let row = own.first_fresh() + own.probed;
+        let times = self.bounds.partners(side, own.times[row]);
+        let mut earliest = earliest_live[1 - side].max(*times.start());
+        let mut buffer = TimedRow::default();
+        if first_decides && side == 1 {
+            // skip the rows of the first input that an earlier row of the second has already matched
+            let rows = self.index.rows(key, 1, &own.times, &mut buffer);
+            let before = rows[..rows.partition_point(|(time, _)| *time < own.times[row])].last();
+            let reached =
+                before.filter(|(time, _)| *time >= earliest_live[1]).map(|(time, _)| self.bounds.partners(1, *time));
+            earliest = reached.map_or(earliest, |reached| earliest.max(reached.end().saturating_add(1)));
+        }
+        let rows = self.index.rows(key, 1 - side, &self.sides[1 - side].times, &mut buffer);
+        let start = rows.partition_point(|(time, _)| *time < earliest) + own.seen;
+        let partners = rows[start..]
+            .iter()
+            .take(if first_decides && side == 0 { 1 } else { BATCH_ROWS })
+            .take_while(|(time, _)| time <= times.end());
+        let mut seen = 0;
+        for &(_, partner) in partners {
+            let pair = if side == 0 { [row as u32, partner] } else { [partner, row as u32] };
+            if (side == 0 || (partner as usize) < left.first_fresh()) && !(once && left.matched[pair[0] as usize]) {
+                pairs[0].push(pair[0]);
+                pairs[1].push(pair[1]);
+            }
+            seen += 1;
+        }
+        seen
     }
 
     /// Matches the next rows, and emits their results.
@@ -281,26 +297,50 @@ impl IntervalJoin {
         Ok(())
     }
 
-    /// Ends an epoch whose pairs have all been found: emits the rows that can find no match any more, and counts the expired ones.
-    fn settle(&mut self, out: &mut Output) -> Result<()> {
-        for side in 0..2 {
+    /// Ends an epoch whose pairs have all been found, at `mark`: finds the rows that can get no match any more, and counts the expired ones.
+    fn settle(&mut self, mark: Watermark) {
+        let earlier_open = [self.earliest_open(0), self.earliest_open(1)];
+        self.mark = mark;
+        for (side, earlier_open) in earlier_open.into_iter().enumerate() {
             let (earliest_open, earliest_live) = (self.earliest_open(side), self.earliest_live(side));
             let own = &mut self.sides[side];
-            own.first_fresh = own.rows.rows();
-            let mut due = own.waiting.take_due(|time| time < earliest_open);
-            let mut waiting = std::mem::take(&mut own.undecided);
-            due.extend(waiting.extract_if(.., |(time, _)| *time < earliest_open).map(|(_, row)| row));
-            waiting.retain(|(_, row)| !own.matched[*row as usize]);
-            waiting.shrink_to_fit();
-            own.waiting.extend(waiting);
-            due.retain(|row| !own.matched[*row as usize]);
+            if self.spec.kind.gives_unmatched(side) {
+                own.find_unmatched(earlier_open, earliest_open);
+            }
+            own.fresh = Vec::new();
+            own.probed = 0;
             while let Some(Reverse((_, rows))) = own.batches.peek().filter(|batch| batch.0.0 < earliest_live) {
                 own.expired += rows;
                 own.batches.pop();
             }
-            for rows in due.chunks(BATCH_ROWS) {
-                self.emit([0, 1].map(|of| (of == side).then_some(rows)), out)?;
-            }
+        }
+    }
+
+    /// Emits about a batch of the complete epoch's results. Returns false if there were none left.
+    fn emit_some_results(&mut self, out: &mut Output) -> Result<bool> {
+        if self.has_probes() {
+            self.match_some_rows(out)?;
+            return Ok(true);
+        }
+        if let Some(mark) = self.completing.take() {
+            self.settle(mark);
+        }
+        let Some(side) = self.sides.iter().position(|side| !side.unmatched.is_empty()) else { return Ok(false) };
+        let unmatched = &mut self.sides[side].unmatched;
+        let rows: Vec<u32> = unmatched.drain(..unmatched.len().min(BATCH_ROWS)).collect();
+        self.emit([0, 1].map(|of| (of == side).then_some(rows.as_slice())), out)?;
+        Ok(true)
+    }
+
+    /// Drops expired rows from the next delta, once it has many more rows than the state.
+    fn trim_unsaved(&mut self) -> Result<()> {
+        let stored: usize = self.sides.iter().map(|side| side.times.len()).sum();
+        if let Some(unsaved) =
+            self.unsaved.take_if(|rows| rows.iter().flatten().map(Batch::num_rows).sum::<usize>() > 2 * stored)
+        {
+            let mut live = [self.live_rows(0, &unsaved[0])?, self.live_rows(1, &unsaved[1])?];
+            live.iter_mut().for_each(|batches| batches.retain(|rows| rows.num_rows() > 0));
+            self.unsaved = Some(live);
         }
         Ok(())
     }
@@ -311,20 +351,19 @@ impl IntervalJoin {
         if 2 * self.sides.iter().map(|side| side.expired).sum::<usize>() < rows + EXPIRED_ROWS_MIN {
             return Ok(());
         }
-        self.index = KeyTable::new(&self.inputs[0], &self.spec.sides[0].keys)?;
+        self.index = Index::new(&self.inputs[0], &self.spec.sides[0].keys)?;
         for side in 0..2 {
             let old = std::mem::replace(&mut self.sides[side], Side::new(&self.inputs[side]));
-            let mut matched = Vec::new();
-            for (first, rows) in old.rows.chunks() {
-                let live = self.rows_from(side, rows, self.earliest_live(side))?;
-                matched.extend(live.iter().map(|row| old.matched[(first + row) as usize]));
-                self.store(side, &select_rows(rows, live)?)?;
+            let earliest = self.earliest_live(side);
+            for (_, rows) in old.rows.chunks() {
+                self.store(side, &self.rows_from(side, rows, earliest)?)?;
             }
-            self.sides[side].matched = matched;
+            let live = old.times.iter().zip(old.matched).filter(|(time, _)| **time >= earliest);
+            self.sides[side].matched = live.map(|(_, matched)| matched).collect();
         }
         self.index_fresh_rows();
-        self.probes.clear();
-        self.settle(&mut Output::default())
+        self.settle(self.mark);
+        Ok(())
     }
 
     /// Indexes the restored rows, and finds out which of them have had a match.
@@ -336,13 +375,11 @@ impl IntervalJoin {
             batches.iter().try_for_each(|rows| self.store(side, rows))?;
         }
         self.index_fresh_rows();
-        if self.spec.kind == JoinKind::Inner {
-            self.probes.clear();
-        }
-        while !self.probes.is_empty() {
+        while self.spec.kind != JoinKind::Inner && self.has_probes() {
             self.match_some_rows(&mut Output::default())?;
         }
-        self.settle(&mut Output::default())
+        self.settle(self.mark);
+        Ok(())
     }
 
     fn table(&self, side: usize, batches: &[Batch]) -> Result<Option<Table>> {
@@ -359,7 +396,7 @@ impl MultiInputOperator for IntervalJoin {
     fn on_batch(&mut self, port: usize, batch: Batch, _: &mut Output) -> Result<()> {
         self.load_restored()?;
         let earliest = self.earliest_within(self.bounds.retention(port, self.spec.kind).admit);
-        let rows = select_rows(&batch, self.rows_from(port, &batch, earliest)?)?;
+        let rows = self.rows_from(port, &batch, earliest)?;
         self.late_rows += (batch.num_rows() - rows.num_rows()) as u64;
         self.store(port, &rows)?;
         self.unsaved.iter_mut().for_each(|unsaved| unsaved[port].push(rows.clone()));
@@ -375,25 +412,13 @@ impl MultiInputOperator for IntervalJoin {
 
     fn emit_next(&mut self, out: &mut Output) -> Result<bool> {
         for _ in 0..SLICES {
-            if !self.probes.is_empty() {
-                self.match_some_rows(out)?;
+            if !self.emit_some_results(out)? {
+                self.compact()?;
+                self.trim_unsaved()?;
+                return Ok(false);
             }
         }
-        let Some(mark) = self.completing.take_if(|_| self.probes.is_empty()) else {
-            return Ok(!self.probes.is_empty());
-        };
-        self.mark = mark;
-        self.settle(out)?;
-        self.compact()?;
-        let stored: usize = self.sides.iter().map(|side| side.rows.rows() as usize).sum();
-        if let Some(unsaved) =
-            self.unsaved.take_if(|rows| rows.iter().flatten().map(Batch::num_rows).sum::<usize>() > 2 * stored)
-        {
-            let mut live = [self.live_rows(0, &unsaved[0])?, self.live_rows(1, &unsaved[1])?];
-            live.iter_mut().for_each(|batches| batches.retain(|rows| rows.num_rows() > 0));
-            self.unsaved = Some(live);
-        }
-        Ok(false)
+        Ok(true)
     }
 
     fn take_late_rows(&mut self) -> u64 {
@@ -433,9 +458,8 @@ impl MultiInputOperator for IntervalJoin {
     }
 
     fn state_bytes(&self) -> usize {
-        let of_side = |side: &Side| {
-            side.rows.bytes() + side.waiting.bytes() + side.matched.len() * (1 + size_of::<(Micros, u32)>())
-        };
+        let of_side =
+            |side: &Side| side.rows.bytes() + side.waiting.bytes() + side.matched.len() * (1 + size_of::<Micros>());
         self.index.bytes() + self.sides.iter().map(of_side).sum::<usize>() + bytes_of(self.restored.iter().flatten())
     }
 }
