@@ -11,8 +11,7 @@ use crate::rows::key_table::columns_of;
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_null_array};
 use arrow::compute::{interleave, take};
 use arrow::datatypes::SchemaRef;
-use hashbrown::HashSet;
-use highwater_core::batch::keys::hash_keys;
+use highwater_core::batch::keys::nulls_in;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::state::{self, Delta};
@@ -28,6 +27,9 @@ pub(crate) const SLICES: usize = 16;
 
 /// Names of the tables in a delta, one for each input.
 pub const TABLES: [&str; 2] = ["left", "right"];
+
+/// The key number of a row that can have no match. [`Groups::find`] gives it to unknown keys.
+const NO_KEY: usize = usize::MAX;
 
 /// The window join operator.
 pub struct Join {
@@ -190,12 +192,9 @@ pub(crate) struct HashJoin {
 /// The hash table: rows of one input by key.
 struct Table {
     batches: Vec<Batch>,
-    /// Hashes of the keys.
-    hashes: HashSet<u64, foldhash::fast::FixedState>,
     groups: Groups,
-    /// The number of distinct keys in the table. A probing key whose hash is in `hashes`, but which is not in the table, gets a number from
-    /// here on.
-    keys: usize,
+    /// True if each key has exactly one row, whose place in `rows` is then the key's number.
+    is_unique: bool,
     /// By key number: where the key's rows start in `rows`. Rows with NULL in their key come after all keys.
     starts: Vec<usize>,
     /// The batch and the row in it of each row, sorted by key.
@@ -207,11 +206,17 @@ struct Table {
 /// A slice of rows that probe the table.
 struct Probe {
     rows: Batch,
-    /// The key number of each row; None for rows that can have no match.
-    keys: Vec<Option<usize>>,
+    /// The key number of each row, or [`NO_KEY`].
+    keys: Vec<usize>,
     matched: Vec<bool>,
     /// The next row to be joined, and how many of its matches are done.
     at: (usize, usize),
+}
+
+/// Rows of the table, each as its batch and its index there. A row of NULLs is in a batch after the last one.
+struct Located {
+    indices: Vec<(usize, usize)>,
+    has_padding: bool,
 }
 
 /// Pairs: a row of the probe, and a place in [`Table::rows`].
@@ -311,7 +316,18 @@ impl HashJoin {
             if rows.num_rows() < batch.num_rows() {
                 self.probes.push_front(batch.slice(rows.num_rows(), batch.num_rows() - rows.num_rows()));
             }
-            self.probe = Some(self.table.probe(rows, &self.spec.sides[probe_side].keys)?);
+            let keys = self.table.find(&rows, &self.spec.sides[probe_side].keys)?;
+            let kind = self.spec.kind;
+            let needs_pairs_only = kind.gives_pairs() && !kind.gives_unmatched(self.build_side);
+            if self.table.is_unique && needs_pairs_only && self.spec.condition.is_none() {
+                self.push_unique_matches(&rows, keys, out)?;
+            } else if !kind.gives_pairs() && self.spec.condition.is_none() {
+                // the key alone decides whether a row has a match, so no pairs are needed
+                let matched = keys.iter().map(|key| *key != NO_KEY).collect();
+                self.probe = Some(Probe { matched, rows, at: (keys.len(), 0), keys });
+            } else {
+                self.probe = Some(Probe { matched: vec![false; keys.len()], rows, keys, at: (0, 0) });
+            }
             return Ok(true);
         }
         if !self.spec.kind.gives_pairs() || !self.spec.kind.gives_unmatched(self.build_side) {
@@ -324,6 +340,16 @@ impl HashJoin {
         Ok(end < self.table.rows.len())
     }
 
+    /// Joins `rows` with the one row that each of their `keys` has at most. Unless some are dropped, their own columns are not copied.
+    fn push_unique_matches(&self, rows: &Batch, mut keys: Vec<usize>, out: &mut Output) -> Result<()> {
+        let mut kept: Vec<u32> = (0..keys.len() as u32).collect();
+        if !self.spec.kind.gives_unmatched(1 - self.build_side) && keys.contains(&NO_KEY) {
+            kept.retain(|row| keys[*row as usize] != NO_KEY);
+            keys.retain(|key| *key != NO_KEY);
+        }
+        self.push(Some((rows, &kept)), Some(&keys), keys.len(), None, out)
+    }
+
     /// Finds the next pairs with equal keys, at most [`BATCH_ROWS`] of them.
     fn next_pairs(&self, probe: &mut Probe) -> Pairs {
         let once = !self.spec.kind.gives_pairs();
@@ -331,17 +357,16 @@ impl HashJoin {
         while probe.at.0 < probe.keys.len() && pairs.probe.len() < BATCH_ROWS {
             let (row, match_index) = probe.at;
             let candidates = match probe.keys[row] {
-                Some(key) if !(once && probe.matched[row]) => self.table.starts[key]..self.table.starts[key + 1],
+                key if key != NO_KEY && !(once && probe.matched[row]) => {
+                    self.table.starts[key]..self.table.starts[key + 1]
+                }
                 _ => 0..0,
             };
             let from = candidates.start + match_index;
-            // without a condition, one match decides whether the row is emitted
-            let wanted = if once && self.spec.condition.is_none() { 1 } else { BATCH_ROWS - pairs.probe.len() };
-            let to = candidates.end.min(from + wanted);
+            let to = candidates.end.min(from + BATCH_ROWS - pairs.probe.len());
             pairs.table.extend(from..to);
             pairs.probe.resize(pairs.table.len(), row as u32);
-            let done = to == candidates.end || (once && self.spec.condition.is_none());
-            probe.at = if done { (row + 1, 0) } else { (row, to - candidates.start) };
+            probe.at = if to == candidates.end { (row + 1, 0) } else { (row, to - candidates.start) };
         }
         pairs
     }
@@ -350,8 +375,9 @@ impl HashJoin {
     fn filter_pairs(&self, probe: &Probe, pairs: Pairs) -> Result<Pairs> {
         let Some(condition) = &self.spec.condition else { return Ok(pairs) };
         let rows = UInt32Array::from(pairs.probe);
+        let located = self.table.locate(&pairs.table);
         let read = |&(side, column): &(usize, usize)| match side == self.build_side {
-            true => self.table.column(column, &pairs.table),
+            true => self.table_column(column, &located),
             false => take(probe.rows.column(column), &rows, None).map_err(from_arrow),
         };
         let columns = condition.reads.iter().map(read).collect::<Result<Vec<_>>>()?;
@@ -375,12 +401,13 @@ impl HashJoin {
         }
         let indices = probe.map(|(batch, rows)| (batch, UInt32Array::from_iter_values(rows.iter().copied())));
         let is_whole = probe.is_some_and(|(batch, rows)| rows.iter().copied().eq(0..batch.num_rows() as u32));
+        let located = table.map(|places| self.table.locate(places));
         let mut columns = Vec::with_capacity(self.schema.fields().len());
         for (side, of_side) in self.spec.sides.iter().enumerate() {
             for &column in &of_side.output {
-                columns.push(match (side == self.build_side, &indices, table) {
+                columns.push(match (side == self.build_side, &indices, &located) {
                     (false, Some((batch, _)), _) if is_whole => Arc::clone(batch.column(column)),
-                    (true, _, Some(places)) => self.table.column(column, places)?,
+                    (true, _, Some(located)) => self.table_column(column, located)?,
                     (false, Some((batch, rows)), _) => take(batch.column(column), rows, None).map_err(from_arrow)?,
                     _ => new_null_array(self.inputs[side].field(column).data_type(), count),
                 });
@@ -389,6 +416,15 @@ impl HashJoin {
         columns.extend(marks.map(|marks| Arc::new(BooleanArray::from(marks)) as ArrayRef));
         out.push(batch_of(Arc::clone(&self.schema), columns, count)?);
         Ok(())
+    }
+
+    /// The values that the `located` rows of the table have in `column`.
+    fn table_column(&self, column: usize, located: &Located) -> Result<ArrayRef> {
+        let null =
+            located.has_padding.then(|| new_null_array(self.inputs[self.build_side].field(column).data_type(), 1));
+        let arrays = self.table.batches.iter().map(|batch| batch.column(column)).chain(&null);
+        let arrays: Vec<&dyn Array> = arrays.map(|array| array.as_ref()).collect();
+        interleave(&arrays, &located.indices).map_err(from_arrow)
     }
 
     /// Memory in use, in bytes.
@@ -402,20 +438,18 @@ impl HashJoin {
 impl Table {
     fn new(batches: Vec<Batch>, schema: &SchemaRef, keys: &[usize]) -> Result<Self> {
         let mut groups = Groups::new(Arc::new(schema.project(keys).map_err(from_arrow)?))?;
-        let mut numbers: Vec<Vec<Option<usize>>> = Vec::with_capacity(batches.len());
-        let mut hashes = HashSet::default();
-        let mut of_batch = Vec::new();
-        for batch in &batches {
+        let mut numbers = vec![Vec::new(); batches.len()];
+        for (batch, numbers) in batches.iter().zip(&mut numbers) {
             let columns = columns_of(batch, keys);
-            numbers.push(numbers_of(&mut groups, &columns, batch.num_rows())?);
-            hash_keys(&columns, batch.num_rows(), &mut of_batch)?;
-            hashes.extend(of_batch.iter().copied());
+            groups.intern(&columns, batch.num_rows(), numbers)?;
+            mask_null_keys(&columns, numbers);
         }
         let count = groups.len();
         // counting sort: count the rows of each key, sum the counts to where they start, then place the rows
         let mut starts = vec![0; count + 2];
-        let place = |number: &Option<usize>| number.unwrap_or(count);
+        let place = |number: &usize| count.min(*number);
         numbers.iter().flatten().for_each(|number| starts[place(number) + 1] += 1);
+        let is_unique = starts[1..].iter().take(count).all(|rows| *rows == 1);
         (1..starts.len()).for_each(|key| starts[key] += starts[key - 1]);
         let mut next = starts.clone();
         let mut rows = vec![(0, 0); starts[count + 1]];
@@ -426,50 +460,32 @@ impl Table {
                 *next += 1;
             }
         }
-        Ok(Table { matched: vec![false; rows.len()], batches, hashes, groups, keys: count, starts, rows })
+        Ok(Table { matched: vec![false; rows.len()], batches, groups, is_unique, starts, rows })
     }
 
-    fn probe(&mut self, rows: Batch, keys: &[usize]) -> Result<Probe> {
-        let count = rows.num_rows();
-        let columns = columns_of(&rows, keys);
-        let mut hashes = Vec::new();
-        hash_keys(&columns, count, &mut hashes)?;
-        // often most rows have no match: those whose hash is unknown are neither compared nor added to the keys of the table
-        let likely = (0..count as u32).filter(|row| self.hashes.contains(&hashes[*row as usize]));
-        let likely = UInt32Array::from_iter_values(likely);
-        let columns: Result<Vec<ArrayRef>> =
-            columns.iter().map(|column| take(column, &likely, None).map_err(from_arrow)).collect();
-        let numbers = numbers_of(&mut self.groups, &columns?, likely.len())?;
-        let mut keys = vec![None; count];
-        for (row, number) in likely.values().iter().zip(numbers) {
-            keys[*row as usize] = number.filter(|number| *number < self.keys);
-        }
-        Ok(Probe { rows, keys, matched: vec![false; count], at: (0, 0) })
+    /// The key number of each of `rows`, whose key is in the columns `keys`.
+    fn find(&mut self, rows: &Batch, keys: &[usize]) -> Result<Vec<usize>> {
+        let columns = columns_of(rows, keys);
+        let mut numbers = Vec::new();
+        self.groups.find(&columns, rows.num_rows(), &mut numbers)?;
+        mask_null_keys(&columns, &mut numbers);
+        Ok(numbers)
     }
 
-    /// The values of `column` at the given places of `rows`.
-    fn column(&self, column: usize, places: &[usize]) -> Result<ArrayRef> {
-        let arrays: Vec<&dyn Array> = self.batches.iter().map(|batch| batch.column(column).as_ref()).collect();
-        let indices: Vec<(usize, usize)> = places
-            .iter()
-            .map(|&place| {
-                let (batch, row) = self.rows[place];
-                (batch as usize, row as usize)
-            })
-            .collect();
-        interleave(&arrays, &indices).map_err(from_arrow)
+    /// Locates the given `places` of `rows`. [`NO_KEY`] stands for a row of NULLs.
+    fn locate(&self, places: &[usize]) -> Located {
+        let padding = (self.batches.len() as u32, 0);
+        let rows = places.iter().map(|place| self.rows.get(*place).unwrap_or(&padding));
+        let indices = rows.map(|&(batch, row)| (batch as usize, row as usize)).collect();
+        Located { indices, has_padding: places.contains(&NO_KEY) }
     }
 }
 
-/// The key number of each of `rows` rows; None if a column of its key is NULL.
-fn numbers_of(groups: &mut Groups, columns: &[ArrayRef], rows: usize) -> Result<Vec<Option<usize>>> {
-    let mut numbers = Vec::new();
-    groups.intern(columns, rows, &mut numbers)?;
-    let mut numbers: Vec<Option<usize>> = numbers.into_iter().map(Some).collect();
-    for nulls in columns.iter().filter_map(|column| column.logical_nulls()) {
-        (0..nulls.len()).filter(|&row| nulls.is_null(row)).for_each(|row| numbers[row] = None);
+/// Sets the `numbers` of the rows with a NULL in their key `columns` to [`NO_KEY`].
+fn mask_null_keys(columns: &[ArrayRef], numbers: &mut [usize]) {
+    if let Some(nulls) = nulls_in(columns) {
+        numbers.iter_mut().zip(&nulls).filter(|(_, valid)| !valid).for_each(|(number, _)| *number = NO_KEY);
     }
-    Ok(numbers)
 }
 
 #[cfg(test)]

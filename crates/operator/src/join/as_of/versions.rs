@@ -49,6 +49,14 @@ pub(super) struct Versions {
     by_age: BTreeSet<(Micros, Key)>,
 }
 
+/// The index of the version that begins at `time`, or else the index at which it belongs. Most new versions belong at the end.
+fn search(versions: &[Version], time: Micros) -> std::result::Result<usize, usize> {
+    if versions.last().is_none_or(|last| last.time < time) {
+        return Err(versions.len());
+    }
+    versions.binary_search_by_key(&time, |version| version.time)
+}
+
 impl Versions {
     pub fn new(schema: &Schema) -> Result<Self> {
         let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
@@ -115,7 +123,7 @@ impl Versions {
         columns: &[ArrayRef],
     ) -> Result<Option<u32>> {
         let versions = self.of(key).unwrap_or_default();
-        let existing = versions.binary_search_by_key(&time, |version| version.time).ok().map(|at| versions[at].number);
+        let existing = search(versions, time).ok().map(|at| versions[at].number);
         if let ([row], None) = (same, existing) {
             return Ok((weight(*row) > 0).then_some(*row));
         }
@@ -147,7 +155,7 @@ impl Versions {
     /// The number of the version of `key` that begins at `time`. Inserts one if there is none.
     pub fn number(&mut self, key: &Key, time: Micros) -> u32 {
         let versions = self.keys.entry(Arc::clone(key)).or_default();
-        let at = match versions.binary_search_by_key(&time, |version| version.time) {
+        let at = match search(versions, time) {
             Ok(at) => return versions[at].number,
             Err(at) => at,
         };
@@ -181,7 +189,7 @@ impl Versions {
     /// Gives the restored version of `key` that begins at `time` the time of its deletion.
     pub fn restore_deletion(&mut self, key: &Key, time: Micros, deleted_at: Micros) {
         if let Some(versions) = self.keys.get_mut(key).filter(|_| deleted_at != NEVER)
-            && let Ok(at) = versions.binary_search_by_key(&time, |version| version.time)
+            && let Ok(at) = search(versions, time)
         {
             versions[at].deleted_at = deleted_at;
             self.deletions.push(Reverse((deleted_at, Arc::clone(key))));
