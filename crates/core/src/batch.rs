@@ -6,7 +6,8 @@
 pub mod changes;
 pub mod coder;
 pub mod display;
-mod equal_rows;
+#[doc(hidden)]
+pub mod equal_rows;
 pub mod keys;
 pub mod selected;
 mod types;

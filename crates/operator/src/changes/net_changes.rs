@@ -4,10 +4,13 @@
 //! together, in one batch: first retractions, then additions, each sorted by all columns. So the output does not depend on the order of the
 //! epoch's rows. State: none from one epoch to the next.
 
-use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array};
+use crate::rows::equality::RowEquality;
+use crate::rows::key_table::columns_of;
+use arrow::array::{Int64Array, UInt32Array};
 use arrow::compute::{concat_batches, take};
-use arrow::datatypes::{Int64Type, Schema, SchemaRef};
-use arrow::row::{RowConverter, SortField};
+use arrow::datatypes::{Schema, SchemaRef};
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::equal_rows::sums_of_equal_rows;
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
@@ -26,8 +29,6 @@ pub struct NetChanges {
     schema: SchemaRef,
     /// The columns of a row, those of the key first.
     order: Vec<usize>,
-    /// Encoders for the key columns and for the others.
-    converters: [RowConverter; 2],
     keys: usize,
     rows: Vec<Batch>,
 }
@@ -46,17 +47,11 @@ impl NetChanges {
     pub fn new(spec: &NetChangesStep, schema: &Schema) -> Result<Self> {
         let others = (0..schema.fields().len()).filter(|column| !spec.key.contains(column));
         let order: Vec<usize> = spec.key.iter().copied().chain(others).collect();
-        let (key, rest) = order.split_at(spec.key.len());
-        let converter = |columns: &[usize]| {
-            let field = |column: &usize| SortField::new(schema.field(*column).data_type().clone());
-            RowConverter::new(columns.iter().map(field).collect()).map_err(from_arrow)
-        };
         Ok(NetChanges {
             mode: spec.mode,
             deletes_first: false,
             keeps_additions: false,
             schema: with_weight(schema),
-            converters: [converter(key)?, converter(rest)?],
             keys: spec.key.len(),
             order,
             rows: Vec::new(),
@@ -75,38 +70,26 @@ impl NetChanges {
 
     /// Computes the net changes of `rows`.
     fn net(&self, rows: &Batch) -> Result<EpochChanges> {
-        let weights = rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>();
-        let (key, rest) = self.order.split_at(self.keys);
-        let encode = |converter: &RowConverter, columns: &[usize]| {
-            let columns: Vec<ArrayRef> = columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-            converter.convert_columns(&columns).map_err(from_arrow)
-        };
-        let keys = encode(&self.converters[0], key)?;
-        let encoded_values = if rest.is_empty() { None } else { Some(encode(&self.converters[1], rest)?) };
-        let mut sorted: Vec<u32> = (0..rows.num_rows() as u32).collect();
-        let rest_of = |row: u32| encoded_values.as_ref().map(|encoded_values| encoded_values.row(row as usize));
-        sorted.sort_unstable_by(|&a, &b| {
-            keys.row(a as usize).cmp(&keys.row(b as usize)).then_with(|| rest_of(a).cmp(&rest_of(b)))
-        });
+        let mut columns = columns_of(rows, &self.order);
+        if self.keeps_additions {
+            // with its sign as a further column, an addition equals no retraction
+            columns.push(Arc::new(Int64Array::from_iter_values(weights(rows).iter().map(|weight| weight.signum()))));
+        }
+        let mut sums = sums_of_equal_rows(&columns, weights(rows))?;
+        sums.retain(|(_, sum)| *sum != 0);
+        let keys = RowEquality::new(&columns[..self.keys], &columns)?;
         let EpochChanges { rows: mut net, mut starts } = EpochChanges::default();
-        for of_key in sorted.chunk_by(|&a, &b| keys.row(a as usize) == keys.row(b as usize)) {
+        for of_key in sums.chunk_by(|a, b| keys.are_equal(a.0, b.0)) {
             let start = net.len();
-            for same in of_key.chunk_by(|&a, &b| rest_of(a) == rest_of(b)) {
-                let weights = || same.iter().map(|&row| weights.value(row as usize));
-                let added: i64 = weights().filter(|weight| self.keeps_additions && *weight > 0).sum();
-                let sums = [weights().sum::<i64>() - added, added];
-                net.extend(sums.into_iter().filter(|weight| *weight != 0).map(|weight| (same[0], weight)));
-            }
+            net.extend_from_slice(of_key);
             net[start..].sort_by_key(|(_, weight)| *weight > 0);
-            if self.mode == ChangeMode::Newest && net.len() > start {
+            if self.mode == ChangeMode::Newest {
                 // additions come last, so this is one if there is any
                 let last = net.pop().map(|(row, weight)| (row, weight.signum()));
                 net.truncate(start);
                 net.extend(last);
             }
-            if net.len() > start {
-                starts.push(start);
-            }
+            starts.push(start);
         }
         if self.deletes_first {
             net.sort_by_key(|(_, weight)| *weight > 0);
@@ -130,7 +113,8 @@ impl Operator for NetChanges {
         let mut from = 0;
         while from < net.len() {
             // all changes of a key leave in one batch
-            let end = starts.iter().copied().find(|start| *start >= from + BATCH_ROWS).unwrap_or(net.len());
+            let end =
+                starts.get(starts.partition_point(|start| *start < from + BATCH_ROWS)).copied().unwrap_or(net.len());
             let picks: UInt32Array = net[from..end].iter().map(|(row, _)| *row).collect();
             let weights: Int64Array = net[from..end].iter().map(|(_, weight)| *weight).collect();
             let columns = rows.columns()[..rows.num_columns() - 1].iter();

@@ -8,11 +8,13 @@
 //! The first release forwarded changes of `debezium-json` without keeping rows. After a restart from such a checkpoint those rows are
 //! *untracked*: if a key has no row here, the first row of it that is retracted is the one that was forwarded.
 
+mod keys;
+
 use super::stable_positions;
 use crate::aggregate::panes::timestamps;
 use crate::aggregate::windowed::push_sliced;
+use crate::rows::equality::RowEquality;
 use crate::rows::segments::Segments;
-use crate::rows::{Bytes, FastMap, FastSet};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray, UInt32Array, new_null_array};
 use arrow::compute::{concat, concat_batches, take, take_arrays};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
@@ -26,8 +28,10 @@ use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Position, StablePosition};
+use keys::Keys;
 use std::cmp::max_by_key;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Names of the tables in a delta.
@@ -37,9 +41,6 @@ pub const DELETED: &str = "gone";
 pub const ROWS: &str = "rows";
 #[doc(hidden)]
 pub const UNTRACKED: &str = "untracked";
-
-/// A key's columns, in Arrow's row encoding.
-type Key = Bytes;
 
 /// The upsert operator.
 pub struct Upsert {
@@ -58,16 +59,14 @@ pub struct Upsert {
     input: SchemaRef,
     /// The columns of a row, without the weight.
     schema: SchemaRef,
-    keys: RowConverter,
-    values: RowConverter,
-    /// The number of each key that has a row. `free` has numbers that can be used again.
-    numbers: FastMap<Key, u32>,
-    free: Vec<u32>,
+    key_coder: RowConverter,
+    keys: Keys,
+    /// By key number.
     rows: Segments,
     /// Rows of the open epoch.
     pending: Vec<Batch>,
-    /// Keys that changed since the last delta; None if the pipeline takes no deltas.
-    changed: Option<FastSet<Key>>,
+    /// The numbers of the keys that changed since the last delta; None if the pipeline takes no deltas.
+    changed: Option<Vec<u32>>,
     /// Key groups that may have untracked rows, each with a number that hashes into it, so that a delta can be split by key group like any
     /// other. `untracked_saved` is true once a delta has them.
     untracked: BTreeMap<usize, i64>,
@@ -107,13 +106,34 @@ fn groups(keys: &[ArrayRef], rows: usize) -> Result<Vec<usize>> {
 
 /// The change of a key in an epoch.
 struct Change {
-    key: Key,
+    /// The number of the key.
+    key: u32,
     /// Place of the key's old row among the old rows of all changed keys; None if it had none.
     before: Option<u32>,
-    /// Places in the epoch of rows that were replaced within it, and of deletions that get tombstones; empty unless every row counts.
-    between: Vec<u32>,
+    /// Its part of [`EpochChanges::between`].
+    between: Range<u32>,
     /// Place in the epoch of the key's new row; None if the key is deleted.
     after: Option<u32>,
+}
+
+/// The changes of all keys in an epoch.
+#[derive(Default)]
+struct EpochChanges {
+    of_keys: Vec<Change>,
+    /// The old rows of the epoch's keys, as columns.
+    before: Vec<ArrayRef>,
+    /// Places in the epoch of rows that were replaced within it if every row counts, and of deletions that get tombstones.
+    between: Vec<u32>,
+    /// Places in the epoch of deletions that find no row.
+    unknown: Vec<u32>,
+}
+
+/// The keys of an epoch's rows.
+struct EpochKeys {
+    /// The place of the last row of each key, in ascending order, and the number of the key.
+    newest: Vec<(u32, u32)>,
+    /// By row: the place of the row of its key before it. Empty unless every row counts.
+    previous: Vec<Option<u32>>,
 }
 
 impl Upsert {
@@ -121,13 +141,9 @@ impl Upsert {
     /// every row of a key counts, false if only the last one of an epoch does. The output has the columns of `schema`, followed by the
     /// weight.
     pub fn new(key: &[usize], every: bool, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
-        let converter = |columns: &mut dyn Iterator<Item = usize>| {
-            let field = |column: usize| SortField::new(schema.field(column).data_type().clone());
-            RowConverter::new(columns.map(field).collect()).map_err(from_arrow)
-        };
+        let fields = key.iter().map(|column| SortField::new(schema.field(*column).data_type().clone()));
         Ok(Upsert {
-            keys: converter(&mut key.iter().copied())?,
-            values: converter(&mut (0..schema.fields().len()))?,
+            key_coder: RowConverter::new(fields.collect()).map_err(from_arrow)?,
             key: key.to_vec(),
             every,
             repeats: false,
@@ -137,8 +153,7 @@ impl Upsert {
             stable_positions: Vec::new(),
             input,
             schema: Arc::clone(schema),
-            numbers: FastMap::default(),
-            free: Vec::new(),
+            keys: Keys::default(),
             rows: Segments::default(),
             pending: Vec::new(),
             changed: None,
@@ -192,37 +207,37 @@ impl Upsert {
         let (mut found, mut numbers) = (Vec::new(), Vec::new());
         for (row, group) in groups.iter().enumerate() {
             let key = keys.row(row).data();
-            let first = self.untracked.contains_key(group) && !self.numbers.contains_key(key) && met.insert(key);
+            let first = self.untracked.contains_key(group) && self.keys.find_with_row(key).is_none() && met.insert(key);
             if first && weights.value(row) < 0 {
                 found.push(row as u32);
             }
         }
         for row in &found {
-            numbers.push(self.number(keys.row(*row as usize).data().into()));
+            numbers.push(self.keys.number(keys.row(*row as usize).data()));
         }
         let found = take_rows(rows, found)?;
-        self.rows.put(numbers, found.columns()[..found.num_columns() - 1].to_vec())
+        self.put(numbers, found.columns()[..found.num_columns() - 1].to_vec())
     }
 
     fn keys_of(&self, rows: &Batch) -> Result<Rows> {
         let columns: Vec<ArrayRef> = self.key.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-        self.keys.convert_columns(&columns).map_err(from_arrow)
+        self.key_coder.convert_columns(&columns).map_err(from_arrow)
     }
 
-    /// The number of `key`; assigns one if it has none.
-    fn number(&mut self, key: Key) -> u32 {
-        let (free, next) = (&mut self.free, self.numbers.len() as u32);
-        // the numbers in use and the free ones together have no gaps
-        let fresh = |free: &mut Vec<u32>| free.pop().unwrap_or(next);
-        *self.numbers.entry(key).or_insert_with(|| fresh(free))
+    /// Gives the keys with these `numbers` the rows of `columns`.
+    fn put(&mut self, numbers: Vec<u32>, columns: Vec<ArrayRef>) -> Result<()> {
+        numbers.iter().for_each(|number| self.keys.slots[*number as usize].has_row = true);
+        self.rows.put(numbers, columns)
     }
 
-    /// Removes the rows of `keys`.
-    fn remove(&mut self, keys: impl Iterator<Item = Key>) -> Result<()> {
-        let numbers: Vec<u32> = keys.filter_map(|key| self.numbers.remove(&key)).collect();
-        self.rows.remove(numbers.iter().map(|number| *number as usize))?;
-        self.free.extend(numbers);
-        Ok(())
+    /// Removes the rows of those keys with these `numbers` that have one.
+    fn remove(&mut self, mut numbers: Vec<u32>) -> Result<()> {
+        numbers.retain(|number| {
+            let had_row = std::mem::take(&mut self.keys.slots[*number as usize].has_row);
+            self.keys.remove_if_unused(*number);
+            had_row
+        });
+        self.rows.remove(numbers.into_iter().map(|number| number as usize))
     }
 
     /// `table` of a delta, with [`Position::UNKNOWN`] if positions are needed and it was stored without.
@@ -251,74 +266,80 @@ impl Upsert {
         Table::of_batches(ROWS, &self.schema, &[rows], self.key.clone())
     }
 
-    /// Makes the table of deleted `keys`.
-    fn deleted(&self, keys: &[&Key]) -> Result<Option<Table>> {
-        let parser = self.keys.parser();
-        let columns = self.keys.convert_rows(keys.iter().map(|key| parser.parse(key))).map_err(from_arrow)?;
+    /// Makes the table of the deleted keys with these `numbers`.
+    fn deleted(&self, numbers: &[u32]) -> Result<Option<Table>> {
+        let parser = self.key_coder.parser();
+        let keys = numbers.iter().map(|number| parser.parse(&self.keys.slots[*number as usize].key));
+        let columns = self.key_coder.convert_rows(keys).map_err(from_arrow)?;
         let schema = self.key_schema()?;
-        let rows = batch_of(Arc::clone(&schema), columns, keys.len())?;
+        let rows = batch_of(Arc::clone(&schema), columns, numbers.len())?;
         Table::of_batches(DELETED, &schema, &[rows], (0..self.key.len()).collect())
     }
 
-    /// Works out the change of each key in `rows`. Also returns the old rows of those keys, as columns, and the places in `rows` of
-    /// deletions that find no row.
-    fn changes(&self, rows: &Batch) -> Result<(Vec<Change>, Vec<ArrayRef>, Vec<u32>)> {
-        let weights = rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>();
+    /// Looks up the key of each of `rows`, and adds those that are new.
+    fn number_keys(&mut self, rows: &Batch) -> Result<EpochKeys> {
         let keys = self.keys_of(rows)?;
-        let mut last: FastMap<&[u8], u32> = FastMap::with_capacity_and_hasher(rows.num_rows(), Default::default());
-        let mut between: FastMap<u32, Vec<u32>> = FastMap::default();
+        let mut newest: Vec<(u32, u32)> = Vec::with_capacity(rows.num_rows());
+        let mut previous = Vec::new();
+        for (row, key) in (0..).zip(&keys) {
+            // the old and the new row of an update are adjacent
+            let same = newest.pop_if(|(last, _)| keys.row(*last as usize) == key);
+            let number = same.map_or_else(|| self.keys.number(key.data()), |(_, number)| number);
+            let slot = &mut self.keys.slots[number as usize];
+            if self.every {
+                previous.push(slot.is_touched.then_some(slot.last));
+            }
+            slot.is_touched = true;
+            slot.last = row;
+            newest.push((row, number));
+        }
+        newest.retain(|(row, number)| {
+            let slot = &mut self.keys.slots[*number as usize];
+            slot.is_touched = false;
+            slot.last == *row
+        });
+        Ok(EpochKeys { newest, previous })
+    }
+
+    /// Works out the change of each of the `keys` of `rows`.
+    fn changes(&self, rows: &Batch, keys: &EpochKeys) -> Result<EpochChanges> {
+        let weights = changes::weights(rows);
         let times = self.tombstone_time.map(|time| timestamps(rows.column(time))).transpose()?;
         // the old row of an update has the time of the new one
         let leaves_gap = |deletion: usize, next: usize| {
-            times
-                .as_ref()
-                .is_some_and(|times| weights.value(next) < 0 || time_at(times, deletion) != time_at(times, next))
+            times.as_ref().is_some_and(|times| weights[next] < 0 || time_at(times, deletion) != time_at(times, next))
         };
-        for row in 0..rows.num_rows() {
-            let replaced = last.insert(keys.row(row).data(), row as u32);
-            if let Some(replaced) = replaced.filter(|_| self.every) {
-                let mut rows = between.remove(&replaced).unwrap_or_default();
-                let counts = weights.value(replaced as usize) > 0 || leaves_gap(replaced as usize, row);
-                rows.extend(counts.then_some(replaced));
-                between.insert(row as u32, rows);
-            }
-        }
-        let mut newest: Vec<u32> = last.into_values().collect();
-        newest.sort_unstable();
-        let old: Vec<Option<u32>> =
-            newest.iter().map(|&row| self.numbers.get(keys.row(row as usize).data()).copied()).collect();
-        let before = self.rows.get(old.iter().flatten().map(|number| *number as usize))?;
-        let encode = |columns: &[ArrayRef]| self.values.convert_columns(columns).map_err(from_arrow);
-        let previous = if before.is_empty() { None } else { Some(encode(&before)?) };
-        let picks = UInt32Array::from(newest.clone());
-        let has = rows.columns()[..rows.num_columns() - 1].iter();
-        let has = has.map(|column| take(column, &picks, None).map_err(from_arrow)).collect::<Result<Vec<_>>>()?;
-        let has = encode(&has)?;
-        let (mut changes, mut unknown) = (Vec::new(), Vec::new());
+        let has_row = |key: &usize| self.keys.slots[*key].has_row;
+        let before = self.rows.get(keys.newest.iter().map(|(_, key)| *key as usize).filter(has_row))?;
+        let equality = RowEquality::new(&before, rows.columns())?;
+        let mut changes = EpochChanges { before, of_keys: Vec::with_capacity(keys.newest.len()), ..Default::default() };
         let mut places = 0..;
-        for (at, (&row, old)) in newest.iter().zip(&old).enumerate() {
-            let before = old.and_then(|_| places.next());
-            let stays = weights.value(row as usize) > 0;
+        for &(row, key) in &keys.newest {
+            let stays = weights[row as usize] > 0;
+            let before = if has_row(&(key as usize)) { places.next() } else { None };
             let before = before.filter(|_| !(stays && self.keeps_only_keys));
-            let same = match (&previous, before) {
-                (Some(previous), Some(before)) => {
-                    stays && !self.repeats && previous.row(before as usize) == has.row(at)
-                }
-                _ => !stays,
-            };
-            let mut between = between.remove(&row).unwrap_or_default();
-            unknown.extend((!stays && before.is_none()).then_some(row));
-            if !same || !between.is_empty() {
-                let key = keys.row(row as usize).data().into();
-                between.extend((!stays && times.is_some()).then_some(row));
-                changes.push(Change { key, before, between, after: stays.then_some(row) });
+            let is_same = before.map_or(!stays, |before| stays && !self.repeats && equality.are_equal(before, row));
+            let start = changes.between.len();
+            let mut next = row as usize;
+            while let Some(&Some(replaced)) = keys.previous.get(next) {
+                let counts = weights[replaced as usize] > 0 || leaves_gap(replaced as usize, next);
+                changes.between.extend(counts.then_some(replaced));
+                next = replaced as usize;
+            }
+            changes.between[start..].reverse();
+            changes.unknown.extend((!stays && before.is_none()).then_some(row));
+            if !is_same || changes.between.len() > start {
+                changes.between.extend((!stays && times.is_some()).then_some(row));
+                let between = start as u32..changes.between.len() as u32;
+                changes.of_keys.push(Change { key, before, between, after: stays.then_some(row) });
             }
         }
-        Ok((changes, before, unknown))
+        Ok(changes)
     }
 
-    /// Makes the changelog of `changes`: rows with weights, taken from the old rows `before` and the epoch's `rows`.
-    fn changelog(&self, changes: &[Change], before: &[ArrayRef], rows: &Batch) -> Result<Batch> {
+    /// Makes the changelog of `changes`: rows with weights, taken from the old rows and the epoch's `rows`.
+    fn changelog(&self, changes: &EpochChanges, rows: &Batch) -> Result<Batch> {
+        let before = &changes.before;
         let old_rows = before.first().map_or(0, |column| column.len()) as u32;
         let with_old_rows = |(n, now): (usize, &ArrayRef)| match before.get(n) {
             Some(then) => concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow),
@@ -333,11 +354,11 @@ impl Upsert {
         let (mut picks, mut weights) = (Vec::new(), Vec::new());
         // each with its index in `picks`, and the place of its deletion
         let mut tombstones = Vec::new();
-        for change in changes {
+        for change in &changes.of_keys {
             picks.extend(change.before);
             weights.extend(change.before.map(|_| -1));
             let mut present = change.before;
-            for row in &change.between {
+            for row in &changes.between[change.between.start as usize..change.between.end as usize] {
                 if is_added(*row) {
                     present = Some(old_rows + row);
                     picks.extend([old_rows + row; 2]);
@@ -393,30 +414,23 @@ impl Operator for Upsert {
             let kept = self.rows_of_keys(&rows.project(&self.key).map_err(from_arrow)?)?;
             rows = stable_positions::fill(&rows, kept, &self.key, &self.stable_positions)?;
         }
-        let (changes, before, unknown) = self.changes(&rows)?;
+        let keys = self.number_keys(&rows)?;
+        let mut changes = self.changes(&rows, &keys)?;
         if self.forwards_deletions {
+            let unknown = std::mem::take(&mut changes.unknown);
             push_sliced(take_rows(&rows.project(&self.key).map_err(from_arrow)?, unknown)?, out);
         }
-        if changes.is_empty() {
-            return Ok(());
+        if !changes.of_keys.is_empty() {
+            push_sliced(self.changelog(&changes, &rows)?, out);
         }
-        push_sliced(self.changelog(&changes, &before, &rows)?, out);
         if let Some(changed) = &mut self.changed {
-            changed.extend(changes.iter().map(|change| change.key.clone()));
+            let is_first = |key: &u32| !std::mem::replace(&mut self.keys.slots[*key as usize].is_unsaved, true);
+            changed.extend(changes.of_keys.iter().map(|change| change.key).filter(is_first));
         }
-        let (mut deleted, mut kept, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
-        for change in changes {
-            match change.after {
-                None => deleted.push(change.key),
-                Some(row) => {
-                    kept.push(row);
-                    numbers.push(self.number(change.key));
-                }
-            }
-        }
-        let kept = take_rows(&rows, kept)?;
-        self.rows.put(numbers, self.kept_columns(&kept))?;
-        self.remove(deleted.into_iter())
+        let (numbers, kept) = changes.of_keys.iter().filter_map(|change| Some((change.key, change.after?))).unzip();
+        self.put(numbers, self.kept_columns(&take_rows(&rows, kept)?))?;
+        let weights = changes::weights(&rows);
+        self.remove(keys.newest.iter().filter(|(row, _)| weights[*row as usize] <= 0).map(|(_, key)| *key).collect())
     }
 
     fn track(&mut self) {
@@ -425,18 +439,18 @@ impl Operator for Upsert {
 
     fn delta(&mut self) -> Result<Delta> {
         let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
-        let (mut deleted, mut numbers) = (Vec::new(), Vec::new());
-        for key in &changed {
-            match self.numbers.get(key) {
-                Some(number) => numbers.push(*number),
-                None => deleted.push(key),
-            }
+        let (kept, deleted): (Vec<u32>, Vec<u32>) =
+            changed.iter().partition(|number| self.keys.slots[**number as usize].has_row);
+        let deleted = self.deleted(&deleted)?;
+        for number in changed {
+            self.keys.slots[number as usize].is_unsaved = false;
+            self.keys.remove_if_unused(number);
         }
         let untracked = (!self.untracked.is_empty() && !self.untracked_saved)
             .then(|| untracked_table(&self.untracked))
             .transpose()?;
         self.untracked_saved = true;
-        Ok(untracked.into_iter().chain(self.deleted(&deleted)?).chain(self.table(&numbers)?).collect())
+        Ok(untracked.into_iter().chain(deleted).chain(self.table(&kept)?).collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
@@ -450,33 +464,29 @@ impl Operator for Upsert {
             }
             if table.name == DELETED {
                 let keys = table.into_rows(DELETED, &self.key_schema()?)?;
-                let keys = self.keys.convert_columns(keys.columns()).map_err(from_arrow)?;
-                let keys: Vec<Key> = keys.iter().map(|key| key.data().into()).collect();
-                self.remove(keys.into_iter())?;
+                let keys = self.key_coder.convert_columns(keys.columns()).map_err(from_arrow)?;
+                self.remove(keys.iter().filter_map(|key| self.keys.find_with_row(key.data())).collect())?;
                 continue;
             }
             // earlier releases left each delta with the columns that were read at its time
             let rows = self.with_positions(table)?.into_named_rows(ROWS, &self.schema)?;
-            let keys = self.keys_of(&rows)?;
-            let numbers: Vec<u32> = keys.iter().map(|key| self.number(key.data().into())).collect();
-            if numbers.iter().collect::<BTreeSet<_>>().len() < numbers.len() {
+            let numbers: Vec<u32> = self.number_keys(&rows)?.newest.into_iter().map(|(_, number)| number).collect();
+            if numbers.len() < rows.num_rows() {
                 return Err(Error::corrupt("a key has two rows in the saved state"));
             }
-            self.rows.restore(numbers, rows.columns().to_vec())?;
+            self.put(numbers, rows.columns().to_vec())?;
         }
         Ok(())
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let mut numbers: Vec<u32> = self.numbers.values().copied().collect();
-        numbers.sort_unstable();
+        let numbers = self.rows.all();
         let untracked = (!self.untracked.is_empty()).then(|| untracked_table(&self.untracked)).transpose()?;
         Ok(untracked.into_iter().chain(self.table(&numbers)?).collect())
     }
 
     fn emit_results(&mut self, out: &mut Output) -> Result<()> {
-        let mut numbers: Vec<u32> = self.numbers.values().copied().collect();
-        numbers.sort_unstable();
+        let numbers = self.rows.all();
         for numbers in numbers.chunks(BATCH_ROWS) {
             let Some(table) = self.table(numbers)? else { continue };
             out.push(added(&table.rows, &with_weight(&self.schema))?);
@@ -485,12 +495,12 @@ impl Operator for Upsert {
     }
 
     fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {
-        let keys = self.keys.convert_columns(keys.columns()).map_err(from_arrow)?;
-        let numbers: BTreeSet<u32> = keys.iter().filter_map(|key| self.numbers.get(key.data()).copied()).collect();
+        let keys = self.key_coder.convert_columns(keys.columns()).map_err(from_arrow)?;
+        let numbers: BTreeSet<u32> = keys.iter().filter_map(|key| self.keys.find_with_row(key.data())).collect();
         Ok(self.table(&Vec::from_iter(numbers))?.map(|table| table.rows))
     }
 
     fn state_bytes(&self) -> usize {
-        self.rows.bytes() + self.numbers.capacity() * size_of::<(Key, u32)>()
+        self.rows.bytes() + self.keys.bytes()
     }
 }
