@@ -2,6 +2,11 @@
 //!
 //! Unlike [properties](crate::properties), a choice may depend on a step's readers and on other queries, so it needs the finished plan.
 
+mod join_chain;
+mod net_input;
+
+pub use join_chain::{ChainColumn, ChainInput, InputRole, JoinChain};
+
 use crate::expr::{AggregateCall, Frame, FrameCall, FrameFunction, OverCall};
 use crate::{
     Action, Aggregation, Emit, Grouping, JoinKind, JoinScope, JoinStep, Plan, ReduceStep, Reduction, Step, StepId,
@@ -39,7 +44,7 @@ pub enum AggregateAlgorithm {
 pub enum JoinAlgorithm {
     /// An inner hash join of rows that are never retracted.
     Append,
-    /// A hash join of changelogs, with indexes of its own.
+    /// A hash join of changelogs, with indexes of its own. Consecutive ones on the same key form a [`JoinChain`].
     Updating,
     /// The general join of differential dataflow, whose indexes can be shared.
     Differential,

@@ -18,7 +18,17 @@ use std::time::Duration;
 impl Plan {
     /// The plan as a tree, drawn from the sinks and then the served views down. A step that several others read is drawn once. Notes are at the end.
     pub fn explain_text(&self) -> String {
-        self.with_parentheses().draw_tree()
+        let mut shown = self.with_parentheses();
+        shown.notes.extend(self.notes_on_fused_joins());
+        for (id, step) in self.steps.iter().enumerate() {
+            if self.grouping_sets(id).is_some() {
+                shown.notes.push(format!("step \"{}\" computes its grouping sets from the finest one", step.name));
+            }
+            if self.emits_at_checkpoints(id) {
+                shown.notes.push(format!("step \"{}\" emits its changes once for each checkpoint", step.name));
+            }
+        }
+        shown.draw_tree()
     }
 
     /// A copy whose expressions print all the parentheses that they need.
@@ -536,6 +546,9 @@ impl Plan {
         if let Action::Sink(sink) = &step.action {
             let (promise, why) = self.delivery(sink);
             description["delivery"] = json!({ "promise": promise, "why": why });
+        }
+        if let Some(join) = self.fused_into(id) {
+            description["fused_into"] = json!(join);
         }
         description
     }

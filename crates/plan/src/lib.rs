@@ -12,6 +12,7 @@ mod collections;
 mod connectors;
 pub mod copies;
 mod earliest;
+mod emission;
 mod expiry;
 mod explain;
 pub mod expr;
@@ -19,6 +20,7 @@ mod expressions;
 mod failing_rows;
 mod fingerprint;
 mod forgotten_rows;
+mod grouping_sets;
 mod join;
 mod keys;
 pub mod legacy;
@@ -42,7 +44,10 @@ pub mod views;
 mod within_ttl;
 mod zone;
 
-pub use algorithms::{AggregateAlgorithm, JoinAlgorithm, Ranks, ReduceAlgorithm, WindowCall};
+pub use algorithms::{
+    AggregateAlgorithm, ChainColumn, ChainInput, InputRole, JoinAlgorithm, JoinChain, Ranks, ReduceAlgorithm,
+    WindowCall,
+};
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
 pub use choices::Choices;
@@ -52,6 +57,7 @@ pub use earliest::EarliestStep;
 pub use expiry::Expiry;
 pub use failing_rows::LeavingOut;
 pub use forgotten_rows::ForgottenRows;
+pub use grouping_sets::{GroupingSets, SetKey};
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use join::{
     AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,

@@ -12,6 +12,7 @@ mod tombstones;
 mod unknown_deletions;
 
 use crate::checkpointing::committer::committer;
+use crate::checkpointing::projected_rows::{read_projected_rows, restored_projection};
 use crate::checkpointing::restore::operator_states;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::checkpointing::startup::shard_name;
@@ -53,12 +54,15 @@ use highwater_connector::Delivery;
 use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Report, Watermark};
+use highwater_operator::aggregate::grouping_sets::RollUp;
 use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation};
 use highwater_operator::aggregate::session::PreSessions;
 use highwater_operator::ordered::top::local::LocalTop;
 use highwater_operator::transform::{AddWeights, Transforms};
 use highwater_plan::operator::MultiInputOperator;
-use highwater_plan::{Action, Aggregation, Emit, Grouping, LookupStep, Old, Plan, Route, SinkStep, SourceStep, StepId};
+use highwater_plan::{
+    Action, Aggregation, Emit, Grouping, GroupingSets, LookupStep, Old, Plan, Route, SinkStep, SourceStep, StepId,
+};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -68,12 +72,6 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::{Concatenate, ConnectLoop, Exchange, Feedback, Inspect, Probe};
 use timely::dataflow::{Scope, Stream};
-
-/// Bytes of spilled rows that a worker replays in one round.
-const ROUND_BYTES: u64 = 16 << 20;
-
-/// Replayed rows take up to this many times their size on disk in the steps that index them.
-const REPLAY_MEMORY_FACTOR: u64 = 8;
 
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins. Returns the times at
 /// which spilled rows are replayed.
@@ -111,7 +109,7 @@ struct Dataflow<'scope, 'a> {
     /// The times of the rounds in which spilled rows are replayed. They are the same for all steps, so that the inputs of a join replay the
     /// same keys together.
     replay_rounds: Range<Epoch>,
-    /// The output of each step so far; `None` for sinks, views and steps inside a recursion.
+    /// The output of each step so far; `None` for sinks, views, and steps inside a recursion or a chain of joins.
     outputs: Vec<Option<Rows<'scope>>>,
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
     /// The reports of the sources that are read again, before the first epoch.
@@ -128,6 +126,8 @@ struct Dataflow<'scope, 'a> {
     dead_letters: BTreeMap<StepId, Vec<Rows<'scope>>>,
     /// The inputs of the steps that leave out failing or refused rows, without these rows, and those that a key log reads, too.
     screened: BTreeMap<StepId, Rows<'scope>>,
+    /// The pre-aggregations that compute grouping sets from the finest one.
+    grouping_sets: BTreeMap<StepId, GroupingSets>,
     collections: Collections<'scope>,
     step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
     /// Brings the parts that key logs write early to the writer of checkpoints.
@@ -154,11 +154,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn new(scope: Scope<'scope, Epoch>, local: &'a Local, orders: Stream<'scope, Epoch, Orders>) -> Result<Self> {
         let states = operator_states(local)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
-        let round_bytes = local.budget.epoch_bytes().div_ceil(REPLAY_MEMORY_FACTOR).min(ROUND_BYTES);
-        let (times, rounds) = (
-            local.backfill().state_times(local.first_epoch()),
-            to_replay.div_ceil(local.budget.portion(to_replay, round_bytes)),
-        );
+        let times = local.backfill().state_times(local.first_epoch());
+        let rounds = local.budget.replay_rounds(to_replay);
         let replay_rounds = times.start..times.end.min(times.start + rounds);
         Ok(Dataflow {
             scope,
@@ -176,6 +173,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             dead_letters: BTreeMap::new(),
             held_epochs: BTreeMap::new(),
             screened: BTreeMap::new(),
+            grouping_sets: (0..local.plan.steps.len())
+                .filter_map(|id| Some((id, local.plan.grouping_sets(id)?)))
+                .collect(),
             collections: Collections::default(),
             step_deltas: Vec::new(),
             log_parts: channel(),
@@ -209,8 +209,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             self.screened.insert(id, screened.rows);
         }
         Ok(match &step.action {
-            // steps inside a recursion are built by the step that ends it
-            _ if plan.is_in_recursion(id) => None,
+            // steps inside a recursion or a chain of joins are built by the step that ends it
+            _ if plan.is_in_recursion(id) || plan.fused_into(id).is_some() => None,
             Action::Recurse { .. } => {
                 let outer = plan.recursion_inputs(id).into_iter().map(|from| (from, self.output(from)));
                 Some(recurse(self.scope, id, outer.collect(), self.local)?)
@@ -221,6 +221,12 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             }
             Action::DeadLetters => {
                 self.dead_letters.remove(&step.inputs[0].from).map(|all| self.scope.concatenate(all))
+            }
+            // the first branch passes the input of all grouping sets on as it is, and the others stay empty
+            Action::Transform(_)
+                if let Some(sets) = self.grouping_sets.values().find(|sets| sets.branches.contains(&id)) =>
+            {
+                Some(self.scope.concatenate((sets.branches[0] == id).then(|| self.input(id, 0))))
             }
             Action::Transform(stages)
                 if let (Some(concurrency), Offload::Threads) =
@@ -244,7 +250,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 None
             }
             Action::Sink(definition) => {
-                self.add_key_log(id);
+                self.add_key_log(id)?;
                 self.sink(id, definition)?;
                 None
             }
@@ -333,7 +339,14 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         if merges_rows_directly(self.plan, id, self.scope.peers()) {
             return Ok(rows);
         }
-        let site = self.site(id);
+        let Some(sets) = self.grouping_sets.get(&id) else { return self.partial_results(rows, self.site(id), spec) };
+        let site = Site { input: Arc::clone(&sets.finest.input), ..self.site(id) };
+        let finest = self.partial_results(rows, site, Arc::clone(&sets.finest))?;
+        let site = Site { input: sets.finest.partial_schema()?, ..self.uncounted_site(id) };
+        Ok(stateless(finest, site, RollUp::new(sets, spec.partial_schema()?)?))
+    }
+
+    fn partial_results(&self, rows: Rows<'scope>, site: Site, spec: Arc<Aggregation>) -> Result<Rows<'scope>> {
         Ok(match spec.grouping {
             // there are no results before the end, so partial ones may be collected until then, unless checkpoints need them
             Grouping::Final if self.local.checkpoints.is_none() => until_the_end(rows, site, PreAggregate::new(spec)?),
@@ -396,7 +409,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
     ) -> Rows<'scope> {
-        let rows = (0..self.plan.steps[id].inputs.len()).map(|n| self.filtered_input(id, n)).collect();
+        let rows =
+            self.plan.operator_inputs(id).into_iter().map(|(reader, n)| self.filtered_input(reader, n)).collect();
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
         let sources = if is_sink { self.reports.keys().copied().collect() } else { self.plan.watermark_sources(id) };
@@ -432,8 +446,15 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let step = &self.plan.steps[id];
         let schemas = state.borrow().inputs.clone();
         let site = Site { input: Arc::clone(&schemas[0]), ..self.site(id) };
+        let rows = match read_projected_rows(self.scope, self.uncounted_site(id)) {
+            Some(restored) => vec![self.scope.concatenate([restored].into_iter().chain(rows))],
+            None => rows,
+        };
         let inputs = rows.into_iter().zip(schemas);
-        let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
+        let routes = self.plan.operator_inputs(id).into_iter().map(|(reader, n)| route_of(self.plan, reader, n));
+        // projected rows are not partitioned like the step's input
+        let planned_route = restored_projection(self.local, id).map(|_| &step.inputs[0].route);
+        let routes = routes.map(|route| planned_route.unwrap_or(route));
         if self.scope.peers() == 1 || !routes.clone().any(|route| is_exchanged(self.plan, id, route)) {
             let inputs = inputs.map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
             stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, prelude)

@@ -2,6 +2,7 @@
 
 mod edits;
 mod keyed_sinks;
+mod projections;
 
 use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{for_seeds, random_state_memory, texts};
@@ -379,6 +380,31 @@ fn earlier_rows_are_not_looked_up_in_a_table_that_is_still_to_be_read() {
     assert!(error.to_string().contains("looked up in the new table \"users\" while it is still empty"), "{error}");
     world.run(&added, with(|options| options.from_now = true), &[(1, 5)]).stop();
     assert_eq!(world.tables["t"].rows(), ["5 7"]);
+}
+
+#[test]
+fn a_chain_of_joins_is_backfilled_rescaled_and_spilled() {
+    let query = "SELECT u.id, age + 100 * spent + 10000 * coalesce(n, 0) FROM users u JOIN totals t ON t.user_id = u.id
+        LEFT JOIN (SELECT user_id, count(*) AS n FROM events WHERE amount > 5 GROUP BY user_id) c ON c.user_id = u.id";
+    let mut world = World::new();
+    world.run(COPY, StartOptions::default(), &[(1, 7), (2, 3), (3, 9)]).stop();
+    let added = format!("{COPY}{}", keyed("t", query));
+    for (workers, settings, users, event, expected) in [
+        (3, "", [(1, Some((0, 30))), (2, Some((0, 40)))], (1, 1), ["1 10830", "2 340"]),
+        (2, "SET 'state_memory' = '1 B';", [(1, None), (3, Some((0, 50)))], (2, 6), ["2 10940", "3 10950"]),
+        (1, "", [(2, Some((0, 41))), (4, Some((0, 60)))], (3, 8), ["2 10941", "3 21750"]),
+    ] {
+        world.workers = workers;
+        world.settings = settings.to_owned();
+        world.change_users(&users);
+        let run = world.run(&added, StartOptions::default(), &[event]);
+        wait_for_rows(&run, "source users", users.len());
+        let steps = run.running.snapshot().steps;
+        let first_join = steps.iter().find(|step| step.name == "join by id").unwrap();
+        assert_eq!(first_join.rows, 0, "the last join reads all inputs");
+        run.stop();
+        assert_eq!(world.tables["t"].rows(), expected, "on {workers} workers");
+    }
 }
 
 #[test]

@@ -17,18 +17,28 @@ pub struct Consolidate {
     /// The columns of a row and the weight.
     schema: SchemaRef,
     changes: Vec<Batch>,
+    has_net_input: bool,
 }
 
 impl Consolidate {
     /// Makes the operator for changes of rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef) -> Self {
-        Consolidate { schema: with_weight(schema), changes: Vec::new() }
+        Consolidate { schema: with_weight(schema), changes: Vec::new(), has_net_input: false }
+    }
+
+    /// Sets whether the input is known to be consolidated already. Its batches are then passed on as they come.
+    pub fn with_net_input(self, has_net_input: bool) -> Self {
+        Consolidate { has_net_input, ..self }
     }
 }
 
 impl Operator for Consolidate {
-    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        self.changes.push(batch);
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        if self.has_net_input {
+            out.push(batch);
+        } else {
+            self.changes.push(batch);
+        }
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! Collects the output of operators that keep their rows encoded, and decodes it a batch at a time.
 
-use super::multiset::Multiset;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::{weights, with_unit_weights};
@@ -20,7 +19,7 @@ pub struct EncodedChanges {
 
 struct Change {
     row: Range<usize>,
-    /// One more value of the row, which is not encoded: its number in a ranking, or the mark of a join.
+    /// One more value of the row, which is not encoded: its number in a ranking.
     tag: u64,
     weight: i64,
 }
@@ -32,13 +31,6 @@ pub fn weights_of(rows: &Batch, width: usize) -> impl Iterator<Item = i64> {
 }
 
 impl EncodedChanges {
-    /// All rows of `sets`.
-    pub fn of_sets<'a>(sets: impl Iterator<Item = &'a Multiset>) -> Self {
-        let mut changes = EncodedChanges::default();
-        sets.for_each(|set| set.for_each(|row, weight| changes.push(&[row], 0, weight)));
-        changes
-    }
-
     /// The number of changes.
     pub fn len(&self) -> usize {
         self.changes.len()

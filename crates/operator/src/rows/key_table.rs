@@ -1,5 +1,6 @@
 //! State by key, in a vector: the keys of a batch are looked up together, and then stand for their places.
 
+use super::flagged_indices;
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{DataType, Field, Fields, Schema};
@@ -14,8 +15,9 @@ const UNUSED_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1024 };
 /// Interns keys to consecutive numbers, and has a value for each.
 pub struct KeyTable<T> {
     keys: Groups,
-    /// By key number.
+    /// By key number, `values_per_key` for each.
     pub values: Vec<T>,
+    values_per_key: usize,
     /// The number of keys when unused ones were last looked for.
     checked: usize,
 }
@@ -41,32 +43,63 @@ pub fn columns_of(rows: &Batch, columns: &[usize]) -> Vec<ArrayRef> {
 impl<T: Default> KeyTable<T> {
     /// An empty table for keys with the types of the columns `keys` of `input`.
     pub fn new(input: &Schema, keys: &[usize]) -> Result<Self> {
-        Ok(KeyTable { keys: key_numbers(input, keys)?, values: Vec::new(), checked: 0 })
+        Ok(KeyTable { keys: key_numbers(input, keys)?, values: Vec::new(), values_per_key: 1, checked: 0 })
+    }
+
+    /// Gives each key of an empty table several adjacent values.
+    pub fn with_values_per_key(self, values_per_key: usize) -> Self {
+        KeyTable { values_per_key, ..self }
+    }
+
+    /// The values of the key with this number.
+    pub fn values_of(&self, key: usize) -> &[T] {
+        &self.values[key * self.values_per_key..][..self.values_per_key]
+    }
+
+    /// As [`KeyTable::values_of`], for changing them.
+    pub fn values_of_mut(&mut self, key: usize) -> &mut [T] {
+        &mut self.values[key * self.values_per_key..][..self.values_per_key]
+    }
+
+    /// The keys with these `numbers`, in the types of [`key_numbers`].
+    pub fn keys_of(&self, numbers: &[usize]) -> Result<Vec<ArrayRef>> {
+        self.keys.keys_of(numbers)
     }
 
     /// The number of the key of each of `rows` rows. A new key gets the default value.
     pub fn numbers(&mut self, keys: &[ArrayRef], rows: usize) -> Result<Vec<usize>> {
         let mut numbers = Vec::new();
         self.keys.intern(&with_types(keys, self.keys.schema())?, rows, &mut numbers)?;
-        self.values.resize_with(self.keys.len(), T::default);
+        self.values.resize_with(self.keys.len() * self.values_per_key, T::default);
         Ok(numbers)
     }
 
     /// Removes the unused keys once they are more than a quarter of all, at amortized constant cost. That renumbers the others.
     pub fn remove_unused(&mut self, is_used: impl Fn(&T) -> bool) -> Result<()> {
-        if self.values.len() < 2 * self.checked + UNUSED_KEYS_MIN {
+        if self.keys.len() < 2 * self.checked + UNUSED_KEYS_MIN {
             return Ok(());
         }
-        let used: Vec<u32> = (0..).zip(&self.values).filter(|(_, value)| is_used(value)).map(|(key, _)| key).collect();
-        if 4 * used.len() < 3 * self.values.len() {
-            let count = used.len();
-            let keys = take_arrays(&self.keys.drain()?, &UInt32Array::from(used), None).map_err(from_arrow)?;
-            self.keys.intern(&keys, count, &mut Vec::new())?;
-            self.values.retain(is_used);
-            self.values.shrink_to(2 * count);
+        let is_used: Vec<bool> =
+            self.values.chunks(self.values_per_key).map(|values| values.iter().any(&is_used)).collect();
+        if 4 * is_used.iter().filter(|is_used| **is_used).count() < 3 * self.keys.len() {
+            self.retain(&is_used)?;
         }
-        self.checked = self.values.len();
+        self.checked = self.keys.len();
         Ok(())
+    }
+
+    /// Keeps the keys whose flags in `is_kept` are set, and numbers them from 0 in their order.
+    pub fn retain(&mut self, is_kept: &[bool]) -> Result<()> {
+        let width = self.values_per_key;
+        let kept = flagged_indices(is_kept);
+        let count = kept.len();
+        for (new, old) in kept.iter().enumerate() {
+            (0..width).for_each(|value| self.values.swap(new * width + value, *old as usize * width + value));
+        }
+        self.values.truncate(count * width);
+        self.values.shrink_to(2 * count * width);
+        let keys = take_arrays(&self.keys.drain()?, &UInt32Array::from(kept), None).map_err(from_arrow)?;
+        self.keys.intern(&keys, count, &mut Vec::new())
     }
 
     /// Memory in use, in bytes, without what the values point to.

@@ -241,7 +241,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let operator = OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &rows(1), renewals)?;
             Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1), input(2)] }))
         }
-        Action::Consolidate => one(Box::new(Consolidate::new(&step.schema)), input(0)),
+        Action::Consolidate => {
+            one(Box::new(Consolidate::new(&step.schema).with_net_input(plan.has_net_input(id))), input(0))
+        }
         Action::EmitOnClose(windows) => {
             one(Box::new(EmitOnClose::new(&step.schema, *windows, routed_by(step))), input(0))
         }
@@ -316,8 +318,10 @@ fn aggregate_operator(
             let operator = one(Box::new(ExpiringAggregate::new(Arc::clone(in_panes), keep, &output)?));
             return Ok(StepOperator { operator, inputs: vec![edge_schema(plan, from)] });
         }
-        AggregateAlgorithm::Cumulate(windows) => Box::new(CumulateAggregate::new(spec, windows, output)),
-        AggregateAlgorithm::Hop(windows) => Box::new(HopAggregate::new(spec, windows, output)),
+        AggregateAlgorithm::Cumulate(windows) => {
+            Box::new(CumulateAggregate::new(spec, windows, output).with_feed(feed))
+        }
+        AggregateAlgorithm::Hop(windows) => Box::new(HopAggregate::new(spec, windows, output).with_feed(feed)),
         AggregateAlgorithm::Session => one(Box::new(SessionAggregate::new(spec, feed, output)?)),
         AggregateAlgorithm::DistinctKeys => one(Box::new(DistinctKeys::new(spec, feed, output)?)),
         AggregateAlgorithm::Updating => {
@@ -352,10 +356,7 @@ fn join_operator(plan: &Plan, id: StepId, spec: &Arc<JoinStep>) -> Result<Option
         JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
         JoinScope::Always => match plan.join_algorithm(step) {
             Some(JoinAlgorithm::Append) => Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?),
-            Some(JoinAlgorithm::Updating) => {
-                let rows = [0, 1].map(|side| Arc::clone(&plan.steps[step.inputs[side].from].schema));
-                Box::new(UpdatingJoin::new(spec, rows, output, step.emit == Emit::Updating)?)
-            }
+            Some(JoinAlgorithm::Updating) => return updating_join_operator(plan, id),
             Some(JoinAlgorithm::Differential) | None => return Ok(None),
         },
         JoinScope::Interval(bounds) => Box::new(IntervalJoin::new(spec, bounds, of_inputs, output)?),
@@ -369,6 +370,16 @@ fn join_operator(plan: &Plan, id: StepId, spec: &Arc<JoinStep>) -> Result<Option
         }
     };
     Ok(Some(StepOperator { operator, inputs: inputs.to_vec() }))
+}
+
+/// None for a join whose work the operator of a later one does.
+fn updating_join_operator(plan: &Plan, id: StepId) -> Result<Option<StepOperator>> {
+    let Some(chain) = plan.join_chain(id).filter(|_| plan.fused_into(id).is_none()) else { return Ok(None) };
+    let edges = chain.inputs.iter().map(|input| input.edge);
+    let inputs = edges.map(|(join, side)| edge_schema(plan, plan.steps[join].inputs[side].from)).collect();
+    let step = &plan.steps[id];
+    let operator = UpdatingJoin::new(chain, Arc::clone(&step.schema), step.emit == Emit::Updating)?;
+    Ok(Some(StepOperator { operator: Box::new(operator), inputs }))
 }
 
 /// The key columns by which the rows of a step with one input are exchanged; empty if all go to one worker.
@@ -391,13 +402,21 @@ pub fn edge_schema(plan: &Plan, id: StepId) -> SchemaRef {
 }
 
 /// True if step `id` is a pre-aggregation that is skipped. With a single worker nothing is exchanged, so rows go straight into
-/// the aggregate. But if windows overlap, pre-aggregating into panes saves work even then, and an aggregate under a time to live
+/// the aggregate. But if it copies panes into windows, pre-aggregating saves work even then, and an aggregate under a time to live
 /// reads nothing but panes. A sum of changes that forgets needs single rows, to tell which of them it has forgotten; their first columns
-/// are its keys.
+/// are its keys. Grouping sets are derived from partial results.
 pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
     match &plan.steps[id].action {
         Action::PreAggregate(spec) if spec.present.is_some() && plan.gets_unknown_retractions(id + 1) => true,
-        Action::PreAggregate(spec) => workers == 1 && !spec.overlapping() && plan.steps[id + 1].row_ttl().is_none(),
+        Action::PreAggregate(_) if plan.grouping_sets(id).is_some() => false,
+        Action::PreAggregate(spec) => {
+            workers == 1 && !copies_panes(&plan.steps[id + 1], spec) && plan.steps[id + 1].row_ttl().is_none()
+        }
         _ => false,
     }
+}
+
+/// True if the aggregate `step` merges each pane into several windows.
+fn copies_panes(step: &Step, spec: &Aggregation) -> bool {
+    spec.overlapping() && step.aggregate_algorithm(spec) == AggregateAlgorithm::Windowed
 }

@@ -73,6 +73,7 @@ fn is_hash_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
 fn is_colocated_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     let step = &plan.steps[id];
     match &step.action {
+        Action::Join(_) => plan.join_chain(id).is_some_and(|chain| chain.has_key_in(columns)),
         Action::Top(spec) => spec.keys.iter().all(|key| columns.contains(key)),
         Action::Transform(stages) if stages.iter().all(|stage| stage.transform.never_repeats_rows()) => {
             let before: Vec<usize> = columns.iter().filter_map(|column| origin(stages, *column)).collect();

@@ -36,7 +36,7 @@ pub struct SpilledOperator {
     /// The processing time of the last complete epoch.
     now: Micros,
     /// The rows of the open epoch, by input.
-    inputs: [ByToken; 2],
+    inputs: Vec<ByToken>,
     pass: Option<Pass>,
     late_rows: u64,
 }
@@ -308,6 +308,7 @@ impl SpilledOperator {
 impl MultiInputOperator for SpilledOperator {
     fn on_batch(&mut self, port: usize, batch: Batch, _: &mut Output) -> Result<()> {
         let tokens = self.scheme.input_tokens(port, &batch)?;
+        self.inputs.resize_with(self.inputs.len().max(port + 1), ByToken::default);
         self.inputs[port].push(batch, tokens);
         Ok(())
     }

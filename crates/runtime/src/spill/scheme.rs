@@ -90,7 +90,8 @@ impl Scheme {
     /// The scheme of step `id`, whose inputs have the columns of `schemas`; `None` if its state has to stay in memory.
     pub fn of(plan: &Arc<Plan>, id: StepId, schemas: &[SchemaRef], worker: usize, workers: usize) -> Option<Self> {
         let step = &plan.steps[id];
-        let keys = |port: usize| {
+        let keys = |(reader, port): (StepId, usize)| {
+            let step = &plan.steps[reader];
             let input = &step.inputs[port];
             let route = match &step.action {
                 Action::Join(spec) => spec.route(port),
@@ -115,7 +116,7 @@ impl Scheme {
         let types =
             stored.iter().flat_map(|schema| schema.fields()).map(|field| SortField::new(field.data_type().clone()));
         let access = access(plan, step).filter(|_| RowConverter::supports_fields(&types.collect::<Vec<_>>()))?;
-        let inputs = (0..step.inputs.len()).map(keys).collect::<Option<_>>()?;
+        let inputs = plan.operator_inputs(id).into_iter().map(keys).collect::<Option<_>>()?;
         Some(Scheme { access, inputs, plan: Arc::clone(plan), id, worker, workers })
     }
 
