@@ -175,6 +175,20 @@ fn first_ranks_with_many_ties_are_those_of_the_rows_that_are_left() {
     });
 }
 
+/// Rows beyond the last rank are dropped on arrival, both between epochs and within a large one.
+#[test]
+fn first_ranks_of_append_only_rows_are_those_of_all_rows() {
+    for_seeds(1, |rng| {
+        for (tick, function, order) in [(10, "rank", "n"), (1000, "rank", "price DESC"), (50, "dense_rank", "word")] {
+            let table = Table { tick, ..table(rng, false) };
+            let query = format!(
+                "SELECT ts, r FROM (SELECT ts, {function}() OVER (PARTITION BY ratio > 0 ORDER BY {order} NULLS LAST) AS r FROM t) WHERE r <= 3"
+            );
+            check_final(&table, "ts TIMESTAMP(6), r BIGINT", &query);
+        }
+    });
+}
+
 #[test]
 fn hopping_windows_with_many_slides_have_the_results_of_their_rows() {
     for_seeds(1, |rng| {

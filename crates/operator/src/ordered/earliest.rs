@@ -98,11 +98,13 @@ impl Earliest {
         Ok(Table::of_batches(TABLE, &self.saved, batches, routed)?.into_iter().collect())
     }
 
-    /// Emits those of the sorted `rows` that are among the first of their keys.
-    fn emit(&mut self, rows: &Batch, out: &mut Output) -> Result<()> {
+    /// Emits those of `rows` that are among the first of their keys. `order` has their indices in sorted order.
+    fn emit(&mut self, rows: &Batch, order: &[u32], out: &mut Output) -> Result<()> {
         let times = self.expiry.as_ref().map(|expiry| expiry.times_of(rows)).transpose()?;
         let (mut kept, mut keys, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
-        for (row, key) in self.intern(&columns_of(rows, &self.key_columns), rows.num_rows())?.into_iter().enumerate() {
+        let key_of_row = self.intern(&columns_of(rows, &self.key_columns), rows.num_rows())?;
+        for row in order.iter().map(|row| *row as usize) {
+            let key = key_of_row[row];
             let emitted = &mut self.emitted[key];
             if let (Some(expiry), Some([times, starts])) = (&mut self.expiry, &times)
                 && expiry.restart(key, times[row], starts[row])
@@ -149,8 +151,8 @@ impl Operator for Earliest {
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
-        if let Some(rows) = self.arrived.take_sorted()? {
-            self.emit(&rows, out)?;
+        if let Some((rows, order)) = self.arrived.take_with_order()? {
+            self.emit(&rows, &order, out)?;
         }
         self.advance(mark)
     }

@@ -7,15 +7,14 @@
 
 use super::earliest::Earliest;
 use crate::aggregate::panes::event_times;
-use crate::rows::waiting::{Waiting, pending_rows, without_late_rows};
+use crate::rows::waiting::{TrackedWaiting, without_late_rows};
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater_core::batch::{Batch, batch_of, bytes_of};
+use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{EarliestStep, Position};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Name of the state table with the waiting rows.
@@ -31,9 +30,7 @@ pub struct EarliestByTime {
     time: usize,
     first: Earliest,
     /// The rows that wait. Those of emitted keys are removed lazily.
-    waiting: Waiting,
-    /// Rows that arrived since the last delta; None if the pipeline takes no deltas.
-    unsaved: Option<Vec<Batch>>,
+    waiting: TrackedWaiting,
     /// The watermark of the last complete epoch.
     mark: Watermark,
     late_rows: u64,
@@ -49,8 +46,7 @@ impl EarliestByTime {
             unnumbered,
             keys: spec.keys.clone(),
             time,
-            waiting: Waiting::default(),
-            unsaved: None,
+            waiting: TrackedWaiting::default(),
             mark: Watermark::NONE,
             late_rows: 0,
         })
@@ -79,19 +75,15 @@ impl Operator for EarliestByTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let (timely, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
         self.late_rows += late_rows;
-        self.waiting.arrived.push(self.first.without_duplicates(&timely)?);
+        self.waiting.push(self.first.without_duplicates(&timely)?);
         Ok(())
     }
 
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
-        if let Some(unsaved) = &mut self.unsaved {
-            unsaved.extend(pending_rows(&self.waiting.arrived, mark.micros(), self.time)?);
-        }
-        let mut due = VecDeque::new();
-        self.waiting.pass(mark.micros(), self.time, &mut due)?;
         self.mark = mark;
-        for rows in due {
-            self.first.on_batch(self.with_positions(&rows)?, out)?;
+        while let Some(due) = self.waiting.take_due(mark, self.time, &self.input)? {
+            self.first.on_batch(self.with_positions(&due.rows)?, out)?;
+            self.first.on_epoch(epoch, due.mark, out)?;
         }
         self.first.on_epoch(epoch, mark, out)
     }
@@ -102,18 +94,18 @@ impl Operator for EarliestByTime {
 
     fn track(&mut self) {
         self.first.track();
-        self.unsaved.get_or_insert_default();
+        self.waiting.track();
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
+        let unsaved = self.waiting.delta();
         Ok(self.table(&unsaved)?.into_iter().chain(self.first.delta()?).collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
             if table.name == WAITING {
-                self.waiting.arrived.push(table.into_rows(WAITING, &self.input)?);
+                self.waiting.restore(table.into_rows(WAITING, &self.input)?);
             } else {
                 self.first.restore(vec![table])?;
             }
@@ -123,18 +115,17 @@ impl Operator for EarliestByTime {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
-        let restored = std::mem::take(&mut self.waiting).into_batches();
-        self.waiting.arrived = self.candidates(&restored)?;
-        // moves the rows out of the open epoch, so that the next delta does not repeat them
-        self.waiting.pass(Watermark::NONE.micros(), self.time, &mut VecDeque::new())
+        let restored = self.waiting.take_all();
+        self.candidates(&restored)?.into_iter().for_each(|rows| self.waiting.restore(rows));
+        Ok(())
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let waiting = std::mem::take(&mut self.waiting).into_batches();
+        let waiting = self.waiting.take_all();
         Ok(self.table(&waiting)?.into_iter().chain(self.first.snapshot()?).collect())
     }
 
     fn state_bytes(&self) -> usize {
-        self.first.state_bytes() + self.waiting.bytes() + bytes_of(self.unsaved.iter().flatten())
+        self.first.state_bytes() + self.waiting.bytes()
     }
 }

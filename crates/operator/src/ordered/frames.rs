@@ -5,6 +5,7 @@ mod picks;
 mod sums;
 
 use crate::aggregate::panes::timestamps;
+use crate::rows::{prefetch, retain_flagged};
 use arrow::array::{Array, ArrayRef, Int8Array, Int64Array, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Schema};
@@ -42,11 +43,17 @@ trait Kernel: Send {
     /// Applies `moves`; `values` has the argument of each entering row. Returns the totals after each move.
     fn advance(&mut self, values: &ArrayRef, moves: &[Move]) -> Result<Totals>;
 
+    /// Brings the frames of `runs` into the processor's cache.
+    fn prefetch(&self, runs: &[Run]);
+
     /// Sets the totals of `keys`, whose frames no row ever leaves.
     fn resume(&mut self, keys: &[u32], totals: &Totals) -> Result<()>;
 
     /// Empties the frame of `key`.
     fn forget(&mut self, key: u32);
+
+    /// As [`Frames::retain`]. The frames that are removed are empty.
+    fn retain(&mut self, is_kept: &[bool]);
 
     /// Approximate memory in use, in bytes.
     fn bytes(&self) -> usize;
@@ -65,9 +72,9 @@ struct Cursor {
     peers: Option<Coder>,
     /// A time to live: the event-time column, and microseconds.
     ttl: Option<(usize, Micros)>,
-    /// By key: the number of rows in its frame, unless none ever leaves.
+    /// By key: the number of rows in its frame, if they leave only by their number.
     lengths: Vec<usize>,
-    /// By key: the times of these rows, if they leave by time.
+    /// By key: the times of the rows in its frame, if they leave by time.
     times: Vec<VecDeque<Micros>>,
     timed_rows: usize,
 }
@@ -90,6 +97,12 @@ fn of_key<T: Default>(values: &mut Vec<T>, key: u32) -> &mut T {
         values.resize_with(key as usize + 1, T::default);
     }
     &mut values[key as usize]
+}
+
+/// Prefetches `queues`, and then both of their ends. `read` has to load something of an element.
+fn prefetch_queues<'a, T: 'a>(queues: impl Iterator<Item = &'a VecDeque<T>> + Clone, read: impl Fn(&T) -> usize) {
+    prefetch(queues.clone().map(VecDeque::len));
+    prefetch(queues.map(|queue| queue.front().map_or(0, &read) ^ queue.back().map_or(0, &read)));
 }
 
 impl Frames {
@@ -152,6 +165,7 @@ impl Frames {
         let mut all = Vec::with_capacity(self.functions.len());
         for (call, kernel, cursor) in &mut self.functions {
             let moves = &moves[*cursor];
+            kernel.prefetch(runs);
             let values: ArrayRef = match call.function {
                 FrameFunction::Lead(offset) => {
                     all.push(lead(&call.values(rows)?, runs, offset)?);
@@ -203,6 +217,16 @@ impl Frames {
         self.functions.iter_mut().for_each(|(_, kernel, _)| kernel.forget(key));
     }
 
+    /// Keeps the frames of the keys whose flags in `is_kept` are set, and numbers them from 0 in their order.
+    pub fn retain(&mut self, is_kept: &[bool]) {
+        (0..).zip(is_kept).filter(|(_, is_kept)| !**is_kept).for_each(|(key, _)| self.forget(key));
+        for cursor in &mut self.cursors {
+            retain_flagged(&mut cursor.lengths, is_kept);
+            retain_flagged(&mut cursor.times, is_kept);
+        }
+        self.functions.iter_mut().for_each(|(_, kernel, _)| kernel.retain(is_kept));
+    }
+
     /// Approximate memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         let of_cursor = |cursor: &Cursor| {
@@ -251,6 +275,9 @@ impl Cursor {
         let times = time.map(|column| times_of(rows.column(column))).transpose()?;
         let nulls = time.and_then(|column| rows.column(column).nulls());
         let slides = self.slides();
+        if times.is_some() {
+            prefetch_queues(runs.iter().filter_map(|run| self.times.get(run.key as usize)), |time| *time as usize);
+        }
         let mut moves = Vec::with_capacity(rows.num_rows());
         let mut start = 0;
         for &Run { key, end } in runs {
@@ -258,22 +285,23 @@ impl Cursor {
                 let are_peers = |row: &usize| peers.as_ref().is_some_and(|peers| peers.row(*row) == peers.row(start));
                 let entering = 1 + (start + 1..end).take_while(are_peers).count();
                 let mut leaving = 0;
-                if slides {
+                if let Some(times) = &times {
+                    let of_frame = span.map(|span| times[start].saturating_sub(span));
+                    let earliest = of_frame.max(self.ttl.map(|(_, ttl)| earliest_time(times[start], ttl)));
+                    let in_frame = of_key(&mut self.times, key);
+                    // NULL is in range of its peers only, not of the greatest integers
+                    let is_null = nulls.is_some_and(|nulls| nulls.is_null(start));
+                    while let Some(&oldest) = in_frame.front()
+                        && (is_null || Some(oldest) < earliest || in_frame.len() + entering > most)
+                    {
+                        in_frame.pop_front();
+                        leaving += 1;
+                    }
+                    times[start..start + entering].iter().for_each(|time| in_frame.push_back(*time));
+                    self.timed_rows = self.timed_rows + entering - leaving;
+                } else if slides {
                     let length = of_key(&mut self.lengths, key);
                     leaving = (*length + entering).saturating_sub(most);
-                    if let Some(times) = &times {
-                        let of_frame = span.map(|span| times[start].saturating_sub(span));
-                        let earliest = of_frame.max(self.ttl.map(|(_, ttl)| earliest_time(times[start], ttl)));
-                        let in_frame = of_key(&mut self.times, key);
-                        leaving = leaving.max(in_frame.iter().take_while(|time| Some(**time) < earliest).count());
-                        if nulls.is_some_and(|nulls| nulls.is_null(start)) {
-                            // NULL is in range of its peers only, not of the greatest integers
-                            leaving = in_frame.len();
-                        }
-                        in_frame.drain(..leaving);
-                        in_frame.extend(&times[start..start + entering]);
-                        self.timed_rows = self.timed_rows + entering - leaving;
-                    }
                     *length = *length + entering - leaving;
                 }
                 moves.push(Move { key, leaving: leaving as u32, entering: entering as u32 });

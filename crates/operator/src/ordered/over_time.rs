@@ -5,37 +5,41 @@
 //! frames along; the others are computed anew from the past rows of each key that has new ones.
 //!
 //! State: the waiting rows, and of each key the past rows that sliding frames may still contain; the watermark tells them apart. Running
-//! functions need no rows but their totals. A delta has the rows that came, those that no frame contains any more, and the totals that
-//! changed. A key without totals, as in a store of release 0.2.0, has all its past rows, and gets its totals from them.
+//! functions need no rows but their totals. A delta has the new rows that are still needed, and the totals that changed. It does not retract
+//! rows, as those of release 0.3.0 do: a restore can tell which ones no frame contains any more. A key without totals, as in a store of
+//! release 0.2.0, has all its past rows, and gets its totals from them.
 
 mod past_rows;
 
 use super::frames::{Frames, Run, earliest_time};
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
-use crate::changes::changelog::ChangelogState;
+use crate::changes::changelog::TABLE;
+use crate::rows::key_table::columns_of;
 use crate::rows::partitions::Partitions;
-use crate::rows::waiting::{Waiting, without_late_rows};
-use crate::rows::{Bytes, FastMap};
+use crate::rows::waiting::{DueRows, TrackedWaiting, without_late_rows};
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
-use highwater_core::batch::changes::{added, negated, present_rows};
+use highwater_core::batch::changes::{added, consolidated, present_rows, weights};
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows, with_weight};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, from_arrow, take_rows, with_types, with_weight};
 use highwater_core::error::Result;
+use highwater_core::state::dirty::DirtySet;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::expr::{OverCall, Totals};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{KeptRows, OverTimeStep, Past, Position, compared};
-use past_rows::PastRows;
-use std::collections::VecDeque;
+use past_rows::{Horizon, PastRows, SortedRows};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Name of the state table with the running totals of each key: the accumulators of functions over `UNBOUNDED PRECEDING`.
 pub(crate) const TOTALS: &str = "totals";
+
+/// Number of rows that are computed together, unless one key has more. Their intermediate results fit into the processor's cache.
+const CHUNK_ROWS: usize = BATCH_ROWS / 2;
 
 /// The operator. Its output has the columns of its input and one for each function. If its schema has another, that is the
 /// [`Position`] of the row in the order in which it was computed.
@@ -49,22 +53,26 @@ pub struct OverTime {
     kept: KeptRows,
     /// Time to live in microseconds: see [`earliest_time`].
     ttl: Option<Micros>,
-    keys: Coder,
+    key_columns: Vec<usize>,
     order: Coder,
-    changelog: ChangelogState,
-    waiting: Waiting,
+    waiting: TrackedWaiting,
     past_rows: PastRows,
+    /// Rows for the next delta, which were taken before they could expire.
+    unsaved_rows: Vec<Batch>,
+    /// The rows of the deltas, with weights, until the restore ends.
+    restored_changes: Vec<Batch>,
+    /// Restored past rows that `frames` has not seen. They wait for the first epoch, which a fold never has.
+    unreplayed: Vec<SortedRows>,
     /// The state of those `calls` that are computed incrementally.
     frames: Frames,
     /// Schema of the state table [`TOTALS`]: partition keys, then the accumulators of functions over `UNBOUNDED PRECEDING`. None if there
     /// is no such function, or if a restore can rebuild the accumulators from past rows.
     totals_schema: Option<SchemaRef>,
     restored_totals: Vec<Batch>,
-    /// The keys whose totals have changed since the last delta, by number.
-    unsaved_totals: FastMap<u32, Bytes>,
-    /// The watermark of the last sweep, and the number of rows that were emitted since.
+    /// The keys whose totals have changed since the last delta; None if there are no totals or no deltas.
+    unsaved_totals: Option<DirtySet>,
+    /// The watermark of the last sweep.
     swept_at: Micros,
-    rows_since_sweep: usize,
     /// The watermark of the last complete epoch.
     mark: Watermark,
     late_rows: u64,
@@ -87,42 +95,52 @@ impl OverTime {
             kept,
             ttl,
             schema,
-            keys: Coder::new(&input, spec.keys.clone())?,
+            key_columns: spec.keys.clone(),
             order: Coder::ordered(&input, compared(&spec.order, input.fields().len(), &spec.keys))?,
-            changelog: ChangelogState::new(with_weight(&input), spec.keys.clone()),
-            waiting: Waiting::default(),
-            past_rows: PastRows::new(Arc::clone(&input)),
+            waiting: TrackedWaiting::default(),
+            past_rows: PastRows::new(Arc::clone(&input), &spec.keys)?,
+            unsaved_rows: Vec::new(),
+            restored_changes: Vec::new(),
+            unreplayed: Vec::new(),
             frames,
             totals_schema: spec.keeps_totals(ttl.is_some()).then(|| Arc::new(Schema::new(totals))),
             restored_totals: Vec::new(),
-            unsaved_totals: FastMap::default(),
+            unsaved_totals: None,
             swept_at: Micros::MIN,
-            rows_since_sweep: 0,
             mark: Watermark::NONE,
             late_rows: 0,
             input,
         })
     }
 
-    /// Takes the rows whose time `mark` has passed, sorted by key and order, with a run for each key.
-    fn take_due(&mut self, mark: Watermark) -> Result<(Batch, Vec<Run>)> {
-        let mut due = VecDeque::new();
-        self.waiting.pass(mark.micros(), self.time, &mut due)?;
-        let rows = concat_batches(&self.input, &Vec::from(due)).map_err(from_arrow)?;
+    /// Sorts the due rows, and calls `process` with chunks of whole keys. Rows beyond `horizon` are left out.
+    fn process_due(
+        &mut self,
+        DueRows { rows, first_unsaved, .. }: DueRows,
+        horizon: Option<Horizon>,
+        mut process: impl FnMut(&mut Self, SortedRows) -> Result<()>,
+    ) -> Result<()> {
         let times = event_times(rows.column(self.time))?;
-        let mut partitions = Partitions::new(self.keys.encode(&rows)?, &times);
+        let keys = self.past_rows.keys.numbers(&columns_of(&rows, &self.key_columns), rows.num_rows())?;
+        let mut partitions = Partitions::of_numbers(&keys, &times);
+        drop(keys);
         partitions.break_ties(&rows, &times, &self.order)?;
-        let saves_totals = self.totals_schema.is_some() && self.changelog.tracks();
-        let mut runs = Vec::new();
-        for (bytes, range) in partitions.iter() {
-            // without functions there is no state by key
-            let key = if self.calls.is_empty() { 0 } else { self.past_rows.number(bytes) };
-            if saves_totals {
-                self.unsaved_totals.entry(key).or_insert_with(|| Bytes::from_slice(bytes));
+        let mut remaining = partitions.rows_by_key().peekable();
+        while remaining.peek().is_some() {
+            let mut indices: Vec<u32> = Vec::with_capacity(times.len().min(CHUNK_ROWS));
+            let mut runs = Vec::with_capacity(indices.capacity());
+            while let Some((key, of_key)) = remaining.next_if(|_| indices.len() < CHUNK_ROWS) {
+                let count = horizon.map_or(of_key.len(), |horizon| {
+                    let newest_first = of_key.iter().rev().enumerate();
+                    newest_first.take_while(|(later, row)| horizon.includes(times[**row as usize], *later)).count()
+                });
+                indices.extend(&of_key[of_key.len() - count..]);
+                runs.push(Run { key, end: indices.len() });
             }
-            runs.push(Run { key, end: range.end });
+            let is_unsaved = indices.iter().map(|row| *row >= first_unsaved).collect();
+            process(self, SortedRows { rows: take_rows(&rows, indices)?, runs, is_unsaved })?;
         }
-        Ok((take_rows(&rows, partitions.rows)?, runs))
+        Ok(())
     }
 
     /// Emits `rows` with the results of the functions.
@@ -150,10 +168,10 @@ impl OverTime {
     fn recompute(&self, rows: &Batch, runs: &[Run]) -> Result<Vec<ArrayRef>> {
         let calls: Vec<&OverCall> = self.calls.iter().filter(|call| call.incremental().is_none()).collect();
         let mut results: Vec<Vec<ArrayRef>> = vec![Vec::new(); calls.len()];
-        let expired_before = self.ttl.map_or(Micros::MIN, |ttl| earliest_time(self.mark.micros(), ttl));
+        let horizon = self.horizon(self.mark);
         let mut start = 0;
         for run in runs.iter().filter(|_| !calls.is_empty()) {
-            let past = self.past_rows.of_key(run.key, expired_before)?;
+            let past = self.past_rows.of_key(run.key, horizon)?;
             let partition =
                 concat_batches(&self.input, [&past, &rows.slice(start, run.end - start)]).map_err(from_arrow)?;
             for (first, part) in self.parts(&partition, past.num_rows())? {
@@ -189,87 +207,77 @@ impl OverTime {
         Ok(parts)
     }
 
-    /// The eviction predicate: given the time of a past row and the number of later rows of its key, true if no later frame contains it.
-    fn is_evictable(&self) -> impl Fn(Micros, usize) -> bool + Copy + use<> {
-        let (mark, kept) = (self.mark.micros(), self.kept);
-        let (in_frames, live) = match self.mark {
-            // a stopped pipeline may go on after the end of its input
-            Watermark::END => (kept.span.map_or(Micros::MAX, |_| Micros::MIN), Micros::MIN),
-            _ => (
-                kept.span.map_or(Micros::MAX, |span| mark.saturating_sub(span)),
-                self.ttl.map_or(Micros::MIN, |ttl| earliest_time(mark, ttl)),
-            ),
-        };
-        move |time, later_rows| time < live || (time < in_frames && later_rows >= kept.rows)
+    /// The past rows that frames may contain once the watermark is at `mark`.
+    fn horizon(&self, mark: Watermark) -> Horizon {
+        // a stopped pipeline may go on after the end of its input
+        let now = (mark != Watermark::END).then_some(mark.micros());
+        Horizon {
+            rows: self.kept.rows,
+            earliest: self
+                .kept
+                .span
+                .map_or(Micros::MAX, |span| now.map_or(Micros::MIN, |now| now.saturating_sub(span))),
+            unexpired: now.zip(self.ttl).map_or(Micros::MIN, |(now, ttl)| earliest_time(now, ttl)),
+        }
     }
 
-    /// Adds sorted `rows` to the past ones, as far as later frames may contain them.
-    fn keep(&mut self, rows: &Batch, runs: &[Run]) -> Result<()> {
-        let times = event_times(rows.column(self.time))?;
-        let is_evictable = self.is_evictable();
-        let (mut kept, mut dropped) = (Vec::with_capacity(runs.len()), Vec::new());
-        let mut start = 0;
-        for &Run { key, end } in runs {
-            let first = (start..end).find(|row| !is_evictable(times[*row], end - row - 1)).unwrap_or(end);
-            dropped.extend(start as u32..first as u32);
-            kept.push((key, first..end));
-            start = end;
-        }
-        if !dropped.is_empty() && self.changelog.tracks() {
-            self.note_removed(&take_rows(rows, dropped)?)?;
-        }
-        if self.calls.is_empty() {
+    /// The past rows that deltas have. These include expired rows, because a restart with a longer time to live finds the older rows of
+    /// earlier deltas again, and there must be no gap after them.
+    fn horizon_of_deltas(&self, mark: Watermark) -> Horizon {
+        Horizon { unexpired: Micros::MIN, ..self.horizon(mark) }
+    }
+
+    /// Adds those of the `sorted` rows to the past ones that are within `horizon`.
+    fn keep(&mut self, sorted: &SortedRows, horizon: Horizon) -> Result<()> {
+        if self.kept == KeptRows::NONE {
             return Ok(());
         }
-        self.past_rows.push(rows, &times, &kept)?;
-        self.trim(runs.iter().map(|run| run.key))
+        self.past_rows.push(sorted, &event_times(sorted.rows.column(self.time))?, horizon)
     }
 
-    /// Removes the past rows of `keys` that no later frame contains.
-    fn trim(&mut self, keys: impl Iterator<Item = u32>) -> Result<()> {
-        let is_evictable = self.is_evictable();
-        let mut trimmed = Vec::new();
-        keys.for_each(|key| self.past_rows.trim(key, is_evictable, &mut trimmed));
-        if !trimmed.is_empty() && self.changelog.tracks() {
-            self.note_removed(&self.past_rows.get(&trimmed)?)?;
-        }
-        self.past_rows.remove(trimmed)
-    }
-
-    fn note_removed(&mut self, rows: &Batch) -> Result<()> {
-        let removed = negated(&added(rows, self.changelog.schema())?)?;
-        self.changelog.note(&removed);
-        Ok(())
-    }
-
-    /// Trims the keys that get no more rows, and removes those without state.
+    /// Removes the rows that no later frame contains, and the keys without state.
     fn sweep(&mut self) -> Result<()> {
-        let keeps_nothing = self.kept == KeptRows::NONE && self.totals_schema.is_none();
-        let Some(span) = self.kept.span.into_iter().chain(self.ttl).chain(keeps_nothing.then_some(0)).min() else {
-            return Ok(());
-        };
-        let has_passed = |span: Micros| self.mark.micros() >= self.swept_at.saturating_add(span.max(1));
-        // A sweep walks over all keys. It waits until they may all have gone, or until enough rows have come to pay for it.
-        let life_of_keys = if self.kept.rows > 0 || self.totals_schema.is_some() { self.ttl } else { Some(span) };
-        let pays = has_passed(span) && self.rows_since_sweep >= self.past_rows.keys().len();
-        if self.mark == Watermark::END || !(pays || life_of_keys.is_some_and(has_passed)) {
+        let has_totals = self.totals_schema.is_some();
+        let life_of_frames = (self.kept.rows == 0 && !has_totals).then(|| self.kept.span.unwrap_or(0));
+        let life_of_keys = life_of_frames.into_iter().chain(self.ttl).min();
+        // A sweep visits all rows and keys. It waits until they may all have gone, or until enough rows have come to pay for it.
+        let has_passed =
+            life_of_keys.is_some_and(|life| self.mark.micros() >= self.swept_at.saturating_add(life.max(1)));
+        if self.mark == Watermark::END || !(has_passed || self.past_rows.is_trim_due()) {
             return Ok(());
         }
-        (self.swept_at, self.rows_since_sweep) = (self.mark.micros(), 0);
-        let keys: Vec<u32> = self.past_rows.keys().map(|(_, number)| number).collect();
-        self.trim(keys.into_iter())?;
-        if self.totals_schema.is_none() {
-            self.past_rows.remove_empty_keys().into_iter().for_each(|key| self.frames.forget(key));
+        self.swept_at = self.mark.micros();
+        if self.ttl.is_some() {
+            let rows = self.past_rows.delta(self.horizon_of_deltas(self.mark))?;
+            self.unsaved_rows.extend(rows);
+        }
+        self.past_rows.trim(self.horizon(self.mark))?;
+        if !has_totals && let Some(is_kept) = self.past_rows.remove_empty_keys()? {
+            self.frames.retain(&is_kept);
         }
         Ok(())
     }
 
-    /// The table [`TOTALS`] for `keys`, each with its number.
-    fn totals_of(&mut self, keys: Vec<(Bytes, u32)>) -> Result<Option<Table>> {
-        let Some(schema) = self.totals_schema.as_ref().filter(|_| !keys.is_empty()) else { return Ok(None) };
-        let mut columns = self.keys.decode(keys.iter().map(|(key, _)| key.as_slice()))?;
+    /// The state table with the rows of `batches`.
+    fn table_of(&self, batches: &[Batch]) -> Result<Option<Table>> {
+        let Some(table) = Table::of_batches(TABLE, &self.input, batches, self.key_columns.clone())? else {
+            return Ok(None);
+        };
+        Ok(Some(Table { rows: added(&table.rows, &with_weight(&self.input))?, ..table }))
+    }
+
+    /// The watermark from which no frame contains any of `rows`, if that depends only on their times.
+    fn expiry_of(&self, rows: &Batch) -> Result<Option<Micros>> {
+        let newest = event_times(rows.column(self.time))?.iter().copied().max().filter(|_| self.kept.rows == 0);
+        Ok(newest.and_then(|newest| newest.checked_add(self.kept.span.unwrap_or(0))?.checked_add(1)))
+    }
+
+    /// The table [`TOTALS`] for the keys with these `numbers`.
+    fn totals_of(&mut self, numbers: &[usize]) -> Result<Option<Table>> {
+        let Some(schema) = self.totals_schema.as_ref().filter(|_| !numbers.is_empty()) else { return Ok(None) };
+        let mut columns = with_types(&self.past_rows.keys.keys_of(numbers)?, schema)?;
         let key_columns = (0..columns.len()).collect();
-        let numbers: Vec<u32> = keys.iter().map(|(_, number)| *number).collect();
+        let numbers: Vec<u32> = numbers.iter().map(|number| *number as u32).collect();
         for function in self.frames.running() {
             columns
                 .extend(self.frames.totals(function, &numbers, &Batch::new_empty(Arc::clone(&self.input)))?.columns());
@@ -280,13 +288,30 @@ impl OverTime {
     /// Gives the running functions their restored totals, in place of those of the past rows that were kept.
     fn resume_totals(&mut self) -> Result<()> {
         for rows in std::mem::take(&mut self.restored_totals) {
-            let (keys, totals) = rows.columns().split_at(self.keys.columns().len());
-            let keys = self.keys.encode_columns(keys)?;
-            let numbers: Vec<u32> = (0..rows.num_rows()).map(|row| self.past_rows.number(keys.row(row))).collect();
-            numbers.iter().for_each(|key| drop(self.unsaved_totals.remove(key)));
+            let (keys, totals) = rows.columns().split_at(self.key_columns.len());
+            let numbers = self.past_rows.keys.numbers(keys, rows.num_rows())?;
+            let numbers: Vec<u32> = numbers.into_iter().map(|number| number as u32).collect();
             for (function, columns) in self.frames.running().into_iter().zip(totals.chunks(2)) {
                 self.frames.resume(function, &numbers, &Totals::of_columns(columns))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Takes the rows of the restored deltas, without their weights.
+    fn take_restored_rows(&mut self) -> Result<Vec<Batch>> {
+        let changes = std::mem::take(&mut self.restored_changes);
+        if changes.iter().flat_map(weights).any(|weight| *weight != 1) {
+            return Ok(vec![present_rows(&consolidated(&changes, &with_weight(&self.input))?)?]);
+        }
+        let columns = Vec::from_iter(0..self.input.fields().len());
+        changes.iter().map(|rows| rows.project(&columns).map_err(from_arrow)).collect()
+    }
+
+    /// Moves the frames over the restored past rows.
+    fn replay(&mut self) -> Result<()> {
+        for SortedRows { rows, runs, .. } in std::mem::take(&mut self.unreplayed) {
+            self.frames.advance(&rows, &runs)?;
         }
         Ok(())
     }
@@ -296,21 +321,27 @@ impl Operator for OverTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let (batch, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
         self.late_rows += late_rows;
-        if self.changelog.tracks() {
-            self.changelog.note(&added(&batch, self.changelog.schema())?);
-        }
-        self.waiting.arrived.push(batch);
+        self.waiting.push(batch);
         Ok(())
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
-        let (rows, runs) = self.take_due(mark)?;
-        if !runs.is_empty() {
-            self.emit(&rows, &runs, out)?;
+        self.replay()?;
+        while let Some(due) = self.waiting.take_due(mark, self.time, &self.input)? {
+            let reached = due.mark;
+            let horizon = self.horizon_of_deltas(reached);
+            self.process_due(due, None, |operator, sorted| {
+                operator.emit(&sorted.rows, &sorted.runs, out)?;
+                if let Some(unsaved) = &mut operator.unsaved_totals {
+                    for run in &sorted.runs {
+                        unsaved.insert(run.key as usize);
+                    }
+                }
+                operator.keep(&sorted, horizon)
+            })?;
+            self.mark = reached;
         }
         self.mark = mark;
-        self.keep(&rows, &runs)?;
-        self.rows_since_sweep += rows.num_rows();
         self.sweep()
     }
 
@@ -319,19 +350,29 @@ impl Operator for OverTime {
     }
 
     fn track(&mut self) {
-        self.changelog.track();
+        self.waiting.track();
+        if self.totals_schema.is_some() {
+            self.unsaved_totals.get_or_insert_default();
+        }
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let changed = self.unsaved_totals.drain().map(|(number, key)| (key, number)).collect();
-        Ok(self.changelog.delta()?.into_iter().chain(self.totals_of(changed)?).collect())
+        let mut rows = std::mem::take(&mut self.unsaved_rows);
+        rows.extend(self.past_rows.delta(self.horizon_of_deltas(self.mark))?);
+        rows.extend(self.waiting.delta());
+        let mut table = self.table_of(&rows)?;
+        if let Some(table) = &mut table {
+            table.until = self.expiry_of(&table.rows)?;
+        }
+        let changed = self.unsaved_totals.as_mut().map(DirtySet::take).unwrap_or_default();
+        Ok(table.into_iter().chain(self.totals_of(&changed)?).collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
             match self.totals_schema.as_ref().filter(|_| table.name == TOTALS) {
                 Some(schema) => self.restored_totals.push(table.into_rows(TOTALS, schema)?),
-                None => self.changelog.restore(vec![table])?,
+                None => self.restored_changes.push(table.into_rows(TABLE, &with_weight(&self.input))?),
             }
         }
         Ok(())
@@ -339,25 +380,30 @@ impl Operator for OverTime {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
-        self.waiting.arrived.push(present_rows(&self.changelog.restored()?)?);
-        self.changelog.take_restored();
-        let (rows, runs) = self.take_due(mark)?;
-        self.frames.advance(&rows, &runs)?;
-        self.keep(&rows, &runs)?;
+        self.swept_at = mark.micros();
+        self.take_restored_rows()?.into_iter().for_each(|rows| self.waiting.restore(rows));
+        let horizon = self.horizon(mark);
+        // a key whose totals are not stored gets them from all its rows
+        let has_totals = self.totals_schema.is_some();
+        while let Some(due) = self.waiting.take_due(mark, self.time, &self.input)? {
+            self.process_due(due, (!has_totals).then_some(horizon), |operator, sorted| {
+                operator.keep(&sorted, horizon)?;
+                operator.unreplayed.push(sorted);
+                if has_totals { operator.replay() } else { Ok(()) }
+            })?;
+        }
         self.resume_totals()
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let mut rows = std::mem::take(&mut self.waiting).into_batches();
-        rows.push(self.past_rows.all()?);
-        let rows = rows.iter().map(|rows| added(rows, self.changelog.schema())).collect::<Result<Vec<_>>>()?;
-        let with_totals = self.past_rows.keys().filter(|_| self.totals_schema.is_some());
-        let keys = with_totals.map(|(key, number)| (Bytes::from_slice(key), number)).collect();
-        Ok(self.changelog.table(&rows)?.into_iter().chain(self.totals_of(keys)?).collect())
+        let mut rows = self.past_rows.snapshot(self.horizon(self.mark))?;
+        rows.extend(self.waiting.take_all());
+        let keys = Vec::from_iter(0..self.past_rows.keys.values.len());
+        Ok(self.table_of(&rows)?.into_iter().chain(self.totals_of(&keys)?).collect())
     }
 
     fn state_bytes(&self) -> usize {
-        let rows = self.waiting.bytes() + self.past_rows.bytes() + self.changelog.bytes();
-        rows + self.frames.bytes() + bytes_of(&self.restored_totals)
+        let batches = self.unsaved_rows.iter().chain(&self.restored_changes).chain(&self.restored_totals);
+        self.waiting.bytes() + self.past_rows.bytes() + self.frames.bytes() + bytes_of(batches)
     }
 }

@@ -3,7 +3,7 @@
 //! A window's rows are emitted in the epoch whose watermark reaches its end; a row is late when its window closed in an *earlier* epoch.
 //! Rows that ORDER BY does not tell apart are compared by all their columns, so the output does not depend on the order in which rows came.
 //! State: for each open window the first rows of each key, and up to as many again, or a batch, that are not compared with them yet. A
-//! delta has the first of the rows that came since the last delta, for each open window; until then these rows are kept twice.
+//! delta has the first of the rows that came since the last delta, for each open window.
 
 use crate::aggregate::panes::{Span, cut_by_span, event_times};
 use crate::aggregate::windowed::push_sliced;
@@ -46,9 +46,17 @@ pub struct Rank {
 /// An open window.
 #[derive(Default)]
 struct Window {
-    all: Candidates,
+    /// Candidates that no further delta needs.
+    saved: Candidates,
     /// Candidates among the rows since the last delta; empty if the pipeline takes no deltas.
     unsaved: Candidates,
+}
+
+impl Window {
+    fn into_candidates(mut self) -> Result<Candidates> {
+        self.unsaved.batches.into_batches()?.into_iter().try_for_each(|rows| self.saved.batches.push(rows))?;
+        Ok(self.saved)
+    }
 }
 
 /// Rows of a window that may be among the first of their key.
@@ -141,10 +149,7 @@ impl Operator for Rank {
                 continue;
             }
             let mut window = self.open.remove(&span).unwrap_or_default();
-            if self.tracked {
-                self.add(&mut window.unsaved, rows.clone())?;
-            }
-            self.add(&mut window.all, rows)?;
+            self.add(if self.tracked { &mut window.unsaved } else { &mut window.saved }, rows)?;
             self.open.insert(span, window);
         }
         Ok(())
@@ -154,7 +159,7 @@ impl Operator for Rank {
         self.mark = mark;
         while let Some(entry) = self.open.first_entry().filter(|entry| entry.key().end <= mark.micros()) {
             let window = entry.remove();
-            let (rows, numbers) = self.first(window.all)?;
+            let (rows, numbers) = self.first(window.into_candidates()?)?;
             let count = rows.num_rows();
             let numbers: ArrayRef = Arc::new(UInt64Array::from(numbers));
             let columns = rows.columns().iter().cloned().chain([numbers]).collect();
@@ -176,10 +181,16 @@ impl Operator for Rank {
             return Ok(Delta::default());
         }
         let mut batches = Vec::new();
-        for mut fresh in self.open.values_mut().map(|window| std::mem::take(&mut window.unsaved)).collect::<Vec<_>>() {
+        let mut open = std::mem::take(&mut self.open);
+        for window in open.values_mut() {
+            let mut fresh = std::mem::take(&mut window.unsaved);
             self.prune(&mut fresh)?;
-            batches.extend(fresh.batches.into_batches()?);
+            for rows in fresh.batches.into_batches()? {
+                self.add(&mut window.saved, rows.clone())?;
+                batches.push(rows);
+            }
         }
+        self.open = open;
         self.delta_of(&batches)
     }
 
@@ -189,7 +200,7 @@ impl Operator for Rank {
             let (starts, ends) = (event_times(rows.column(self.spec.start))?, event_times(rows.column(self.spec.end))?);
             for (span, rows) in cut_by_span(&rows, &starts, &ends)? {
                 let mut window = self.open.remove(&span).unwrap_or_default();
-                self.add(&mut window.all, rows)?;
+                self.add(&mut window.saved, rows)?;
                 self.open.insert(span, window);
             }
         }
@@ -204,15 +215,16 @@ impl Operator for Rank {
 
     fn snapshot(&mut self) -> Result<Delta> {
         let mut batches = Vec::new();
-        for mut window in std::mem::take(&mut self.open).into_values() {
-            self.prune(&mut window.all)?;
-            batches.extend(window.all.batches.into_batches()?);
+        for window in std::mem::take(&mut self.open).into_values() {
+            let mut candidates = window.into_candidates()?;
+            self.prune(&mut candidates)?;
+            batches.extend(candidates.batches.into_batches()?);
         }
         self.delta_of(&batches)
     }
 
     fn state_bytes(&self) -> usize {
-        self.open.values().map(|window| window.all.batches.bytes() + window.unsaved.batches.bytes()).sum()
+        self.open.values().map(|window| window.saved.batches.bytes() + window.unsaved.batches.bytes()).sum()
     }
 }
 
@@ -256,7 +268,7 @@ mod tests {
                 (0..1000).map(|_| (random.random_range(0..500), random.random_range(0..100_000))).unzip();
             keys.iter().zip(&values).for_each(|(key, value)| all.entry(*key).or_default().push(*value));
             rank.on_batch(rows(keys, values), &mut out).unwrap();
-            let held: usize = rank.open.values().map(|window| window.all.batches.rows()).sum();
+            let held: usize = rank.open.values().map(|window| window.saved.batches.rows()).sum();
             assert!(held <= 1500 + BATCH_ROWS, "{held} rows are held for 500 keys");
         }
         rank.on_epoch(0, Watermark::at(9), &mut out).unwrap();

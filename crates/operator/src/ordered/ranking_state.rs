@@ -6,6 +6,7 @@
 use crate::changes::changelog::TABLE;
 use crate::rows::encoded_changes::{EncodedChanges, weights_of};
 use crate::rows::key_table::{KeyTable, columns_of};
+use crate::rows::prefetch;
 use crate::rows::ranked_rows::RankedRows;
 use arrow::array::UInt64Array;
 use arrow::datatypes::SchemaRef;
@@ -82,10 +83,12 @@ impl<T: Default> RankingState<T> {
     }
 
     /// Applies `changes`. `on_dirty` gets the number and the state of each key before the open epoch first changes it. If there are peers,
-    /// `on_change` gets each stored row with the number of copies that it has gained.
+    /// `on_change` gets each stored row with the number of copies that it has gained, and an input without retractions loses the rows
+    /// that `admits` rejects by their ORDER BY columns.
     pub fn apply(
         &mut self,
         changes: &Batch,
+        admits: impl FnMut(&mut RowsOfKey<T>, &[u8]) -> bool,
         mut on_dirty: impl FnMut(usize, &mut RowsOfKey<T>),
         on_change: impl FnMut(&mut T, &[u8], i64),
     ) -> Result<()> {
@@ -94,22 +97,28 @@ impl<T: Default> RankingState<T> {
                 on_dirty(key, of_key);
             }
         };
-        self.add(changes, before_each, on_change).map(drop)
+        self.add(changes, admits, before_each, on_change).map(drop)
     }
 
     /// Returns the number of each change's key.
     fn add(
         &mut self,
         changes: &Batch,
+        mut admits: impl FnMut(&mut RowsOfKey<T>, &[u8]) -> bool,
         mut before_each: impl FnMut(usize, &mut RowsOfKey<T>),
         mut on_change: impl FnMut(&mut T, &[u8], i64),
     ) -> Result<Vec<usize>> {
         let keys = self.keys.numbers(&columns_of(changes, &self.key_columns), changes.num_rows())?;
         let encoded = self.coder.encode(changes)?;
         let peers = self.peers.as_ref().map(|peers| peers.encode(changes)).transpose()?;
+        let is_append_only = changes.num_columns() == self.input.fields().len();
+        prefetch(keys.iter().map(|key| self.keys.values[*key].bytes));
         let mut buffer = Vec::new();
         for (row, (&key, weight)) in keys.iter().zip(weights_of(changes, self.input.fields().len())).enumerate() {
             let of_key = &mut self.keys.values[key];
+            if is_append_only && peers.as_ref().is_some_and(|peers| !admits(of_key, peers.row(row))) {
+                continue;
+            }
             before_each(key, of_key);
             let Some(peers) = &peers else {
                 of_key.rows.add(encoded.row(row), weight);
@@ -161,7 +170,7 @@ impl<T: Default> RankingState<T> {
     pub fn restore(&mut self, saved: Delta) -> Result<()> {
         let schema = with_weight(&self.input);
         for table in saved {
-            let keys = self.add(&table.into_rows(TABLE, &schema)?, |_, _| {}, |_, _, _| {})?;
+            let keys = self.add(&table.into_rows(TABLE, &schema)?, |_, _| true, |_, _| {}, |_, _, _| {})?;
             keys.into_iter().for_each(|key| self.keys.values[key].measure(&mut self.row_bytes));
         }
         Ok(())

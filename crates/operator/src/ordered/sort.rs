@@ -4,6 +4,7 @@
 //! worker.
 
 use crate::aggregate::windowed::push_sliced;
+use crate::rows::partitions::{find_ties, prefix, sort_ties};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::coder::Coder;
@@ -17,7 +18,9 @@ use highwater_plan::{SortColumn, compared};
 /// The operator. Its output has the columns of its input.
 pub struct Sort {
     schema: SchemaRef,
+    /// Encode the columns of ORDER BY, and the others, which only tied rows need.
     order: Coder,
+    others: Coder,
     /// Rows of the open epoch.
     rows: Vec<Batch>,
 }
@@ -25,20 +28,27 @@ pub struct Sort {
 impl Sort {
     /// Makes the operator for rows with the columns of `schema`. Ties in `order` are broken by comparing all columns.
     pub fn new(order: &[SortColumn], schema: SchemaRef) -> Result<Self> {
-        let order = Coder::ordered(&schema, compared(order, schema.fields().len(), &[]))?;
-        Ok(Sort { schema, order, rows: Vec::new() })
+        let mut columns = compared(order, schema.fields().len(), &[]);
+        let others = Coder::ordered(&schema, columns.split_off(order.len().max(1).min(columns.len())))?;
+        Ok(Sort { order: Coder::ordered(&schema, columns)?, others, schema, rows: Vec::new() })
     }
 
-    /// Takes the rows of the open epoch, sorted; None if there are none.
-    pub(crate) fn take_sorted(&mut self) -> Result<Option<Batch>> {
+    /// Takes the rows of the open epoch, with their indices in sorted order; None if there are none.
+    pub(crate) fn take_with_order(&mut self) -> Result<Option<(Batch, Vec<u32>)>> {
         if self.rows.is_empty() {
             return Ok(None);
         }
         let rows = concat_batches(&self.schema, &std::mem::take(&mut self.rows)).map_err(from_arrow)?;
         let encoded = self.order.encode(&rows)?;
-        let mut places: Vec<u32> = (0..rows.num_rows() as u32).collect();
-        places.sort_unstable_by_key(|place| encoded.row(*place as usize));
-        take_rows(&rows, places).map(Some)
+        let mut sorted: Vec<(u128, u32)> =
+            (0..rows.num_rows()).map(|row| (prefix(encoded.row(row)), row as u32)).collect();
+        let sort_key = |row: u32| encoded.row(row as usize);
+        let compare = |a: &(u128, u32), b: &(u128, u32)| a.0.cmp(&b.0).then_with(|| sort_key(a.1).cmp(sort_key(b.1)));
+        sorted.sort_unstable_by(compare);
+        let ties = find_ties(&sorted, 0, |a, b| compare(a, b).is_eq()).collect();
+        let mut places: Vec<u32> = sorted.into_iter().map(|(_, row)| row).collect();
+        sort_ties(&mut places, ties, &rows, &self.others)?;
+        Ok(Some((rows, places)))
     }
 }
 
@@ -49,8 +59,8 @@ impl Operator for Sort {
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
-        if let Some(rows) = self.take_sorted()? {
-            push_sliced(rows, out);
+        if let Some((rows, order)) = self.take_with_order()? {
+            push_sliced(take_rows(&rows, order)?, out);
         }
         Ok(())
     }

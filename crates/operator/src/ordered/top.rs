@@ -13,6 +13,7 @@ pub mod local;
 mod order;
 
 use crate::rows::row_store::RowStore;
+use crate::rows::{new_indices, prefetch};
 use arrow::array::{Int64Array, UInt64Array};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::selected::Selected;
@@ -25,6 +26,7 @@ use highwater_plan::TopStep;
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{Operator, Output};
 use order::{Prefix, RowOrder};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -59,8 +61,10 @@ pub struct Top {
     candidates: Vec<Candidate>,
     /// The keys that have candidates.
     candidate_keys: Vec<usize>,
-    /// The keys that the open epoch may have changed, with their first rows at its beginning.
-    changed: Vec<(usize, Box<[Entry]>)>,
+    /// The keys that the open epoch may have changed, each with the number of its entries in `old_entries`.
+    changed: Vec<(u32, u32)>,
+    /// The first rows that these keys had when the epoch began.
+    old_entries: Vec<Entry>,
     /// The keys with rows that are in no delta yet; None if the pipeline takes no deltas.
     unsaved_keys: Option<Vec<usize>>,
 }
@@ -69,7 +73,7 @@ pub struct Top {
 #[derive(Default)]
 struct FirstRows {
     /// The rows, in order. Equal rows have the same row number.
-    entries: Box<[Entry]>,
+    entries: SmallVec<[Entry; 1]>,
     /// The key's newest candidate, counted from 1; 0 if it has none.
     candidate: u32,
     /// True if the key is in [`Top::changed`].
@@ -113,6 +117,7 @@ impl Top {
             candidates: Vec::new(),
             candidate_keys: Vec::new(),
             changed: Vec::new(),
+            old_entries: Vec::new(),
             unsaved_keys: None,
         })
     }
@@ -126,6 +131,10 @@ impl Top {
         let prefixes = self.order.prefixes(rows)?;
         let first = self.pending.rows();
         self.pending.push_shared(rows.whole_batch().clone())?;
+        prefetch(keys.iter().map(|key| self.held[*key].entries.len()));
+        if last_place > 0 {
+            prefetch(keys.iter().map(|key| self.held[*key].entries.last().map_or(0, |last| last.row as usize)));
+        }
         let (mut tied, mut tied_with) = (Vec::new(), Vec::new());
         for (n, (&key, &prefix)) in keys.iter().zip(&prefixes).enumerate() {
             match self.held[key].entries.get(last_place) {
@@ -160,6 +169,10 @@ impl Top {
         let (mut entries, mut winners, mut ties) = (Vec::new(), Vec::new(), Vec::new());
         for key in self.candidate_keys.drain(..) {
             let held = &mut self.held[key];
+            if !std::mem::replace(&mut held.is_changed, true) {
+                self.changed.push((key as u32, held.entries.len() as u32));
+                self.old_entries.extend_from_slice(&held.entries);
+            }
             entries.clear();
             entries.extend_from_slice(&held.entries);
             while let Some(candidate) = held.candidate.checked_sub(1).map(|index| &self.candidates[index as usize]) {
@@ -182,9 +195,10 @@ impl Top {
             let length = ties.last().filter(|(of, _)| *of == key).map_or(kept, |(_, run)| kept.max(run.end));
             entries.truncate(length);
             self.entries += entries.len().min(kept) - held.entries.len();
-            let before = std::mem::replace(&mut held.entries, entries.as_slice().into());
-            if !std::mem::replace(&mut held.is_changed, true) {
-                self.changed.push((key, before));
+            if held.entries.len() == entries.len() {
+                held.entries.copy_from_slice(&entries);
+            } else {
+                held.entries = SmallVec::from_slice(&entries);
             }
         }
         self.candidates.clear();
@@ -209,7 +223,7 @@ impl Top {
                 equal.flat_map(|equal| equal.iter().map(|(entry, _)| Entry { row: equal[0].0.row, ..*entry }));
             entries[run.clone()].iter_mut().zip(numbered).for_each(|(place, entry)| *place = entry);
             if run.end > self.spec.kept() {
-                *entries = entries[..self.spec.kept()].into();
+                *entries = SmallVec::from_slice(&entries[..self.spec.kept()]);
             }
         }
         Ok(())
@@ -220,32 +234,36 @@ impl Top {
         if self.rows.rows() as usize <= 2 * self.entries + DEAD_ROWS_MIN {
             return Ok(());
         }
-        let mut live = Vec::with_capacity(self.entries);
-        for entry in self.held.iter_mut().flat_map(|held| &mut held.entries) {
-            if live.last() != Some(&entry.row) {
-                live.push(entry.row);
-            }
-            entry.row = live.len() as u32 - 1;
-        }
-        let old = std::mem::replace(&mut self.rows, RowStore::new(Arc::clone(&self.input)));
-        old.batches(&live).try_for_each(|rows| self.rows.push(rows?))
+        let mut is_live = vec![false; self.rows.rows() as usize];
+        self.held.iter().flat_map(|held| &held.entries).for_each(|entry| is_live[entry.row as usize] = true);
+        let numbers = new_indices(&is_live);
+        self.held
+            .iter_mut()
+            .flat_map(|held| &mut held.entries)
+            .for_each(|entry| entry.row = numbers[entry.row as usize]);
+        self.rows.retain(&is_live)
     }
 
-    fn emit(&self, changelog: &Changelog, out: &mut Output) -> Result<()> {
-        let others = changelog.places.chunks(BATCH_ROWS).zip(changelog.weights.chunks(BATCH_ROWS));
-        for (rows, (places, weights)) in self.rows.batches(&changelog.rows).zip(others) {
-            let mut columns = rows?.columns().to_vec();
+    /// Emits the changes in `changelog`, and empties it.
+    fn emit(&self, changelog: &mut Changelog, out: &mut Output) -> Result<()> {
+        let Changelog { rows, places, weights } = std::mem::take(changelog);
+        let mut start = 0;
+        for rows in self.rows.shared_batches(&rows)? {
+            let (_, mut columns, count) = rows.into_parts();
             if self.spec.numbered {
-                columns.push(Arc::new(UInt64Array::from(places.to_vec())));
+                columns.push(Arc::new(UInt64Array::from(places[start..start + count].to_vec())));
             }
-            columns.push(Arc::new(Int64Array::from(weights.to_vec())));
-            out.push(batch_of(Arc::clone(&self.schema), columns, weights.len())?);
+            columns.push(Arc::new(Int64Array::from(weights[start..start + count].to_vec())));
+            out.push(batch_of(Arc::clone(&self.schema), columns, count)?);
+            start += count;
         }
         Ok(())
     }
 
-    fn delta_of(&self, rows: &[u32]) -> Result<Delta> {
-        let rows = self.rows.batches(rows).collect::<Result<Vec<_>>>()?;
+    fn delta_of(&self, mut rows: Vec<u32>) -> Result<Delta> {
+        // in this order the store is read sequentially
+        rows.sort_unstable();
+        let rows = self.rows.shared_batches(&rows)?;
         Ok(Table::of_batches(TABLE, &self.input, &rows, self.spec.keys.clone())?.into_iter().collect())
     }
 }
@@ -253,6 +271,9 @@ impl Top {
 /// Sorts `entries` by prefix, and keeps the first `kept` and those tied with the last of them. The first `sorted` are in order already,
 /// and stay in front of others with their prefix.
 fn keep_first_by_prefix(entries: &mut Vec<Entry>, sorted: usize, kept: usize) {
+    if entries.len() == 1 {
+        return;
+    }
     if entries.len() - sorted > kept {
         // a hot key has far more candidates than places, and selecting costs less than sorting
         let last = entries[sorted..].select_nth_unstable_by_key(kept - 1, |entry| entry.prefix).1.prefix;
@@ -328,11 +349,15 @@ impl Operator for Top {
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         self.merge(true)?;
         let (mut changelog, mut after, skip) = (Changelog::default(), Vec::new(), self.spec.skip);
-        for (key, mut before) in self.changed.drain(..) {
+        let mut old_entries = std::mem::take(&mut self.old_entries);
+        let mut remaining = old_entries.as_mut_slice();
+        for (key, count) in std::mem::take(&mut self.changed) {
+            let key = key as usize;
+            let before = remaining.split_off_mut(..count as usize).expect("each changed key has its old entries");
             let held = &mut self.held[key];
             held.is_changed = false;
             if self.spec.numbered {
-                changelog.compare_places(&before, &held.entries, skip);
+                changelog.compare_places(before, &held.entries, skip);
             } else {
                 held.entries.get(skip..).unwrap_or_default().clone_into(&mut after);
                 changelog.compare_rows(before.get_mut(skip..).unwrap_or_default(), &mut after);
@@ -341,13 +366,17 @@ impl Operator for Top {
                 held.is_unsaved = true;
                 unsaved_keys.push(key);
             }
+            if changelog.rows.len() >= 8 * BATCH_ROWS {
+                self.emit(&mut changelog, out)?;
+            }
         }
-        self.emit(&changelog, out)?;
+        self.emit(&mut changelog, out)?;
         self.compact()
     }
 
     fn state_bytes(&self) -> usize {
-        self.keys.bytes() + size_of_val(self.held.as_slice()) + self.entries * size_of::<Entry>() + self.rows.bytes()
+        let on_heap = if self.spec.kept() > 1 { self.entries * size_of::<Entry>() } else { 0 };
+        self.keys.bytes() + size_of_val(self.held.as_slice()) + on_heap + self.rows.bytes()
     }
 
     fn track(&mut self) {
@@ -364,31 +393,31 @@ impl Operator for Top {
                 rows.push(entry.row);
             }
         }
-        self.delta_of(&rows)
+        self.delta_of(rows)
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
-            self.add(&Selected::all(table.into_rows(TABLE, &self.input)?))?;
-            self.merge(false)?;
+            let rows = table.into_rows(TABLE, &self.input)?;
+            for start in (0..rows.num_rows()).step_by(BATCH_ROWS) {
+                self.add(&Selected::all(rows.slice(start, BATCH_ROWS.min(rows.num_rows() - start))))?;
+                self.merge(false)?;
+                self.changed.drain(..).for_each(|(key, _)| self.held[key as usize].is_changed = false);
+                self.old_entries.clear();
+            }
         }
-        for (key, _) in std::mem::take(&mut self.changed) {
-            self.held[key].is_changed = false;
-        }
-        // a table has far more candidates than the batches to come
-        (self.candidates, self.candidate_keys) = Default::default();
         self.compact()
     }
 
     fn emit_results(&mut self, out: &mut Output) -> Result<()> {
         let mut changelog = Changelog::default();
         self.held.iter().for_each(|held| changelog.compare_places(&[], &held.entries, self.spec.skip));
-        self.emit(&changelog, out)
+        self.emit(&mut changelog, out)
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
         let rows = self.held.iter().flat_map(|held| &held.entries).map(|entry| entry.row);
-        self.delta_of(&rows.collect::<Vec<_>>())
+        self.delta_of(rows.collect())
     }
 }
 

@@ -15,6 +15,7 @@ use crate::changes::changelog::TABLE;
 use crate::rows::encoded_changes::{EncodedChanges, weights_of};
 use crate::rows::free_list::FreeList;
 use crate::rows::key_table::{KeyTable, columns_of};
+use crate::rows::prefetch;
 use arrow::array::{Array, ArrayRef, UInt32Array, new_empty_array};
 use arrow::compute::concat;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
@@ -26,7 +27,7 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::expr::{FrameStart, OverCall, Totals};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ReduceStep, WindowCall, compared};
-use sorted_rows::SortedRows;
+use sorted_rows::{SortedRows, search_from_end};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -129,6 +130,17 @@ impl Row {
 
     fn with_results(&self) -> &[u8] {
         &self.bytes[..self.results_end as usize]
+    }
+
+    fn set_results(&mut self, results: &[u8], totals: &[u8]) {
+        self.results_end = self.row_end + results.len() as u32;
+        let old = &mut self.bytes[self.row_end as usize..];
+        if old.len() == results.len() + totals.len() {
+            old[..results.len()].copy_from_slice(results);
+            old[results.len()..].copy_from_slice(totals);
+        } else {
+            self.bytes = [self.values(), results, totals].concat().into();
+        }
     }
 
     fn size(&self) -> usize {
@@ -297,8 +309,7 @@ impl UpdatingOver {
                         self.stored_bytes -= row.size();
                         changes.push(&[row.with_results()], 0, -1);
                     }
-                    row.bytes = [row.values(), results.row(n), totals.row(n)].concat().into();
-                    row.results_end = row.row_end + results.row(n).len() as u32;
+                    row.set_results(results.row(n), totals.row(n));
                     self.stored_bytes += row.size();
                     changes.push(&[row.with_results()], 0, 1);
                 }
@@ -314,7 +325,7 @@ impl UpdatingOver {
 
 /// Merges sorted `changes` into sorted `rows`, which lose the `removed` ones. A row that is added has no results yet.
 fn merge(rows: &mut Vec<Row>, changes: &[Change], retracted: &mut Vec<Row>, removed: &mut Vec<Row>) {
-    let first = rows.partition_point(|other| other.values() < changes[0].row.values());
+    let first = search_from_end(rows, |other| other.values() < changes[0].row.values());
     let mut rest = rows.split_off(first).into_iter();
     for equal in changes.chunk_by(|a, b| a.row.values() == b.row.values()) {
         let row = &equal[0].row;
@@ -387,7 +398,10 @@ impl Operator for UpdatingOver {
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         let mut arrived = std::mem::take(&mut self.arrived);
-        arrived.sort_by_key(|change| change.key);
+        arrived.sort_by_cached_key(|change| change.key as u32);
+        let changed_keys = arrived.iter().take(BATCH_ROWS).map(|change| &self.keys.values[change.key].rows);
+        prefetch(changed_keys.clone().map(SortedRows::len));
+        prefetch(changed_keys.filter_map(|rows| rows.last()?.bytes.first()).map(|byte| usize::from(*byte)));
         let (mut keys, mut ranges, mut rows) = (Vec::new(), Vec::new(), 0);
         for changes in arrived.chunk_by_mut(|a, b| a.key == b.key) {
             changes.sort_by(|a, b| a.row.values().cmp(b.row.values()));

@@ -3,7 +3,7 @@
 //! A new row moves the ranks of all rows after it. Those beyond the bound are not computed, so it costs the same however many there are.
 //! Peers are ranked as a group, whose rows are read only when its rank changes, so a row also costs the same however many ties it has.
 //!
-//! State: all rows, in a `RankingState`.
+//! State: all rows, in a `RankingState`. Without retractions, a row that arrives beyond the bound stays there, and is dropped.
 
 use super::ranking_state::{RankingState, RowsOfKey, row_and_peers};
 use crate::rows::Bytes;
@@ -16,6 +16,7 @@ use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Ranks, ReduceStep};
+use smallvec::SmallVec;
 
 /// From this many rows on the size of a group is remembered between epochs, rather than counted.
 const LARGE_GROUP_ROWS: i64 = 8;
@@ -23,9 +24,19 @@ const LARGE_GROUP_ROWS: i64 = 8;
 /// The operator. Its output has the columns of its input, the rank and the weight.
 pub struct UpdatingRank {
     ranks: Ranks,
-    state: RankingState<Option<Box<Ranked>>>,
+    state: RankingState<Summary>,
     /// The keys that the open epoch has changed.
     dirty: Vec<(usize, ())>,
+}
+
+/// The operator's own state of a key.
+#[derive(Default)]
+struct Summary {
+    ranked: Option<Box<Ranked>>,
+    /// The prefix of the last group, once no rank is left for a later one; empty until then. Retractions invalidate it.
+    cutoff: SmallVec<[u8; 24]>,
+    /// The number of rows that the open epoch has admitted.
+    admitted: u32,
 }
 
 /// The rows of a key that have an emitted rank.
@@ -100,7 +111,7 @@ fn groups_of(ranks: Ranks, rows: &RankedRows, known: &[PeerGroup]) -> Vec<PeerGr
                 last.rows += weight;
                 return true;
             }
-            let rank = groups.last().map_or(1, |last| last.rank + if ranks.is_dense { 1 } else { last.rows as u64 });
+            let rank = next_rank(ranks, &groups);
             if rank > ranks.max {
                 return false;
             }
@@ -113,6 +124,35 @@ fn groups_of(ranks: Ranks, rows: &RankedRows, known: &[PeerGroup]) -> Vec<PeerGr
     groups
 }
 
+/// The rank of the group after `groups`.
+fn next_rank(ranks: Ranks, groups: &[PeerGroup]) -> u64 {
+    groups.last().map_or(1, |last| last.rank + if ranks.is_dense { 1 } else { last.rows as u64 })
+}
+
+impl Summary {
+    fn update_cutoff(&mut self, ranks: Ranks, groups: &[PeerGroup]) {
+        if let Some(last) = groups.last().filter(|_| next_rank(ranks, groups) > ranks.max) {
+            self.cutoff = SmallVec::from_slice(&last.peers);
+        }
+    }
+}
+
+/// False if a row with the prefix `peers` can never get one of `ranks`, provided that no row of its key is retracted.
+fn admits(ranks: Ranks, of_key: &mut RowsOfKey<Summary>, peers: &[u8]) -> bool {
+    let summary = &mut of_key.summary;
+    if !summary.cutoff.is_empty() && peers > summary.cutoff.as_slice() {
+        return false;
+    }
+    summary.admitted = summary.admitted.wrapping_add(1);
+    // a large epoch cannot wait for its end to get a cutoff
+    if summary.admitted.is_power_of_two() && u64::from(summary.admitted) > ranks.max {
+        let known = summary.ranked.as_ref().map_or(&[][..], |ranked| &ranked.groups);
+        let groups = groups_of(ranks, &of_key.rows, known);
+        summary.update_cutoff(ranks, &groups);
+    }
+    true
+}
+
 impl UpdatingRank {
     /// Makes the operator of `spec` over rows of `input`, which a weight may follow. The output has the columns of `schema` and the weight.
     pub fn new(spec: &ReduceStep, ranks: Ranks, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
@@ -123,23 +163,26 @@ impl UpdatingRank {
 
 impl Operator for UpdatingRank {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        let on_dirty = |key, of_key: &mut RowsOfKey<Option<Box<Ranked>>>| {
-            let ranked = of_key.summary.get_or_insert_default();
+        let on_dirty = |key, of_key: &mut RowsOfKey<Summary>| {
+            let ranked = of_key.summary.ranked.get_or_insert_default();
             ranked.groups = groups_of(self.ranks, &of_key.rows, &ranked.groups);
             self.dirty.push((key, ()));
         };
-        self.state.apply(&batch, on_dirty, |ranked, stored, weight| {
-            ranked.iter_mut().for_each(|ranked| ranked.note(stored, weight));
+        let admits = |of_key: &mut RowsOfKey<Summary>, peers: &[u8]| admits(self.ranks, of_key, peers);
+        self.state.apply(&batch, admits, on_dirty, |summary, stored, weight| {
+            summary.ranked.iter_mut().for_each(|ranked| ranked.note(stored, weight));
         })
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         self.state.end_epoch(std::mem::take(&mut self.dirty), out, |(), of_key, changes| {
-            let old = of_key.summary.take().unwrap_or_default();
+            let old = of_key.summary.ranked.take().unwrap_or_default();
             let mut groups = groups_of(self.ranks, &of_key.rows, &old.groups);
             old.diff(&groups, &of_key.rows, changes);
+            of_key.summary.update_cutoff(self.ranks, &groups);
+            of_key.summary.admitted = 0;
             groups.retain(|group| group.rows >= LARGE_GROUP_ROWS);
-            of_key.summary = (!groups.is_empty()).then(|| Box::new(Ranked { groups, changes: Vec::new() }));
+            of_key.summary.ranked = (!groups.is_empty()).then(|| Box::new(Ranked { groups, changes: Vec::new() }));
         })
     }
 

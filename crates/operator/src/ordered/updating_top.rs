@@ -63,7 +63,7 @@ impl Operator for UpdatingTop {
             of_key.rows.for_first(self.spec.kept(), |row| self.old_rows.push(Bytes::from_slice(row)));
             self.dirty.push((key, start..self.old_rows.len()));
         };
-        self.state.apply(&batch, on_dirty, |_, _, _| {})
+        self.state.apply(&batch, |_, _| true, on_dirty, |_, _, _| {})
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {

@@ -16,14 +16,6 @@ impl FreeList {
         })
     }
 
-    pub fn allocate_many(&mut self, count: usize) -> Vec<u32> {
-        let mut indices = self.free.split_off(self.free.len().saturating_sub(count));
-        let additional = (count - indices.len()) as u32;
-        indices.extend(self.next..self.next + additional);
-        self.next += additional;
-        indices
-    }
-
     pub fn release(&mut self, indices: impl IntoIterator<Item = u32>) {
         self.free.extend(indices);
     }

@@ -2,14 +2,16 @@
 //!
 //! A ranking reads only its first rows, but has to keep all, and most changes are to rows far from the first. So a large set sorts only a
 //! prefix. Changes behind it are appended to a log without a lookup. When the prefix is used up, the next rows are selected from the log.
+//! When it has grown, its last rows return there.
 
 use super::Bytes;
 use super::multiset::{SMALL_ROWS_MAX, SortedRows};
 use super::row_log::RowLog;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// A refill moves at least this fraction (1/n) of the log into the sorted prefix, which amortizes its scan.
-const REFILL_DIVISOR: usize = 32;
+const REFILL_DIVISOR: usize = 64;
 
 /// Rows with weights other than 0. A weight is negative while a retraction waits for its row.
 pub enum RankedRows {
@@ -22,6 +24,10 @@ pub enum RankedRows {
 pub struct Large {
     prefix: BTreeMap<Bytes, i64>,
     prefix_bytes: usize,
+    /// The greatest row that belongs into `prefix`. None before the first refill.
+    bound: Option<Bytes>,
+    /// The length of `prefix` after the last refill.
+    refilled: usize,
     rest: RowLog,
 }
 
@@ -130,23 +136,42 @@ impl Large {
     }
 
     fn add(&mut self, row: &[u8], weight: i64) {
-        if self.prefix.last_key_value().is_none_or(|(last, _)| row > last.as_slice()) {
-            self.rest.push(row, weight);
-        } else {
-            self.add_to_prefix(row, weight);
+        if self.bound.as_ref().is_none_or(|bound| row > bound.as_slice()) {
+            return self.rest.push(row, weight);
         }
+        self.add_to_prefix(row, weight);
+        let wanted = self.refilled.max(self.rest.len() / REFILL_DIVISOR);
+        if self.prefix.len() > 2 * wanted {
+            self.shorten_prefix(wanted);
+        }
+    }
+
+    /// Moves all but the first `length` rows of the prefix to the log. A bound that was chosen among a key's first few rows would
+    /// otherwise keep most of its later rows sorted.
+    fn shorten_prefix(&mut self, length: usize) {
+        while self.prefix.len() > length
+            && let Some((row, weight)) = self.prefix.pop_last()
+        {
+            self.prefix_bytes -= entry_bytes(&row);
+            self.rest.push(&row, weight);
+        }
+        self.bound = self.prefix.last_key_value().map(|(last, _)| last.clone());
     }
 
     /// Returns the weight that `row` had.
     fn add_to_prefix(&mut self, row: &[u8], weight: i64) -> i64 {
-        let before = self.prefix.remove(row);
-        self.prefix_bytes -= before.map_or(0, |_| entry_bytes(row));
-        let sum = before.unwrap_or(0) + weight;
-        if sum != 0 {
-            self.prefix.insert(Bytes::from_slice(row), sum);
-            self.prefix_bytes += entry_bytes(row);
+        match self.prefix.entry(Bytes::from_slice(row)) {
+            Entry::Vacant(entry) => {
+                entry.insert(weight);
+                self.prefix_bytes += entry_bytes(row);
+                0
+            }
+            Entry::Occupied(entry) if entry.get() + weight == 0 => {
+                self.prefix_bytes -= entry_bytes(row);
+                entry.remove()
+            }
+            Entry::Occupied(mut entry) => entry.insert(entry.get() + weight),
         }
-        sum - weight
     }
 
     /// Extends the prefix by at least `count` rows, or by all that are left.
@@ -161,6 +186,8 @@ impl Large {
         self.prefix_bytes += moved.iter().map(|(row, _)| entry_bytes(row)).sum::<usize>();
         self.prefix.extend(moved.iter().map(|(row, weight)| (Bytes::from_slice(row), *weight)));
         self.rest.retain(|row| row > last.as_slice());
+        self.bound = Some(last);
+        self.refilled = self.prefix.len().max(count);
     }
 }
 
@@ -168,6 +195,18 @@ impl Large {
 mod tests {
     use super::*;
     use rand::prelude::*;
+
+    #[test]
+    fn few_rows_are_sorted_if_a_key_grows_gradually() {
+        let mut random = StdRng::seed_from_u64(1);
+        let mut set = RankedRows::default();
+        for _ in 0..5000 {
+            set.add(&random.random::<[u8; 8]>(), 1);
+            set.for_first(3, |_| {});
+        }
+        let RankedRows::Large(large) = set else { panic!("the set is large") };
+        assert!(large.prefix.len() <= 2 * 5000 / REFILL_DIVISOR, "{} rows are sorted", large.prefix.len());
+    }
 
     #[test]
     fn first_rows_are_those_of_a_sorted_map() {

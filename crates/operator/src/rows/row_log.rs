@@ -37,6 +37,11 @@ impl RowLog {
         }
     }
 
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.entries
+    }
+
     /// True if there is no entry.
     pub fn is_empty(&self) -> bool {
         self.entries == 0

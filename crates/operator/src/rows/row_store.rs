@@ -1,13 +1,13 @@
 //! Append-only rows in columns, read by their numbers.
 //!
 //! Rows stay in the batches in which they were added, so a row is written once however large the store grows. Only small batches are
-//! concatenated. Nothing is removed: an operator that replaces rows copies the live ones to a new store.
+//! concatenated. Rows are removed only in bulk, which renumbers the others.
 
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat_batches, interleave};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::wire::compact_views;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, from_arrow};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 
@@ -16,6 +16,9 @@ const CHUNK_ROWS_MIN: usize = BATCH_ROWS / 16;
 
 /// Stride of the sparse index from rows to chunks. It is shorter than most chunks, so a lookup rarely scans further.
 const DIRECTORY_ROWS: usize = 128;
+
+/// Mean length from which ranges of consecutive rows are copied as slices, rather than row by row.
+const RANGE_ROWS_MIN: usize = 24;
 
 /// Limit of rows in a store. It leaves callers some numbers of their own, for rows that they are about to add and for "none".
 const ROWS_MAX: usize = 4_000_000_000;
@@ -141,14 +144,70 @@ impl RowStore {
         chunk
     }
 
+    fn slices(&self, numbers: &[u32]) -> Vec<Batch> {
+        let mut slices = Vec::new();
+        for mut range in numbers.chunk_by(|a, b| a + 1 == *b) {
+            while let Some(&first) = range.first() {
+                let chunk = self.chunk_of(first);
+                let offset = (first - self.starts[chunk]) as usize;
+                let length = range.len().min(self.chunks[chunk].num_rows() - offset);
+                slices.push(self.chunks[chunk].slice(offset, length));
+                range = &range[length..];
+            }
+        }
+        slices
+    }
+
+    fn copy_ranges(&self, numbers: &[u32]) -> Result<Batch> {
+        let mut slices = self.slices(numbers);
+        if let [only] = slices.as_slice() {
+            // Arrow returns a single batch as it is
+            slices.push(only.slice(0, 0));
+        }
+        concat_batches(&self.schema, &slices).map_err(from_arrow)
+    }
+
+    /// The rows with these `numbers`. If they form long ranges, they share the memory of the store.
+    pub fn shared_batches(&self, numbers: &[u32]) -> Result<Vec<Batch>> {
+        if count_ranges(numbers) * CHUNK_ROWS_MIN <= numbers.len() {
+            return Ok(self.slices(numbers));
+        }
+        self.batches(numbers).collect()
+    }
+
+    /// The rows with these `numbers`, as one batch.
+    pub fn batch(&self, numbers: &[u32]) -> Result<Batch> {
+        concat_batches(&self.schema, &self.shared_batches(numbers)?).map_err(from_arrow)
+    }
+
+    /// Keeps the rows whose flags in `is_kept` are set, and numbers them from 0 in their order.
+    pub fn retain(&mut self, is_kept: &[bool]) -> Result<()> {
+        let old = std::mem::replace(self, RowStore::new(Arc::clone(&self.schema)));
+        for (start, chunk) in old.starts.into_iter().zip(old.chunks) {
+            let kept = super::flagged_indices(&is_kept[start as usize..][..chunk.num_rows()]);
+            if !kept.is_empty() {
+                self.push(select_rows(&chunk, kept)?)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Copies of the rows with these `numbers`, in batches of [`BATCH_ROWS`].
     pub fn batches(&self, numbers: &[u32]) -> impl Iterator<Item = Result<Batch>> {
         numbers.chunks(BATCH_ROWS).map(|numbers| {
+            if count_ranges(numbers) * RANGE_ROWS_MIN <= numbers.len() {
+                return self.copy_ranges(numbers);
+            }
             let selection = self.scattered(numbers);
             let columns = (0..self.schema.fields().len()).map(|column| selection.column(column));
             batch_of(Arc::clone(&self.schema), columns.collect::<Result<_>>()?, numbers.len())
         })
     }
+}
+
+/// The number of ranges of consecutive `numbers`.
+fn count_ranges(numbers: &[u32]) -> usize {
+    1 + numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]).count()
 }
 
 /// False for a column that was decoded in place from a message. Arrow does not know the size of the allocation around that.
@@ -193,5 +252,10 @@ mod tests {
             let column = store.select(&numbers).column(0).unwrap();
             assert_eq!(column.as_primitive::<UInt32Type>().values()[..], numbers);
         }
+        let is_kept: Vec<bool> = (0..store.rows()).map(|n| n % 100 > 0 && !(9000..15_000).contains(&n)).collect();
+        let kept = crate::rows::flagged_indices(&is_kept);
+        assert_eq!(values(store.batch(&kept)), kept);
+        store.retain(&is_kept).unwrap();
+        assert_eq!(values(store.batch(&Vec::from_iter(0..store.rows()))), kept);
     }
 }

@@ -3,8 +3,8 @@
 //! A frame keeps the values that may still become its result, oldest first, and the first of them is the result. For `min` and `max` that
 //! is a monotonic queue: a new value removes the older ones that it beats.
 
-use super::{Kernel, Move, of_key};
-use crate::rows::Bytes;
+use super::{Kernel, Move, Run, of_key, prefetch_queues};
+use crate::rows::retain_flagged;
 use arrow::array::{Array, ArrayRef, Int64Array};
 use arrow::datatypes::{DataType, Field, Schema};
 use highwater_core::batch::coder::Coder;
@@ -12,6 +12,9 @@ use highwater_core::error::Result;
 use highwater_plan::expr::{FrameFunction, Totals};
 use std::collections::VecDeque;
 use std::slice;
+
+/// An encoded value. Numbers and words need no allocation.
+type Value = smallvec::SmallVec<[u8; 24]>;
 
 /// The kernel of a function whose result is one of the values in its frame: `min`, `max`, `first_value`, `last_value`, `lag`.
 pub struct Picks {
@@ -30,11 +33,11 @@ struct Candidates {
     entered: i64,
     left: i64,
     /// Encoded values, each with the number of rows that entered before it.
-    values: VecDeque<(i64, Bytes)>,
+    values: VecDeque<(i64, Value)>,
 }
 
 fn size(value: &[u8]) -> usize {
-    size_of::<(i64, Bytes)>() + value.len()
+    size_of::<(i64, Value)>() + value.len()
 }
 
 impl Picks {
@@ -67,7 +70,7 @@ impl Picks {
         if self.slides || frame.values.is_empty() {
             // most queues stay short, and the first allocation would be for four values
             frame.values.reserve_exact(usize::from(frame.values.len() < 2));
-            frame.values.push_back((frame.entered - 1, Bytes::from_slice(value)));
+            frame.values.push_back((frame.entered - 1, Value::from_slice(value)));
             self.kept_bytes += size(value);
         }
     }
@@ -78,7 +81,9 @@ impl Kernel for Picks {
         let encoded = self.coder.encode_columns(slice::from_ref(values))?;
         let nulls = values.logical_nulls();
         let mut rows = 0..values.len();
-        let (mut picked, mut ends) = (Vec::new(), vec![0]);
+        let mut picked = Vec::with_capacity(moves.len() * size_of::<Value>());
+        let mut ends = Vec::with_capacity(moves.len() + 1);
+        ends.push(0);
         let mut counts = Vec::with_capacity(moves.len());
         for &Move { key, leaving, entering } in moves {
             let frame = of_key(&mut self.frames, key);
@@ -99,6 +104,11 @@ impl Kernel for Picks {
         Ok(Totals::new(values.swap_remove(0), Int64Array::from(counts)))
     }
 
+    fn prefetch(&self, runs: &[Run]) {
+        let frames = runs.iter().filter_map(|run| self.frames.get(run.key as usize));
+        prefetch_queues(frames.map(|frame| &frame.values), |(number, _)| *number as usize);
+    }
+
     fn resume(&mut self, keys: &[u32], totals: &Totals) -> Result<()> {
         let encoded = self.coder.encode_columns(slice::from_ref(&totals.values))?;
         let nulls = totals.values.logical_nulls();
@@ -115,6 +125,10 @@ impl Kernel for Picks {
     fn forget(&mut self, key: u32) {
         let frame = self.frames.get_mut(key as usize).map(std::mem::take).unwrap_or_default();
         self.kept_bytes -= frame.values.iter().map(|(_, value)| size(value)).sum::<usize>();
+    }
+
+    fn retain(&mut self, is_kept: &[bool]) {
+        retain_flagged(&mut self.frames, is_kept);
     }
 
     fn bytes(&self) -> usize {

@@ -1,6 +1,7 @@
 //! Counts and sums of frames: a value is added when its row enters, and subtracted when it leaves.
 
-use super::{Kernel, Move, of_key};
+use super::{Kernel, Move, Run, of_key, prefetch_queues};
+use crate::rows::retain_flagged;
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Int64Array, PrimitiveArray};
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, i256};
 use highwater_core::error::Result;
@@ -85,6 +86,11 @@ impl<S: Sum> Kernel for Sums<S> {
         Ok(Totals::new(Arc::new(sums), Int64Array::from(counts)))
     }
 
+    fn prefetch(&self, runs: &[Run]) {
+        let frames = runs.iter().filter_map(|run| self.frames.get(run.key as usize));
+        prefetch_queues(frames.map(|frame| &frame.values), |value| usize::from(value.is_some()));
+    }
+
     fn resume(&mut self, keys: &[u32], totals: &Totals) -> Result<()> {
         let sums = totals.values.as_primitive::<S::Total>().values();
         for ((key, sum), count) in keys.iter().zip(sums).zip(totals.counts.values()) {
@@ -96,6 +102,10 @@ impl<S: Sum> Kernel for Sums<S> {
 
     fn forget(&mut self, key: u32) {
         self.kept_values -= self.frames.get_mut(key as usize).map_or(0, |frame| std::mem::take(frame).values.len());
+    }
+
+    fn retain(&mut self, is_kept: &[bool]) {
+        retain_flagged(&mut self.frames, is_kept);
     }
 
     fn bytes(&self) -> usize {

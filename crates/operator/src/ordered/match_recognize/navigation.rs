@@ -3,7 +3,7 @@
 //! A condition is evaluated again for each row that an attempt gains. So that its aggregates do not read all rows each time, a thread keeps
 //! their partial results in [`Prefixes`]. These follow from the rows, and are not stored.
 
-use crate::rows::segments::Segments;
+use crate::rows::row_store::RowStore;
 use arrow::array::{Array, ArrayRef, TimestampMicrosecondArray, UInt32Array, new_null_array};
 use arrow::compute::{concat, take};
 use arrow::datatypes::SchemaRef;
@@ -128,18 +128,18 @@ impl Navigator {
     }
 
     /// Computes each value for each of `matches`, whose rows are in `store`. There must be at least one.
-    pub fn evaluate(&self, store: &Segments, matches: &[Mapped]) -> Result<Vec<ArrayRef>> {
+    pub fn evaluate(&self, store: &RowStore, matches: &[Mapped]) -> Result<Vec<ArrayRef>> {
         let batch = self.batch(store, matches)?;
         self.values.iter().map(|value| value.evaluate(&batch)).collect()
     }
 
     /// Evaluates the only value, a condition: true where it is true, false where it is false or NULL.
-    pub fn holds(&self, store: &Segments, matches: &[Mapped]) -> Result<Vec<bool>> {
+    pub fn holds(&self, store: &RowStore, matches: &[Mapped]) -> Result<Vec<bool>> {
         self.values[0].holds(&self.batch(store, matches)?)
     }
 
     /// The prefixes of `mapped` brought up to date for this condition, which is that of `mapped.current`. None if they are.
-    pub fn extend_prefixes(&self, store: &Segments, mapped: Mapped) -> Option<Prefixes> {
+    pub fn extend_prefixes(&self, store: &RowStore, mapped: Mapped) -> Option<Prefixes> {
         let (current, known) = mapped.current.zip(mapped.prefixes)?;
         let mut extended: Option<Prefixes> = None;
         for (index, reading) in self.reads.iter().enumerate().filter(|(index, _)| self.has_prefix[*index]) {
@@ -161,12 +161,8 @@ impl Navigator {
         extended
     }
 
-    fn batch(&self, store: &Segments, matches: &[Mapped]) -> Result<Batch> {
-        let current = || matches.iter().map(|of| of.rows[of.rows.len() - 1] as usize);
-        let mut columns = Vec::with_capacity(self.schema.fields().len());
-        for column in &self.columns {
-            columns.push(store.column(*column, current())?);
-        }
+    fn batch(&self, store: &RowStore, matches: &[Mapped]) -> Result<Batch> {
+        let mut columns = current_columns(store, matches, &self.columns)?;
         for (index, reading) in self.reads.iter().enumerate() {
             columns.push(match reading {
                 Reading::Row { variable, from, offset, value } => {
@@ -194,14 +190,14 @@ impl Navigator {
     }
 
     /// The value of `value` in each of `rows`; NULL where there is no row.
-    fn row_values(&self, store: &Segments, value: &Expr, rows: &[Option<u32>]) -> Result<ArrayRef> {
-        let present: Vec<usize> = rows.iter().flatten().map(|row| *row as usize).collect();
+    fn row_values(&self, store: &RowStore, value: &Expr, rows: &[Option<u32>]) -> Result<ArrayRef> {
+        let present: Vec<u32> = rows.iter().flatten().copied().collect();
         if present.is_empty() {
             return Ok(new_null_array(&value.data_type(&self.input)?, rows.len()));
         }
         let values = match value.as_column() {
-            Some(column) => store.column(column, present.iter().copied())?,
-            None => value.evaluate(&self.rows(store, &present)?)?,
+            Some(column) => store.select(&present).column(column)?,
+            None => value.evaluate(&store.batch(&present)?)?,
         };
         if present.len() == rows.len() {
             return Ok(values);
@@ -210,7 +206,7 @@ impl Navigator {
     }
 
     /// The result of `call` over each of `groups`.
-    fn aggregates(&self, store: &Segments, call: &AggregateCall, groups: &[Group]) -> Result<ArrayRef> {
+    fn aggregates(&self, store: &RowStore, call: &AggregateCall, groups: &[Group]) -> Result<ArrayRef> {
         let result = |mut accumulators: Accumulators| Ok(accumulators.results()?.swap_remove(0));
         // Accumulators assume that every group has a row. So empty groups share a result of their own, and those with a prefix, which is
         // merged first, come first.
@@ -236,7 +232,7 @@ impl Navigator {
     }
 
     /// The accumulators of `call` over `groups`, none of which is empty. Those with a prefix come first.
-    fn accumulate(&self, store: &Segments, call: &AggregateCall, groups: &[Group]) -> Result<Accumulators> {
+    fn accumulate(&self, store: &RowStore, call: &AggregateCall, groups: &[Group]) -> Result<Accumulators> {
         let mut accumulators = Accumulators::new(&Arc::from([call.clone()]))?;
         let prefixes: Vec<&Prefix> = groups.iter().filter_map(|group| group.prefix).collect();
         if let Some(first) = prefixes.first() {
@@ -249,16 +245,18 @@ impl Navigator {
         }
         let (mut rows, mut numbers) = (Vec::new(), Vec::new());
         for (number, group) in groups.iter().enumerate() {
-            rows.extend(group.rest.iter().map(|row| *row as usize));
+            rows.extend_from_slice(group.rest);
             numbers.resize(rows.len(), number);
         }
-        accumulators.update(&self.rows(store, &rows)?, &numbers, groups.len())?;
+        accumulators.update(&store.batch(&rows)?, &numbers, groups.len())?;
         Ok(accumulators)
     }
+}
 
-    fn rows(&self, store: &Segments, numbers: &[usize]) -> Result<Batch> {
-        batch_of(Arc::clone(&self.input), store.get(numbers.iter().copied())?, numbers.len())
-    }
+/// These `columns` of the current row of each of `matches`, of which there must be at least one.
+pub fn current_columns(store: &RowStore, matches: &[Mapped], columns: &[usize]) -> Result<Vec<ArrayRef>> {
+    let current = store.select(&matches.iter().map(|of| of.rows[of.rows.len() - 1]).collect::<Vec<_>>());
+    columns.iter().map(|column| current.column(*column)).collect()
 }
 
 /// Puts `values` where `present` is true, and NULL elsewhere.

@@ -27,8 +27,8 @@ pub struct Place {
 /// A match: its rows, how many of them each variable has, and the event time at which it was certain.
 #[derive(Debug)]
 pub struct Match {
-    rows: Vec<u32>,
-    counts: Box<[u32]>,
+    rows: SmallVec<[u32; 4]>,
+    counts: SmallVec<[u32; 4]>,
     time: Micros,
 }
 
@@ -80,7 +80,7 @@ impl State {
 #[derive(Debug, Default)]
 pub struct Partition {
     /// Numbers of the rows from position `base` on.
-    rows: Vec<u32>,
+    rows: SmallVec<[u32; 4]>,
     base: usize,
     /// Position of the first row that an attempt needs.
     needed: usize,
@@ -92,17 +92,19 @@ pub struct Partition {
     begin: Option<Place>,
 }
 
-/// Matches that were found, and rows that are no longer needed once the matches have been read.
-#[derive(Debug, Default)]
-pub struct Found {
-    pub matches: Vec<Match>,
-    pub dropped: Vec<u32>,
-}
-
 impl Partition {
+    /// The memory of a partition with one attempt.
+    pub const BYTES: usize = size_of::<Partition>() + size_of::<Attempt>();
+
     /// A partition without rows, of whose rows only those from `begin` on may start an attempt.
     pub fn restored(begin: Option<Place>) -> Self {
-        Partition { begin, ..Partition::default() }
+        // most partitions have one attempt, and the first allocation would be for four
+        Partition { begin, attempts: VecDeque::with_capacity(1), ..Partition::default() }
+    }
+
+    /// Gives the rows that attempts need their new `numbers`, which are indexed by the old ones.
+    pub fn renumber(&mut self, numbers: &[u32]) {
+        self.rows[self.needed - self.base..].iter_mut().for_each(|row| *row = numbers[*row as usize]);
     }
 
     /// The place of the first row that an attempt needs.
@@ -111,16 +113,23 @@ impl Partition {
     }
 
     /// Adds the next row and maps it, if all conditions read only the current row. It meets those of `met`.
-    pub fn map(&mut self, row: u32, time: Micros, met: Variables, spec: &Matching, found: &mut Found) -> Result<()> {
-        if self.attempts.is_empty() && !Thread::may_start(&spec.pattern, met) {
+    pub fn map(
+        &mut self,
+        row: u32,
+        time: Micros,
+        met: Variables,
+        spec: &Matching,
+        found: &mut Vec<Match>,
+    ) -> Result<()> {
+        let may_start = Thread::may_start(&spec.pattern, met);
+        if self.attempts.is_empty() && !may_start {
             self.next_place(time);
-            found.dropped.push(row);
             return Ok(());
         }
         if !self.parked.samples.iter().all(|thread| thread.self_loops(&spec.pattern, met)) {
             self.unpark();
         }
-        self.push(row, time, spec, found)?;
+        self.push(row, time, may_start, spec, found)?;
         self.advance(std::iter::repeat(met), spec, found)?;
         let end = self.base + self.rows.len();
         if end - self.needed >= PRUNE_ROWS && end.is_multiple_of(PRUNE_ROWS) {
@@ -200,18 +209,26 @@ impl Partition {
         *self.newest.insert(Place { time, before })
     }
 
-    /// Adds the next row and an attempt that starts with it. Attempts that began too long before `time` fail.
-    pub fn push(&mut self, row: u32, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+    /// Adds the next row and, if it `may_start` one, an attempt. Attempts that began too long before `time` fail.
+    pub fn push(
+        &mut self,
+        row: u32,
+        time: Micros,
+        may_start: bool,
+        spec: &Matching,
+        found: &mut Vec<Match>,
+    ) -> Result<()> {
         let place = self.next_place(time);
         if self.begin.is_some_and(|begin| place < begin) {
-            found.dropped.push(row);
             return Ok(());
         }
         self.expire(time, spec, found)?;
         let start = self.base + self.rows.len();
         self.rows.push(row);
-        let state = State::Open(smallvec![Thread::new(&spec.pattern)]);
-        self.attempts.push_back(Attempt { start, place, state, parked_at: start });
+        if may_start {
+            let state = State::Open(smallvec![Thread::new(&spec.pattern)]);
+            self.attempts.push_back(Attempt { start, place, state, parked_at: start });
+        }
         Ok(())
     }
 
@@ -229,7 +246,7 @@ impl Partition {
         &mut self,
         mut met: impl Iterator<Item = Variables>,
         spec: &Matching,
-        found: &mut Found,
+        found: &mut Vec<Match>,
     ) -> Result<()> {
         let Some(Place { time, .. }) = self.newest else { return Ok(()) };
         self.retain_active(|attempt| {
@@ -256,7 +273,7 @@ impl Partition {
     }
 
     /// Fails the attempts that began too long before `time`. No further row will be older than `time`.
-    pub fn expire(&mut self, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+    pub fn expire(&mut self, time: Micros, spec: &Matching, found: &mut Vec<Match>) -> Result<()> {
         let Some(within) = spec.within else { return Ok(()) };
         // one by one: a match that becomes certain when an earlier attempt fails may end other attempts
         while let Some(expired) = self.attempts.front().map(|attempt| attempt.place.time.saturating_add(within)) {
@@ -270,18 +287,17 @@ impl Partition {
     }
 
     /// Reports the matches that no earlier attempt can prevent any more, at event time `time`.
-    fn settle(&mut self, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+    fn settle(&mut self, time: Micros, spec: &Matching, found: &mut Vec<Match>) -> Result<()> {
         while let Some(Attempt { start, state: State::Complete(thread), .. }) = self.attempts.front() {
-            let (start, counts) = (*start, Box::from(thread.counts()));
+            let (start, counts) = (*start, SmallVec::<[u32; 4]>::from_slice(thread.counts()));
             let next = start + rows_until(&counts, spec)?;
             let length = counts.iter().sum::<u32>() as usize;
-            let rows = self.rows[start - self.base..][..length].to_vec();
-            found.matches.push(Match { rows, counts, time });
+            let rows = SmallVec::from_slice(&self.rows[start - self.base..][..length]);
+            found.push(Match { rows, counts, time });
             let ended = self.attempts.partition_point(|attempt| attempt.start < next);
             self.remove_first(ended);
         }
         let needed = self.attempts.front().map_or(self.base + self.rows.len(), |attempt| attempt.start);
-        found.dropped.extend(&self.rows[self.needed - self.base..needed - self.base]);
         self.needed = needed;
         if needed - self.base > self.rows.len() / 2 {
             self.rows.drain(..needed - self.base);

@@ -97,7 +97,7 @@ impl Thread {
                 let meets = met & (1 << here) != 0;
                 let takes = meets && variable.max.is_none_or(|max| count < max);
                 let taken = takes.then(|| {
-                    let mut counts = self.counts.clone();
+                    let mut counts: SmallVec<[u32; 4]> = SmallVec::from_slice(&self.counts);
                     counts[here] += 1;
                     let complete = may_end(pattern, here, count + 1);
                     (Thread { at: here, counts, prefixes: self.prefixes.clone() }, complete)

@@ -302,8 +302,8 @@ fn check(seed: u64) {
     }
     found.sort();
     assert_eq!(found, expected, "seed {seed}: {spec:#}");
-    let held: usize = operators.iter().map(|operator| operator.store.rows()).sum();
-    assert!(spec.within.is_none() || held == 0, "seed {seed}: {held} rows are kept for ever: {spec:#}");
+    let held: usize = operators.iter().map(|operator| operator.keys.snapshot().unwrap().0.len()).sum();
+    assert!(spec.within.is_none() || held == 0, "seed {seed}: {held} keys are kept for ever: {spec:#}");
 }
 
 #[test]

@@ -1,129 +1,151 @@
 //! The keys of window functions over event time, and the past rows of each that a later frame may contain.
 
-use crate::rows::free_list::FreeList;
-use crate::rows::segments::Segments;
-use crate::rows::{Bytes, FastMap};
+use crate::ordered::frames::Run;
+use crate::rows::key_table::KeyTable;
+use crate::rows::new_indices;
+use crate::rows::recent_rows::RecentRows;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::{Batch, batch_of, select_rows};
+use highwater_core::batch::{Batch, select_rows};
 use highwater_core::error::Result;
 use highwater_core::time::Micros;
-use std::collections::VecDeque;
-use std::ops::Range;
-use std::sync::Arc;
+
+/// The number that no row has.
+const NO_ROW: u32 = u32::MAX;
 
 /// Rows by key.
 pub struct PastRows {
-    input: SchemaRef,
-    /// The number of each encoded key.
-    keys: FastMap<Bytes, u32>,
-    key_numbers: FreeList,
-    /// By key number: the times and numbers of its rows, in order.
-    of_keys: Vec<VecDeque<(Micros, u32)>>,
-    rows: Segments,
-    row_numbers: FreeList,
+    pub keys: KeyTable<Newest>,
+    rows: RecentRows<PastRow>,
+}
+
+/// The newest past row of a key.
+pub struct Newest {
+    row: u32,
+    ordinal: u32,
+}
+
+impl Default for Newest {
+    fn default() -> Self {
+        Newest { row: NO_ROW, ordinal: 0 }
+    }
+}
+
+struct PastRow {
+    time: Micros,
+    key: u32,
+    /// Counts the rows of the key, and may wrap around.
+    ordinal: u32,
+    /// The number of the key's previous row.
+    previous: u32,
+}
+
+/// The past rows of a key that later frames may contain. They are always its newest ones.
+#[derive(Clone, Copy)]
+pub struct Horizon {
+    /// So many rows are needed, whatever `earliest` is.
+    pub rows: usize,
+    /// The rows from this time on are needed.
+    pub earliest: Micros,
+    /// Earlier rows have expired, and are never needed.
+    pub unexpired: Micros,
+}
+
+impl Horizon {
+    /// True if a row at `time` is needed, whose key has `later_rows` after it.
+    pub fn includes(self, time: Micros, later_rows: usize) -> bool {
+        time >= self.unexpired && (time >= self.earliest || later_rows < self.rows)
+    }
+
+    fn includes_row(self, row: &PastRow, keys: &KeyTable<Newest>) -> bool {
+        self.includes(row.time, keys.values[row.key as usize].ordinal.wrapping_sub(row.ordinal) as usize)
+    }
+}
+
+/// Rows that are sorted by key and order.
+pub struct SortedRows {
+    pub rows: Batch,
+    /// One for each key.
+    pub runs: Vec<Run>,
+    /// For each row: true if it is in no delta yet.
+    pub is_unsaved: Vec<bool>,
 }
 
 impl PastRows {
-    /// Starts without keys. Rows have the columns of `input`.
-    pub fn new(input: SchemaRef) -> Self {
-        PastRows {
-            input,
-            keys: FastMap::default(),
-            key_numbers: FreeList::default(),
-            of_keys: Vec::new(),
-            rows: Segments::default(),
-            row_numbers: FreeList::default(),
+    /// Starts without keys. Rows have the columns of `input`, and are partitioned by the columns `keys`.
+    pub fn new(input: SchemaRef, keys: &[usize]) -> Result<Self> {
+        Ok(PastRows { keys: KeyTable::new(&input, keys)?, rows: RecentRows::new(input) })
+    }
+
+    /// The rows of `key` within `horizon`, in order.
+    pub fn of_key(&self, key: u32, horizon: Horizon) -> Result<Batch> {
+        let mut numbers = Vec::new();
+        let mut number = self.keys.values[key as usize].row;
+        while let Some(row) = self.rows.entries.get(number as usize)
+            && horizon.includes(row.time, numbers.len())
+        {
+            numbers.push(number);
+            number = row.previous;
         }
+        numbers.reverse();
+        self.rows.store().batch(&numbers)
     }
 
-    /// The number of `key`, which is added if it is new.
-    pub fn number(&mut self, key: &[u8]) -> u32 {
-        if let Some(number) = self.keys.get(key) {
-            return *number;
-        }
-        let number = self.key_numbers.allocate();
-        self.keys.insert(Bytes::from_slice(key), number);
-        if number as usize == self.of_keys.len() {
-            self.of_keys.push(VecDeque::new());
-        }
-        number
-    }
-
-    /// All keys with their numbers.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = (&[u8], u32)> {
-        self.keys.iter().map(|(key, number)| (key.as_slice(), *number))
-    }
-
-    /// The rows of `key` from time `earliest` on.
-    pub fn of_key(&self, key: u32, earliest: Micros) -> Result<Batch> {
-        let rows = self.of_keys[key as usize].iter().skip_while(|(time, _)| *time < earliest);
-        self.get(&rows.map(|(_, number)| *number).collect::<Vec<_>>())
-    }
-
-    /// The rows of all keys.
-    pub fn all(&self) -> Result<Batch> {
-        self.get(&self.rows.all())
-    }
-
-    /// The rows with these `numbers`.
-    pub fn get(&self, numbers: &[u32]) -> Result<Batch> {
-        if numbers.is_empty() {
-            return Ok(Batch::new_empty(Arc::clone(&self.input)));
-        }
-        batch_of(Arc::clone(&self.input), self.rows.get(numbers.iter().map(|number| *number as usize))?, numbers.len())
-    }
-
-    /// Appends the rows of `batch` in each range to those of its key.
-    pub fn push(&mut self, batch: &Batch, times: &[Micros], ranges: &[(u32, Range<usize>)]) -> Result<()> {
-        let (mut rows, mut numbers) = (Vec::new(), Vec::new());
-        for (key, range) in ranges {
-            for row in range.clone() {
-                let number = self.row_numbers.allocate();
-                self.of_keys[*key as usize].push_back((times[row], number));
-                rows.push(row as u32);
-                numbers.push(number);
+    /// Appends those of the `sorted` rows to their keys that are within `horizon`.
+    pub fn push(&mut self, sorted: &SortedRows, times: &[Micros], horizon: Horizon) -> Result<()> {
+        let mut kept = Vec::with_capacity(sorted.runs.len());
+        let mut start = 0;
+        for &Run { key, end } in &sorted.runs {
+            let newest = &mut self.keys.values[key as usize];
+            for row in (start..end).filter(|row| horizon.includes(times[*row], end - row - 1)) {
+                newest.ordinal = newest.ordinal.wrapping_add(1);
+                let entry = PastRow { time: times[row], key, ordinal: newest.ordinal, previous: newest.row };
+                newest.row = self.rows.push_entry(entry, sorted.is_unsaved[row]);
+                kept.push(row as u32);
             }
+            start = end;
         }
-        let stored = select_rows(batch, rows)?;
-        self.rows.restore(numbers, stored.columns().to_vec())
+        self.rows.push_rows(select_rows(&sorted.rows, kept)?)
     }
 
-    /// Evicts the oldest rows of `key` while `is_evictable` holds for their time and the number of later rows. Adds their numbers to
-    /// `trimmed`, which must be [removed](PastRows::remove).
-    pub fn trim(&mut self, key: u32, is_evictable: impl Fn(Micros, usize) -> bool, trimmed: &mut Vec<u32>) {
-        let rows = &mut self.of_keys[key as usize];
-        while let Some((_, number)) = rows.front().filter(|(time, _)| is_evictable(*time, rows.len() - 1)) {
-            trimmed.push(*number);
-            rows.pop_front();
-        }
+    /// The rows within `horizon` that were in no delta before.
+    pub fn delta(&mut self, horizon: Horizon) -> Result<Vec<Batch>> {
+        self.rows.delta(|row| horizon.includes_row(row, &self.keys))
     }
 
-    /// Frees the rows with these `numbers`.
-    pub fn remove(&mut self, numbers: Vec<u32>) -> Result<()> {
-        self.rows.remove(numbers.iter().map(|number| *number as usize))?;
-        self.row_numbers.release(numbers);
+    /// The rows within `horizon`.
+    pub fn snapshot(&self, horizon: Horizon) -> Result<Vec<Batch>> {
+        self.rows.snapshot(|row| horizon.includes_row(row, &self.keys))
+    }
+
+    /// True if enough rows were added to amortize [`PastRows::trim`].
+    pub fn is_trim_due(&self) -> bool {
+        self.rows.is_removal_due(self.keys.values.len())
+    }
+
+    /// Removes the rows beyond `horizon`.
+    pub fn trim(&mut self, horizon: Horizon) -> Result<()> {
+        self.rows.retain(|row| horizon.includes_row(row, &self.keys))?;
+        self.keys.values.iter_mut().for_each(|newest| newest.row = NO_ROW);
+        for (number, row) in (0..).zip(&mut self.rows.entries) {
+            row.previous = std::mem::replace(&mut self.keys.values[row.key as usize].row, number);
+        }
         Ok(())
     }
 
-    /// Removes the keys without rows, and returns their numbers.
-    pub fn remove_empty_keys(&mut self) -> Vec<u32> {
-        let empty = self.keys.extract_if(|_, number| self.of_keys[*number as usize].is_empty());
-        let numbers: Vec<u32> = empty.map(|(_, number)| number).collect();
-        numbers.iter().for_each(|number| self.of_keys[*number as usize] = VecDeque::new());
-        self.key_numbers.release(numbers.iter().copied());
-        numbers
+    /// Removes the keys without rows if they are more than a quarter of all, and renumbers the others. Returns which ones are kept.
+    pub fn remove_empty_keys(&mut self) -> Result<Option<Vec<bool>>> {
+        let has_rows: Vec<bool> = self.keys.values.iter().map(|newest| newest.row != NO_ROW).collect();
+        if 4 * has_rows.iter().filter(|has_rows| !**has_rows).count() <= has_rows.len() {
+            return Ok(None);
+        }
+        self.keys.retain(&has_rows)?;
+        let numbers = new_indices(&has_rows);
+        self.rows.entries.iter_mut().for_each(|row| row.key = numbers[row.key as usize]);
+        Ok(Some(has_rows))
     }
 
     /// Approximate memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        // one key stands for all, so that measuring does not walk over them
-        let key_bytes = self.keys.keys().next().filter(|key| key.spilled()).map_or(0, Bytes::len);
-        // a queue allocates room for four rows at first
-        let rows = self.row_numbers.in_use().max(4 * self.keys.len());
-        self.keys.capacity() * size_of::<(Bytes, u32)>()
-            + self.keys.len() * key_bytes
-            + size_of_val(self.of_keys.as_slice())
-            + rows * size_of::<(Micros, u32)>()
-            + self.rows.bytes()
+        self.keys.bytes() + self.rows.bytes()
     }
 }

@@ -20,7 +20,17 @@ struct Chunk {
     rows: Vec<Row>,
 }
 
+/// As `partition_point`, but tries the last values first: most rows come in order, and each comparison with an older row misses the cache.
+pub(super) fn search_from_end<T>(sorted: &[T], is_before: impl Fn(&T) -> bool) -> usize {
+    let (older, newest) = sorted.split_at(sorted.len().saturating_sub(3));
+    newest.iter().rposition(&is_before).map_or_else(|| older.partition_point(is_before), |last| older.len() + last + 1)
+}
+
 impl SortedRows {
+    pub(super) fn last(&self) -> Option<&Row> {
+        self.chunks.last()?.rows.last()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.chunks.last().map_or(0, |last| last.start + last.rows.len())
     }
@@ -31,8 +41,9 @@ impl SortedRows {
 
     /// The index of the first row for which `is_before` is false, as of a slice.
     pub(super) fn partition_point(&self, is_before: impl Fn(&Row) -> bool) -> usize {
-        let before = &self.chunks[..self.chunks.partition_point(|chunk| is_before(&chunk.rows[0]))];
-        before.last().map_or(0, |chunk| chunk.start + chunk.rows.partition_point(is_before))
+        let before =
+            &self.chunks[..search_from_end(&self.chunks, |chunk| chunk.start == 0 || is_before(&chunk.rows[0]))];
+        before.last().map_or(0, |chunk| chunk.start + search_from_end(&chunk.rows, is_before))
     }
 
     /// The rows with the indices in `range`.
@@ -57,8 +68,8 @@ impl SortedRows {
         let mut rest = changes;
         let mut first_changed = usize::MAX;
         while let Some(change) = rest.first() {
-            let index =
-                self.chunks.partition_point(|chunk| chunk.rows[0].values() <= change.row.values()).saturating_sub(1);
+            let later_chunks = self.chunks.get(1..).unwrap_or_default();
+            let index = search_from_end(later_chunks, |chunk| chunk.rows[0].values() <= change.row.values());
             if self.chunks.is_empty() {
                 self.chunks.push(Chunk::default());
             }
