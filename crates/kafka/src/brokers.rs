@@ -52,10 +52,11 @@ impl Brokers {
         self.brokers.iter().any(|broker| !broker.toppars.is_empty() && is_silent(broker, timeout))
     }
 
-    /// The longest time by which a broker has delayed this client for a quota since the last statistics.
-    pub(crate) fn throttle(&self) -> Option<Duration> {
-        let millis = self.brokers.iter().filter_map(|broker| Some(broker.throttle.as_ref()?.max)).max()?;
-        (millis > 0).then(|| Duration::from_millis(millis.unsigned_abs()))
+    /// The id of the broker that has delayed this client the longest for a quota since the last statistics, and that delay.
+    pub(crate) fn throttle(&self) -> Option<(i32, Duration)> {
+        let brokers = self.brokers.iter().filter(|broker| broker.nodeid >= 0);
+        let (millis, id) = brokers.filter_map(|broker| Some((broker.throttle.as_ref()?.max, broker.nodeid))).max()?;
+        (millis > 0).then(|| (id, Duration::from_millis(millis.unsigned_abs())))
     }
 
     /// The brokers that are connected, and have sent something within `timeout`.

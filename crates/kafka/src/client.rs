@@ -163,6 +163,25 @@ impl ClientMonitor {
         add_bootstrap(client, &self.bootstrap);
     }
 
+    /// Records what the newest statistics say about the brokers.
+    pub(crate) fn note_brokers(&self, brokers: &Brokers) {
+        let timeout = self.fetch_timeout.unwrap_or(FETCH_WAIT_MAX + FETCH_GRACE);
+        let mut state = self.state();
+        state.reports_until_warning = state.reports_until_warning.saturating_sub(1);
+        if let Some((_, delay)) = brokers.throttle().filter(|_| state.reports_until_warning == 0) {
+            state.reports_until_warning = REPORTS_BETWEEN_WARNINGS;
+            warn!(?delay, "kafka: a broker throttles this client for a quota");
+        }
+        state.leaderless = brokers.leaderless();
+        state.connected = brokers.connected(timeout);
+        state.needs_bootstrap = brokers.need_bootstrap();
+        state.unresponsive = state.needs_bootstrap || brokers.is_any_unresponsive(timeout);
+        if state.is_unreachable && brokers.are_connected() {
+            state.is_unreachable = false;
+            info!("kafka: the brokers answer again");
+        }
+    }
+
     /// Fails if the cluster rejects this client. That is permanent for the client, which keeps the secrets that it was created with.
     pub(crate) fn check(&self) -> Result<()> {
         match &self.state().permanent_error {
@@ -232,21 +251,7 @@ impl ClientContext for ClientMonitor {
 
     fn stats_raw(&self, statistics: &[u8]) {
         let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
-        let timeout = self.fetch_timeout.unwrap_or(FETCH_WAIT_MAX + FETCH_GRACE);
-        let mut state = self.state();
-        state.reports_until_warning = state.reports_until_warning.saturating_sub(1);
-        if let Some(delay) = brokers.throttle().filter(|_| state.reports_until_warning == 0) {
-            state.reports_until_warning = REPORTS_BETWEEN_WARNINGS;
-            warn!(?delay, "kafka: a broker throttles this client for a quota");
-        }
-        state.leaderless = brokers.leaderless();
-        state.connected = brokers.connected(timeout);
-        state.needs_bootstrap = brokers.need_bootstrap();
-        state.unresponsive = state.needs_bootstrap || brokers.is_any_unresponsive(timeout);
-        if state.is_unreachable && brokers.are_connected() {
-            state.is_unreachable = false;
-            info!("kafka: the brokers answer again");
-        }
+        self.note_brokers(&brokers);
     }
 }
 

@@ -1,8 +1,7 @@
 //! Chooses the partitions of records.
 //!
 //! A record with a key goes to the partition that Kafka's Java client would choose, so that topics written by both can be
-//! joined by partition. Records are handed to librdkafka grouped by partition, which costs it a third of what scattered ones
-//! do.
+//! joined by partition.
 
 use arrow::array::BinaryArray;
 
@@ -43,10 +42,6 @@ impl PartitionAssigner {
         self.partitions = self.partitions.max(partitions);
     }
 
-    pub(crate) fn partitions(&self) -> usize {
-        self.partitions
-    }
-
     /// The partition of each of `rows` records, which have these keys, if any.
     pub(crate) fn partitions_of(&mut self, rows: usize, keys: Option<&BinaryArray>) -> Vec<u32> {
         let turn = self.turn;
@@ -68,26 +63,9 @@ impl PartitionAssigner {
     }
 }
 
-/// The rows `0..partition_of_row.len()` sorted by partition; within a partition they keep their order.
-pub(crate) fn grouped(partition_of_row: &[u32], partitions: usize) -> Vec<u32> {
-    let mut next = vec![0; partitions + 1];
-    for &partition in partition_of_row {
-        next[partition as usize + 1] += 1;
-    }
-    for partition in 0..partitions {
-        next[partition + 1] += next[partition];
-    }
-    let mut order = vec![0; partition_of_row.len()];
-    for (row, &partition) in partition_of_row.iter().enumerate() {
-        order[next[partition as usize]] = row as u32;
-        next[partition as usize] += 1;
-    }
-    order
-}
-
 /// The partition of a key, as Kafka's `DefaultPartitioner` chooses it.
 pub(crate) fn partition_of(key: &[u8], partitions: usize) -> u32 {
-    ((murmur2(key) & 0x7fff_ffff) as usize % partitions) as u32
+    (murmur2(key) & 0x7fff_ffff) % partitions as u32
 }
 
 /// Kafka's murmur2: Austin Appleby's 32-bit hash, seed 0x9747b28c.
@@ -126,12 +104,6 @@ mod tests {
         ] {
             assert_eq!(murmur2(text.as_bytes()).cast_signed(), hash, "{text}");
         }
-    }
-
-    #[test]
-    fn rows_are_grouped_by_partition_in_their_own_order() {
-        assert_eq!(grouped(&[2, 0, 2, 1, 0], 3), [1, 4, 3, 0, 2]);
-        assert_eq!(grouped(&[], 3), [0; 0]);
     }
 
     #[test]

@@ -36,7 +36,6 @@ use highwater_format::change::from_weighted_rows;
 use highwater_format::declared::{column_called, same_name};
 use highwater_format::{BadRecord, Decode, Encode, Format, encode_unless_deleted, json};
 use keys::{JsonKeys, KeyCheck};
-use rdkafka::message::{Header, OwnedHeaders};
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
 use std::ops::Range;
 use std::sync::Arc;
@@ -673,7 +672,7 @@ pub(crate) struct Records {
     pub(crate) values: BinaryArray,
     pub(crate) keys: Option<BinaryArray>,
     /// In microseconds since 1970.
-    timestamps: Option<TimestampMicrosecondArray>,
+    pub(crate) timestamps: Option<TimestampMicrosecondArray>,
     pub(crate) headers: Option<MapArray>,
 }
 
@@ -740,9 +739,7 @@ impl Records {
     pub(crate) fn count(&self) -> usize {
         self.values.len()
     }
-}
 
-impl Records {
     pub(crate) fn value(&self, row: usize) -> Option<&[u8]> {
         self.values.is_valid(row).then(|| self.values.value(row))
     }
@@ -755,24 +752,4 @@ impl Records {
     pub(crate) fn timestamp(&self, row: usize) -> Option<i64> {
         self.timestamps.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000))
     }
-
-    /// The headers of `row`, in order.
-    pub(crate) fn headers(&self, row: usize) -> Option<OwnedHeaders> {
-        headers_at(self.headers.as_ref()?, row)
-    }
-}
-
-/// The headers of row `row`, in order, from a column of headers.
-pub(crate) fn headers_at(headers: &MapArray, row: usize) -> Option<OwnedHeaders> {
-    if headers.is_null(row) {
-        return None;
-    }
-    let (names, values) = (headers.keys().as_string::<i32>(), headers.values().as_binary::<i32>());
-    let offsets = headers.value_offsets();
-    let range = offsets[row] as usize..offsets[row + 1] as usize;
-    let empty = OwnedHeaders::new_with_capacity(range.len());
-    Some(range.fold(empty, |all, at| {
-        let value = values.is_valid(at).then(|| values.value(at));
-        all.insert(Header { key: names.value(at), value })
-    }))
 }

@@ -4,10 +4,12 @@
 mod delays;
 mod encode;
 pub(crate) mod keys;
+mod loans;
 pub(crate) mod names;
 mod prefix;
 mod producer;
 pub(crate) mod publish;
+mod queue;
 mod shard;
 mod watch;
 mod window;

@@ -109,7 +109,12 @@ pub fn sink<'scope>(
             // flushed even without new rows: the shard may have older ones that are due by now
             let flushed = shard.as_mut().map_or(Ok(true), |shard| {
                 let flushed = shard.flush();
-                site.counters.wrote(shard.take_bytes());
+                let bytes = shard.take_bytes();
+                site.counters.wrote(bytes);
+                // a shard that makes progress only when it is polled must not be polled less and less often
+                if bytes > 0 {
+                    poller.found();
+                }
                 flushed
             });
             match flushed {

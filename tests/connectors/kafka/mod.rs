@@ -2,6 +2,8 @@
 
 mod damage;
 mod fetching;
+mod live;
+mod producing;
 mod publish;
 mod records;
 mod resume;
@@ -136,6 +138,10 @@ fn suite(bootstrap: &str) {
             ("deleted input", topics::a_deleted_topic_of_a_pattern_is_let_go),
             ("positions", resume::a_position_is_gone_on_from_or_refused),
             ("again", resume::a_partition_is_read_again_up_to_an_offset_beside_markers),
+            ("lent", producing::a_buffer_is_held_until_its_records_are_reported),
+            ("uncopied", producing::staging_copies_only_a_small_part_of_a_buffer),
+            ("paced", producing::a_partition_gets_one_request_at_a_time),
+            ("full queue", producing::a_full_queue_keeps_the_order_of_a_transaction),
             ("volume", two_hundred_thousand_rows_go_in_and_out),
         ],
     );

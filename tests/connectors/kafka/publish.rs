@@ -371,7 +371,7 @@ pub fn rows_are_staged_as_they_will_be_published(bootstrap: &str) {
     let records = stager.stage(rows.clone()).unwrap();
     assert_eq!(records.schema(), staging.records());
     let partitions = records.column(0).as_primitive::<arrow::datatypes::Int32Type>().values();
-    assert!(partitions.is_sorted() && partitions.iter().any(|partition| *partition > 0), "{partitions:?}");
+    assert!(partitions.iter().any(|partition| *partition > 0), "{partitions:?}");
     let shard = ShardName { pipeline: "p".into(), incarnation: "0".repeat(16), table: topic.clone(), shard: 0 };
     let mut publisher = staging.publisher(&shard, &context()).unwrap();
     publisher.publish(3, &mut std::iter::once(Ok(records))).unwrap();

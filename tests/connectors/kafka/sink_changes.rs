@@ -11,7 +11,7 @@ use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
 
-fn numbered(count: usize, width: usize) -> Vec<String> {
+pub(super) fn numbered(count: usize, width: usize) -> Vec<String> {
     (0..count).map(|number| format!("{number:0>width$}")).collect()
 }
 

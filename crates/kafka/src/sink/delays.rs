@@ -2,8 +2,6 @@
 
 use highwater_connector::delay::{Delay, DelayKind};
 use highwater_core::error::poison::lock;
-use serde::Deserialize;
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -35,31 +33,9 @@ struct Throttle {
     seen_at: Duration,
 }
 
-/// The part of librdkafka's statistics that shows throttling, for which rdkafka has no callback.
-#[derive(Deserialize)]
-struct Statistics {
-    brokers: BTreeMap<String, Broker>,
-}
-
-#[derive(Deserialize)]
-struct Broker {
-    nodeid: i32,
-    throttle: Milliseconds,
-}
-
-#[derive(Deserialize)]
-struct Milliseconds {
-    max: u64,
-}
-
 impl Delays {
-    pub(super) fn note_statistics(&self, statistics: &[u8], now: Duration) {
-        let Ok(Statistics { brokers }) = serde_json::from_slice(statistics) else { return };
-        let throttling = brokers.values().filter(|broker| broker.nodeid >= 0 && broker.throttle.max > 0);
-        if let Some(broker) = throttling.max_by_key(|broker| broker.throttle.max) {
-            let pause = Duration::from_millis(broker.throttle.max);
-            lock(&self.0).throttle = Some(Throttle { broker: broker.nodeid, pause, seen_at: now });
-        }
+    pub(super) fn note_throttle(&self, broker: i32, pause: Duration, now: Duration) {
+        lock(&self.0).throttle = Some(Throttle { broker, pause, seen_at: now });
     }
 
     pub(super) fn note_stall(&self, now: Duration) {

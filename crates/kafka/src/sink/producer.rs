@@ -1,6 +1,8 @@
 //! A sink's producers: their configuration, and the delivery reports that they collect.
 
 use super::delays::Delays;
+use super::loans::{Loans, MARKER, waiting_events};
+use crate::brokers::Brokers;
 use crate::client::{ClientMonitor, ClusterClient, not_created};
 use crate::config::Connection;
 use crate::limits::is_about_records;
@@ -14,30 +16,37 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext};
 use std::str::FromStr;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The most at-least-once shards that share a producer. Their records are sent with their slot, a number below this one.
-pub(super) const SLOTS: usize = 4;
-
-/// The value with which a publisher sends markers. It sends a record with its number in the checkpoint plus 1.
-pub(super) const MARKER: usize = 0;
-
-/// librdkafka's default limit for a batch.
+/// librdkafka's default limits for a batch.
 const BATCH_BYTES: usize = 1_000_000;
+const BATCH_RECORDS: usize = 10_000;
+
+/// Upper bound for the header of a request, which librdkafka counts as part of its batch.
+const REQUEST_HEADER_BYTES: usize = 1024;
+
+/// Our default for `linger.ms`, and a publisher's only value. It is the time for handing over the records of one request.
+pub(super) const LINGER: Duration = Duration::from_millis(3);
+
+/// librdkafka's default for `linger.ms`.
+pub(super) const USUAL_LINGER: Duration = Duration::from_millis(5);
 
 /// The default limit for the records that a shard has in flight.
 const QUEUE_BYTES: u64 = 16 << 20;
 
-/// The memory that a record takes in librdkafka's queue, without its headers.
-pub(super) fn queued_bytes(key: Option<&[u8]>, value: Option<&[u8]>) -> u64 {
-    const OVERHEAD: usize = 160;
-    (OVERHEAD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len)) as u64
-}
-
 pub(super) fn property<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T> {
     config.get(name)?.parse().ok()
+}
+
+fn given_linger(config: &ClientConfig) -> Option<Duration> {
+    let millis: f64 = property(config, "linger.ms").or(property(config, "queue.buffering.max.ms"))?;
+    Some(Duration::from_millis(millis as u64))
+}
+
+fn reset_linger(config: &mut ClientConfig) {
+    config.remove("queue.buffering.max.ms").set("linger.ms", LINGER.as_millis().to_string());
 }
 
 /// The properties of a table that the sink applies itself.
@@ -47,20 +56,34 @@ pub(super) struct Tuning {
     pub(super) batch_bytes: usize,
     pub(super) queue_bytes: u64,
     pub(super) linger: Duration,
+    /// Limits for the records of a partition that are handed to librdkafka together. They linger before they are sent, so these limits
+    /// are never below the defaults for a batch, and there are none with a long `linger`.
+    pub(super) request_bytes: usize,
+    pub(super) request_records: usize,
 }
 
 impl Tuning {
-    fn of(config: &ClientConfig) -> Self {
+    pub(super) fn of(config: &ClientConfig) -> Self {
         let record_bytes = property(config, "message.max.bytes");
-        let batch_bytes: usize = property(config, "batch.size").unwrap_or(BATCH_BYTES);
-        let linger_ms: f64 =
-            property(config, "linger.ms").or(property(config, "queue.buffering.max.ms")).unwrap_or(5.0);
+        let batch_bytes =
+            property(config, "batch.size").unwrap_or(BATCH_BYTES).min(record_bytes.unwrap_or(BATCH_BYTES));
+        let linger = given_linger(config).unwrap_or(LINGER);
+        let limit = |most: usize| if linger > USUAL_LINGER { usize::MAX } else { most };
         Tuning {
             record_bytes,
-            batch_bytes: batch_bytes.min(record_bytes.unwrap_or(BATCH_BYTES)),
+            batch_bytes,
             queue_bytes: property(config, "queue.buffering.max.kbytes").map_or(QUEUE_BYTES, |kib: u64| kib << 10),
-            linger: Duration::from_millis(linger_ms as u64),
+            linger,
+            request_bytes: limit(batch_bytes.max(BATCH_BYTES) - REQUEST_HEADER_BYTES),
+            request_records: limit(BATCH_RECORDS.max(property(config, "batch.num.messages").unwrap_or(0))),
         }
+    }
+
+    /// The tuning of a publisher, which has all records of a transaction at hand and gains nothing by lingering.
+    pub(super) fn for_publisher(connection: &Connection, context: &Context) -> Result<Self> {
+        let mut config = connection.client(context, &[])?;
+        reset_linger(&mut config);
+        Ok(Tuning::of(&config))
     }
 
     pub(super) fn read(connection: &Connection, context: &Context) -> Result<Self> {
@@ -99,11 +122,15 @@ impl Producers {
         if config.get("debug").is_some() {
             config.set_log_level(RDKafkaLogLevel::Debug);
         }
+        let is_transactional = config.get("transactional.id").is_some();
+        if is_transactional || given_linger(&config).is_none() {
+            reset_linger(&mut config);
+        }
         let deliveries = Deliveries {
             monitor: self.connection.monitor(context),
             batch_bytes,
-            is_transactional: config.get("transactional.id").is_some(),
-            acknowledged: Default::default(),
+            is_transactional,
+            loans: Loans::default(),
             marker_offset: AtomicI64::new(-1),
             failures: Mutex::default(),
             delays: Arc::clone(&self.delays),
@@ -114,12 +141,17 @@ impl Producers {
     }
 }
 
+/// Handles the events that wait.
+pub(super) fn poll_events(producer: &BaseProducer<Deliveries>) {
+    (0..waiting_events(producer)).for_each(|_| producer.poll(Duration::ZERO));
+}
+
 /// Lets `work` send requests to the cluster through `producer`.
 pub(super) fn with_cluster<T>(
     producer: &BaseProducer<Deliveries>,
     work: impl FnOnce(&ClusterClient<Deliveries>) -> T,
 ) -> T {
-    let poll_events = || (0..32).for_each(|_| producer.poll(Duration::ZERO));
+    let poll_events = || poll_events(producer);
     work(&ClusterClient { client: producer.client(), monitor: &producer.context().monitor, poll_events: &poll_events })
 }
 
@@ -128,9 +160,8 @@ pub(super) struct Deliveries {
     pub(super) monitor: ClientMonitor,
     /// The producer's limit for a batch.
     pub(super) batch_bytes: usize,
-    is_transactional: bool,
-    /// The [`queued_bytes`] of the acknowledged records of each slot. A publisher has slot 0, and its markers do not count.
-    acknowledged: [AtomicU64; SLOTS],
+    pub(super) is_transactional: bool,
+    pub(super) loans: Loans,
     /// The offset of the last marker that a publisher has delivered; negative if it is unknown.
     pub(super) marker_offset: AtomicI64,
     failures: Mutex<Failures>,
@@ -143,16 +174,11 @@ pub(super) struct Deliveries {
 struct Failures {
     /// Error and partition of the first one.
     first: Option<(Code, i32)>,
-    /// Opaque values of the records that a broker has rejected permanently, see [`ProducerContext::DeliveryOpaque`].
-    refused: Vec<usize>,
+    /// The numbers of the records that a broker has rejected permanently.
+    refused: Vec<u64>,
 }
 
 impl Deliveries {
-    /// The bytes of `slot` that were acknowledged since the last call.
-    pub(super) fn take_acknowledged(&self, slot: usize) -> u64 {
-        self.acknowledged[slot].swap(0, Ordering::Relaxed)
-    }
-
     fn failures(&self) -> MutexGuard<'_, Failures> {
         self.failures.lock().expect("nothing panics while it holds this lock")
     }
@@ -162,9 +188,15 @@ impl Deliveries {
         self.failures().first
     }
 
-    /// Opaque values of the records that a broker has rejected permanently.
-    pub(super) fn refused(&self) -> Vec<usize> {
+    /// The numbers of the records that a broker has rejected permanently.
+    pub(super) fn refused(&self) -> Vec<u64> {
         self.failures().refused.clone()
+    }
+}
+
+impl AsRef<Loans> for Deliveries {
+    fn as_ref(&self) -> &Loans {
+        &self.loans
     }
 }
 
@@ -187,27 +219,25 @@ impl ClientContext for Deliveries {
     }
 
     fn stats_raw(&self, statistics: &[u8]) {
-        self.delays.note_statistics(statistics, self.clock.monotonic());
+        let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
+        if let Some((broker, pause)) = brokers.throttle() {
+            self.delays.note_throttle(broker, pause, self.clock.monotonic());
+        }
         // a publisher reads its statistics too late to judge its connections by them
         if !self.is_transactional {
-            self.monitor.stats_raw(statistics);
+            self.monitor.note_brokers(&brokers);
         }
     }
 }
 
 impl ProducerContext for Deliveries {
-    /// Identifies a record in its delivery report: see [`SLOTS`] and [`MARKER`].
+    /// Identifies a record in its delivery report: see [`MARKER`].
     type DeliveryOpaque = usize;
 
-    fn delivery(&self, delivery: &DeliveryResult<'_>, opaque: usize) {
+    fn delivery(&self, delivery: &DeliveryResult<'_>, tag: usize) {
         match delivery {
-            Ok(record) if self.is_transactional && opaque == MARKER => {
-                self.marker_offset.store(record.offset(), Ordering::Relaxed)
-            }
-            Ok(record) => {
-                let slot = if self.is_transactional { 0 } else { opaque };
-                self.acknowledged[slot].fetch_add(queued_bytes(record.key(), record.payload()), Ordering::Relaxed);
-            }
+            Ok(record) if tag == MARKER => self.marker_offset.store(record.offset(), Ordering::Relaxed),
+            Ok(_) => _ = self.loans.on_report(tag, true),
             Err((error, record)) => {
                 let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
                 let mut failures = self.failures();
@@ -216,8 +246,9 @@ impl ProducerContext for Deliveries {
                 if more_specific {
                     failures.first = Some((code, record.partition()));
                 }
+                let number = (tag != MARKER).then(|| self.loans.on_report(tag, false));
                 if code != Code::InvalidDifferentRecord && is_about_records(code) {
-                    failures.refused.push(opaque);
+                    failures.refused.extend(number);
                 }
             }
         }

@@ -17,8 +17,10 @@
 
 use super::KafkaSink;
 use super::delays::THROTTLED_BYTES;
+use super::loans::MARKER;
 use super::names::transactional_id;
-use super::producer::{Deliveries, MARKER, Tuning, property, queued_bytes, with_cluster};
+use super::producer::{Deliveries, LINGER, Tuning, poll_events, property, with_cluster};
+use super::queue::SendQueue;
 use super::watch::TopicWatch;
 use super::window::Window;
 use crate::client::{ClusterClient, EndRequests, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
@@ -121,6 +123,8 @@ pub(super) struct TopicPublisher {
     clock: Arc<dyn Clock>,
     watch: Arc<TopicWatch>,
     window: Window,
+    /// It is sent from only while the publisher waits, so that requests are as large as possible.
+    queue: SendQueue,
     /// See [`KafkaSink::unbatched`].
     unbatched: Arc<AtomicBool>,
 }
@@ -130,7 +134,7 @@ struct Transaction {
     started: Duration,
     bytes: usize,
     rows: u64,
-    /// The [`queued_bytes`] of all its records, and of the last one.
+    /// The [queued bytes](Staged::queued_bytes) of all its records, and of the last one.
     queued: u64,
     last_queued: u64,
 }
@@ -155,7 +159,7 @@ impl TopicPublisher {
         if most.is_some_and(|most| most < producer.context().batch_bytes) {
             (config, producer) = transactional_producer(sink, &transactional_id, most, context)?;
         }
-        let poll_events = || (0..32).for_each(|_| producer.poll(Duration::ZERO));
+        let poll_events = || poll_events(&producer);
         let cluster = ClusterClient {
             client: producer.client(),
             monitor: &producer.context().monitor,
@@ -197,6 +201,7 @@ impl TopicPublisher {
         let partition = i32::try_from(number % partitions).expect("a topic has fewer partitions");
         let watermarks = |wait| cluster.client.fetch_watermarks(&progress, partition, wait);
         let (_, progress_end) = cluster.request(&brokers, context, watermarks).map_err(in_progress)?;
+        let tuning = Tuning::for_publisher(&sink.connection, context)?;
         let publisher = TopicPublisher {
             topic: sink.topic.clone(),
             partition,
@@ -217,8 +222,9 @@ impl TopicPublisher {
             left_out: BTreeMap::new(),
             histories: Arc::clone(&sink.histories),
             clock: Arc::clone(&context.clock),
+            queue: SendQueue::new(&watch, tuning),
             watch,
-            window: Window::new(&sink.topic, Tuning::read(&sink.connection, context)?, &sink.delays),
+            window: Window::new(&sink.topic, tuning, &sink.delays),
             unbatched: Arc::clone(&sink.unbatched),
             progress: progress.clone(),
             producer,
@@ -245,10 +251,9 @@ impl TopicPublisher {
         let mut chunk = started.map_or(0, |marker| marker.chunk + 1);
         let (mut seen, mut open) = (0, None::<Transaction>);
         let left_out = self.left_out.get(&epoch).cloned().unwrap_or_default();
-        let topic = self.topic.clone();
         for batch in records {
-            let batch = batch?;
-            let staged = Staged::of(&batch)?;
+            let staged = Arc::new(Staged::of(&batch?)?);
+            let first_number = seen;
             let first = usize::try_from(skip.saturating_sub(seen)).unwrap_or(usize::MAX).min(staged.rows());
             seen += first as u64;
             for row in first..staged.rows() {
@@ -256,7 +261,7 @@ impl TopicPublisher {
                     seen += 1;
                     continue;
                 }
-                let queued = queued_bytes(staged.key(row), staged.value(row));
+                let queued = staged.queued_bytes(row);
                 let is_full = match &open {
                     Some(open) => !self.wait_for_room(open, queued)?,
                     None => false,
@@ -280,7 +285,7 @@ impl TopicPublisher {
                     Some(open) => open,
                     none => none.insert(self.begin()?),
                 };
-                self.send(&topic, &staged, row, seen)?;
+                self.queue.push(&staged, row, first_number)?;
                 self.window.note_sent(queued);
                 open.bytes += staged.bytes(row);
                 open.rows += 1;
@@ -347,7 +352,7 @@ impl TopicPublisher {
     }
 
     fn update_window(&mut self) {
-        self.window.update(self.producer.context().take_acknowledged(0), self.clock.monotonic());
+        self.window.update(self.producer.context().loans.take_acknowledged(0), self.clock.monotonic());
     }
 
     fn begin(&mut self) -> Result<Transaction> {
@@ -360,32 +365,13 @@ impl TopicPublisher {
         Ok(Transaction { started: self.clock.monotonic(), bytes: 0, rows: 0, queued: 0, last_queued: 0 })
     }
 
-    /// Sends row `row` of `staged`, which is record `number` of the checkpoint.
-    fn send(&mut self, topic: &str, staged: &Staged, row: usize, number: u64) -> Result<()> {
-        let delivery_tag = usize::try_from(number).map_or(MARKER, |number| number + 1);
-        let record = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, delivery_tag);
-        let mut record = record.partition(staged.partition(row));
-        record.payload = staged.value(row);
-        record.key = staged.key(row);
-        record.timestamp = staged.timestamp(row);
-        record.headers = staged.headers(row);
-        self.hand_over(record)
-    }
-
-    /// Hands a record to librdkafka; waits while its queue is full.
-    fn hand_over(&mut self, mut record: BaseRecord<[u8], [u8], usize>) -> Result<()> {
+    /// Hands a marker to librdkafka; waits while its queue is full.
+    fn send_marker(&mut self, mut record: BaseRecord<[u8], [u8], usize>) -> Result<()> {
         let mut interval = PollInterval::default();
         loop {
             match self.producer.send(record) {
                 Ok(()) => return Ok(()),
                 Err((KafkaError::MessageProduction(Code::QueueFull), refused)) => record = refused,
-                // the transaction's deadline limits this wait
-                Err((KafkaError::MessageProduction(Code::UnknownPartition), refused))
-                    if refused.partition.is_some_and(|partition| self.watch.is_new(partition, Duration::ZERO)) =>
-                {
-                    record = refused;
-                    _ = self.producer.client().fetch_metadata(Some(record.topic), REQUEST_TIMEOUT);
-                }
                 Err((error, _)) => return Err(self.failure(error)),
             }
             self.pause(&mut interval)?;
@@ -399,11 +385,11 @@ impl TopicPublisher {
         let progress = self.progress.clone();
         let key = self.key.clone();
         let record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
-        self.hand_over(record.key(key.as_bytes()).payload(&value[..]))?;
-        // With records in flight, commit_transaction would wait for at least 100 ms. Each flush wakes all threads of librdkafka, so a slow
-        // broker on the same machine gets slower still if it is called too often.
+        self.send_marker(record.key(key.as_bytes()).payload(&value[..]))?;
+        // With records in flight, commit_transaction would wait for at least 100 ms. A flush wakes all threads of librdkafka, so it
+        // is called only when nothing but the marker can be left.
         let mut interval = PollInterval::default();
-        while self.producer.flush(Duration::ZERO).is_err() {
+        while self.window.in_flight() > 0 || self.producer.flush(Duration::ZERO).is_err() {
             self.pause(&mut interval)?;
             if self.exceeds_quota(&open) {
                 let error = Error::unavailable(
@@ -470,10 +456,20 @@ impl TopicPublisher {
         Ok(())
     }
 
-    /// Sleeps for a moment and handles librdkafka's events. A poll with so short a timeout would spin.
+    /// Sends queued records, sleeps for a moment and handles librdkafka's events. A poll with so short a timeout would spin.
     fn pause(&mut self, interval: &mut PollInterval) -> Result<()> {
-        std::thread::sleep(interval.next(self.clock.monotonic()));
-        self.poll_events();
+        let has_sent = self.queue.send(&self.producer, 0).map_err(|(code, _)| {
+            // a delivery report may have the reason
+            poll_events(&self.producer);
+            self.failure(KafkaError::MessageProduction(code))
+        })?;
+        let mut linger = Duration::ZERO;
+        if has_sent {
+            interval.reset();
+            linger = LINGER;
+        }
+        std::thread::sleep(linger + interval.next(self.clock.monotonic()));
+        poll_events(&self.producer);
         self.update_window();
         self.check_deliveries()?;
         let now = self.clock.monotonic();
@@ -488,17 +484,8 @@ impl TopicPublisher {
         }
     }
 
-    fn poll_events(&self) {
-        (0..32).for_each(|_| self.producer.poll(Duration::ZERO));
-    }
-
-    /// Handles all events that wait. Only for times without records in flight, which librdkafka counts together with events.
-    fn drain_events(&self) {
-        (0..self.producer.in_flight_count()).for_each(|_| self.producer.poll(Duration::ZERO));
-    }
-
     fn end_requests(&self) -> EndRequests {
-        self.drain_events();
+        poll_events(&self.producer);
         self.producer.context().monitor.end_requests()
     }
 
@@ -560,7 +547,7 @@ impl TopicPublisher {
                 return;
             }
             // the abort waits until the reports of the dropped records are handled
-            self.poll_events();
+            poll_events(&self.producer);
         }
     }
 
@@ -580,7 +567,7 @@ impl Publisher for TopicPublisher {
         }
         (self.is_poisoned, self.epoch) = (true, epoch);
         // events since the last checkpoint: a token to renew, a lost connection
-        self.drain_events();
+        poll_events(&self.producer);
         self.check_topics()?;
         if let Err(error) = self.records(epoch, records) {
             // otherwise the next publisher aborts the transaction, and it comes at once
@@ -600,7 +587,7 @@ impl Publisher for TopicPublisher {
     }
 
     fn has_lost_marker(&mut self) -> bool {
-        self.drain_events();
+        poll_events(&self.producer);
         if self.marker.is_none() {
             return false;
         }
@@ -609,8 +596,7 @@ impl Publisher for TopicPublisher {
     }
 
     fn refused(&self) -> Option<RefusedRecords> {
-        let refused = self.producer.context().refused().into_iter().filter(|opaque| *opaque != MARKER);
-        let numbers: BTreeSet<u64> = refused.map(|number| number as u64 - 1).collect();
+        let numbers = BTreeSet::from_iter(self.producer.context().refused());
         (!numbers.is_empty()).then_some(RefusedRecords { epoch: self.epoch, numbers })
     }
 

@@ -3,18 +3,20 @@
 //! A row counts as written when all in-sync replicas have acknowledged it. The producer is idempotent, so a lost response duplicates
 //! nothing. While the [`Window`] is full, records wait here, in order.
 
-use super::encode::{Encoded, Encoder};
-use super::producer::{Deliveries, Producers, SLOTS, Tuning, queued_bytes};
+use super::encode::Encoder;
+use super::loans::SLOTS;
+use super::producer::{Deliveries, Producers, Tuning, poll_events};
+use super::queue::SendQueue;
 use super::watch::TopicWatch;
 use super::window::Window;
-use crate::client::REQUEST_TIMEOUT;
 use crate::limits::{limit_lowered, refusal};
-use highwater_connector::Shard;
+use crate::staged::Staged;
+use highwater_connector::{Shard, Stager};
 use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseProducer, Producer};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -60,12 +62,9 @@ pub(super) struct KafkaShard {
     window: Window,
     /// True if keys are spread by a pin, which is only valid for the topic that the run began with.
     is_pinned: bool,
-    /// The batches that were not sent completely, in order, each with the number of its records that were.
-    waiting: VecDeque<(Encoded, usize)>,
-    /// Set while the producer does not know the partition of the next record.
-    unknown_since: Option<Duration>,
-    /// Bytes of keys and values that librdkafka has taken since the last [`Shard::take_bytes`].
-    bytes: u64,
+    /// The batches that the window has not admitted completely, in order, each with the number of its admitted records.
+    waiting: VecDeque<(Arc<Staged>, usize)>,
+    queue: SendQueue,
 }
 
 impl KafkaShard {
@@ -80,6 +79,7 @@ impl KafkaShard {
         let tuning = Tuning::read(&producers.connection, &watch.context)?;
         Ok(KafkaShard {
             window: Window::new(&watch.topic, tuning, &producers.delays),
+            queue: SendQueue::new(&watch, tuning),
             encoder,
             watch,
             producers,
@@ -88,15 +88,21 @@ impl KafkaShard {
             slot,
             is_pinned,
             waiting: VecDeque::new(),
-            unknown_since: None,
-            bytes: 0,
         })
     }
 
-    /// Hands waiting records to librdkafka until the window or its queue is full.
     fn send_pending(&mut self) -> Result<()> {
+        self.admit_waiting()?;
+        match self.queue.send(&self.producer, self.slot) {
+            Ok(_) => Ok(()),
+            Err((code, partition)) => Err(self.failure(code, partition).caused_by(KafkaError::MessageProduction(code))),
+        }
+    }
+
+    /// Queues waiting records until the window is full.
+    fn admit_waiting(&mut self) -> Result<()> {
         let now = self.watch.context.clock.monotonic();
-        self.window.update(self.producer.context().take_acknowledged(self.slot), now);
+        self.window.update(self.producer.context().loans.take_acknowledged(self.slot), now);
         if !fits(self.producer.context(), &self.watch) {
             // the records of a new producer must not overtake those of the old one
             if self.window.in_flight() > 0 {
@@ -104,56 +110,24 @@ impl KafkaShard {
             }
             (self.producer, self.slot) = self.shared.take_slot(&self.producers, &self.watch)?;
         }
-        let topic = self.watch.topic.as_str();
-        while let Some((Encoded { records, partition_of_row, order }, taken)) = self.waiting.front_mut() {
-            while let Some(&row) = order.get(*taken) {
-                let row = row as usize;
-                let partition = partition_of_row[row].cast_signed();
-                let mut record = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, self.slot).partition(partition);
-                record.payload = records.value(row);
-                record.key = records.key(row);
-                let queued = queued_bytes(record.key, record.payload);
+        while let Some((records, row)) = self.waiting.front_mut() {
+            while *row < records.rows() {
+                let queued = records.queued_bytes(*row);
                 if !self.window.admits(queued) {
                     return Ok(());
                 }
-                record.timestamp = records.timestamp(row);
-                record.headers = records.headers(row);
-                let bytes = record.payload.map_or(0, <[u8]>::len) + record.key.map_or(0, <[u8]>::len);
-                let sent = self.producer.send(record).map_err(|(error, _)| error);
-                match sent {
-                    Ok(()) => {
-                        *taken += 1;
-                        self.bytes += bytes as u64;
-                        self.window.note_sent(queued);
-                        self.unknown_since = None;
-                    }
-                    Err(KafkaError::MessageProduction(Code::QueueFull)) => return Ok(()),
-                    Err(KafkaError::MessageProduction(Code::UnknownPartition))
-                        if self.watch.is_new(partition, now - *self.unknown_since.get_or_insert(now)) =>
-                    {
-                        _ = self.producer.client().fetch_metadata(Some(topic), REQUEST_TIMEOUT);
-                        return Ok(());
-                    }
-                    Err(error) => {
-                        let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
-                        return Err(self.failure(code, partition).caused_by(error));
-                    }
-                }
+                self.queue.push(records, *row, 0)?;
+                self.window.note_sent(queued);
+                *row += 1;
             }
             self.waiting.pop_front();
         }
         Ok(())
     }
 
-    /// Handles the delivery reports that have come. One event has the reports for one batch of one partition.
+    /// Handles the delivery reports that have come.
     fn check_deliveries(&self) -> Result<()> {
-        loop {
-            let in_flight = self.producer.in_flight_count();
-            self.producer.poll(Duration::ZERO);
-            if self.producer.in_flight_count() >= in_flight {
-                break;
-            }
-        }
+        poll_events(&self.producer);
         let deliveries = self.producer.context();
         deliveries.monitor.rebootstrap(self.producer.client());
         match deliveries.failed() {
@@ -190,18 +164,18 @@ impl KafkaShard {
 
 impl Shard for KafkaShard {
     fn take_bytes(&mut self) -> u64 {
-        std::mem::take(&mut self.bytes)
+        self.queue.take_bytes()
     }
 
     fn write(&mut self, rows: Batch) -> Result<()> {
-        self.check_deliveries()?;
         if self.is_pinned && self.watch.is_recreated() {
             let error = Error::unavailable("it was deleted and created again");
             return Err(error
                 .help("the next start spreads keys over its partitions")
                 .within(format!("topic \"{}\"", self.watch.topic)));
         }
-        self.waiting.push_back((self.encoder.encode(&rows)?, 0));
+        self.waiting.push_back((Arc::new(Staged::of(&self.encoder.stage(rows)?)?), 0));
+        self.check_deliveries()?;
         self.send_pending()
     }
 

@@ -4,16 +4,13 @@
 //! The window starts small and grows by half of all that is acknowledged, so without a quota it is fully open after a few round trips.
 
 use super::delays::Delays;
-use super::producer::Tuning;
+use super::producer::{Tuning, USUAL_LINGER};
 use highwater_core::memory::{Account, Purpose};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The window of a producer that has been idle, and is not throttled.
+/// The window of a producer that has been idle, and is not throttled. It grows with a `linger.ms` above [`USUAL_LINGER`], which lengthens each round trip.
 const INITIAL_BYTES: f64 = 128.0 * 1024.0;
-
-/// The `linger.ms` that [`INITIAL_BYTES`] is meant for. A longer one lengthens each round trip.
-const USUAL_LINGER: Duration = Duration::from_millis(5);
 
 /// The time constant with which acknowledgements stop counting.
 const DECAY: Duration = Duration::from_secs(4);
@@ -21,7 +18,7 @@ const DECAY: Duration = Duration::from_secs(4);
 /// Time without an acknowledgement after which a producer counts as stalled.
 const STALL: Duration = Duration::from_secs(2);
 
-/// The window of one shard. All bytes are [those in the queue](super::producer::queued_bytes).
+/// The window of one shard. All bytes are [those in the queue](crate::staged::Staged::queued_bytes).
 pub(super) struct Window {
     sent: u64,
     acknowledged: u64,
@@ -96,7 +93,7 @@ mod tests {
 
     /// The bytes in flight after `rounds` round trips of 10 ms, in each of which the broker acknowledges up to `rate` bytes.
     fn in_flight_after(rounds: u32, rate: u64) -> u64 {
-        let tuning = Tuning { record_bytes: None, batch_bytes: 1, queue_bytes: QUEUE_BYTES, linger: USUAL_LINGER };
+        let tuning = Tuning { queue_bytes: QUEUE_BYTES, ..Tuning::of(&rdkafka::ClientConfig::new()) };
         let mut window = Window::new("t", tuning, &Arc::default());
         for round in 0..rounds {
             window.update(window.in_flight().min(rate), round * Duration::from_millis(10));
