@@ -12,6 +12,7 @@ pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;
 pub(crate) mod kept_rows;
+mod merged_epochs;
 pub(crate) mod poller;
 mod stale_keys;
 pub(crate) mod stateful;

@@ -163,7 +163,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let mut bad = 0;
     for (name, lines) in &expected {
         let found = found(name, &trial, &declared.0.borrow(), &context)?;
-        let comparison = Comparison::of(lines, &found);
+        let comparison = Comparison::of(&lines.given(&found), &found);
         bad += comparison.lost + comparison.duplicated + comparison.wrong;
         let Comparison { expected, found, lost, duplicated, wrong } = comparison;
         summary.add_row([
@@ -342,19 +342,42 @@ fn alive(id: u32) -> bool {
     Path::new(&format!("/proc/{id}")).exists()
 }
 
-/// The expected lines of each table, with the number of times each must occur.
-fn expected(plan: Plan, store: &Store, clock: &Arc<dyn Clock>) -> Result<BTreeMap<String, BTreeMap<String, usize>>> {
-    let sinks: Vec<SinkStep> = plan.sinks().map(|(_, sink)| sink.clone()).collect();
+/// The expected lines of a table, with the number of times each occurs.
+struct Expected {
+    lines: BTreeMap<String, usize>,
+    /// The last line of each key, if earlier ones may be missing because changes are emitted once for each checkpoint.
+    newest: Option<BTreeMap<String, usize>>,
+}
+
+impl Expected {
+    /// The lines without those that may be missing and were not `found`.
+    fn given(&self, found: &BTreeMap<String, usize>) -> BTreeMap<String, usize> {
+        let mut lines = self.lines.clone();
+        if let Some(newest) = &self.newest {
+            for (line, times) in &mut lines {
+                *times = found.get(line).or(newest.get(line)).map_or(0, |seen| (*seen).min(*times));
+            }
+        }
+        lines
+    }
+}
+
+/// The expected lines of each table.
+fn expected(plan: Plan, store: &Store, clock: &Arc<dyn Clock>) -> Result<BTreeMap<String, Expected>> {
+    let sinks: Vec<(SinkStep, bool)> =
+        plan.sinks().map(|(id, sink)| (sink.clone(), plan.skips_intermediate_rows(id))).collect();
     let tables = replay::replay_all(plan, store, None, Arc::clone(clock))?;
     let mut expected = BTreeMap::new();
-    for (rows, SinkStep { sink, key, .. }) in tables.into_iter().zip(sinks) {
+    for (rows, (SinkStep { sink, key, .. }, skips_rows)) in tables.into_iter().zip(sinks) {
         let schema = &rows.table.schema;
         let upsert = matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
         // a table of a lake has only the newest row of each key, where a topic has all
         if upsert && sink.staging().is_some_and(|staging| staging.shared_commits().is_some()) {
-            expected.insert(rows.table.table, newest_lines(&rows.rows, schema, &key)?);
+            expected
+                .insert(rows.table.table, Expected { lines: newest_lines(&rows.rows, schema, &key)?, newest: None });
             continue;
         }
+        let newest = skips_rows.then(|| newest_lines(&rows.rows, schema, &key)).transpose()?;
         let mut encoder = Format::Json(json::Settings::default()).encoder(schema)?;
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
         for (_, batch) in rows.rows {
@@ -367,7 +390,7 @@ fn expected(plan: Plan, store: &Store, clock: &Arc<dyn Clock>) -> Result<BTreeMa
                 *lines.entry(String::from_utf8_lossy(record).into_owned()).or_default() += 1;
             }
         }
-        expected.insert(rows.table.table, lines);
+        expected.insert(rows.table.table, Expected { lines, newest });
     }
     Ok(expected)
 }
@@ -480,6 +503,15 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_intermediate_row_may_be_missing_but_not_duplicated() {
+        let lines = |of: &[(&str, usize)]| of.iter().map(|(line, times)| ((*line).to_owned(), *times)).collect();
+        let expected = Expected { lines: lines(&[("1", 1), ("2", 1), ("3", 1)]), newest: Some(lines(&[("3", 1)])) };
+        let found = lines(&[("2", 2)]);
+        let comparison = Comparison::of(&expected.given(&found), &found);
+        assert_eq!(comparison, Comparison { expected: 2, found: 2, lost: 1, duplicated: 1, wrong: 0 });
+    }
 
     #[test]
     fn counts_lost_duplicated_and_wrong_rows() {

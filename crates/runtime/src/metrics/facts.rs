@@ -121,7 +121,7 @@ pub enum Release {
     },
     /// When the input has ended.
     AtEnd,
-    /// Of a sink that is written exactly once: when a checkpoint is committed.
+    /// Of a sink that is written exactly once: when a checkpoint is committed. Of a step before it: when one is taken.
     AtCheckpoint,
     /// Of a source: as they are read.
     Source {
@@ -285,6 +285,7 @@ impl Release {
         let windowed =
             |Windows { size, slide, offset, .. }: Windows| Release::Window { size, slide, offset, lateness: *lateness };
         match action {
+            _ if plan.emits_at_checkpoints(id) => Release::AtCheckpoint,
             Action::Source(source) => Release::Source {
                 table: source.table.clone(),
                 timed: source.time.is_some(),

@@ -47,6 +47,8 @@ pub struct OperatorState {
     tracked: bool,
     /// True once a delta with rows was taken or restored.
     has_deltas: bool,
+    /// True until a checkpoint has dropped the restored rows, which are a projection of another state from now on.
+    drops_stored_rows: bool,
     /// The state after a migration, until a checkpoint or the disk has it.
     migrated: Option<Delta>,
     /// For a [log](OperatorState::is_log): the memory that a restore or a fold of its deltas takes, in bytes.
@@ -95,6 +97,7 @@ impl OperatorState {
             spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
             tracked,
             has_deltas: false,
+            drops_stored_rows: false,
             migrated: None,
             logged: 0,
             gauge: StateGauge::new(local.counters(id)),
@@ -107,6 +110,12 @@ impl OperatorState {
             name: local.plan.steps[id].name.clone(),
             local: local.clone(),
         }
+    }
+
+    /// Sets whether the first checkpoint drops the rows that earlier runs have stored. Only for a log that is not tracked.
+    pub fn dropping_stored_rows(self, drops_stored_rows: bool) -> Self {
+        let spillable = self.spillable.filter(|_| drops_stored_rows);
+        OperatorState { drops_stored_rows, spillable, ..self }
     }
 
     /// Leaves the state out of its step's metrics, because it ends before the first epoch.
@@ -292,6 +301,17 @@ impl OperatorState {
         self.spillable.iter_mut().for_each(|(_, reservation)| reservation.resize(spillable));
     }
 
+    /// True if the state is in memory and need not spill. Asked at the end of an epoch that the operator could
+    /// merge with the next one, so its growth counts from here.
+    pub fn stays_in_memory(&mut self) -> bool {
+        if self.local.budget.bytes().is_some() {
+            self.settle();
+        } else {
+            self.measure_if_due();
+        }
+        matches!(self.place, Place::Memory(_)) && !self.must_spill()
+    }
+
     /// Moves the state between memory and disk as needed, after an epoch that has ended at `mark`.
     pub fn end_epoch(&mut self, mark: Watermark, is_last: bool) -> Result<()> {
         if self.local.budget.bytes().is_some() {
@@ -317,6 +337,13 @@ impl OperatorState {
         epoch: Epoch,
         mark: Watermark,
     ) -> Result<(Delta, Option<SpilledState<Arc<SsTable>>>)> {
+        if std::mem::take(&mut self.drops_stored_rows) {
+            self.place = Place::Memory(self.new_operator()?);
+            self.spillable = None;
+            // it is stored like a migration that has left no rows
+            self.migrated = Some(Delta::new());
+            self.settle();
+        }
         let Place::Disk(disk) = &mut self.place else {
             let delta = self.operator().delta()?;
             if !self.has_deltas && has_rows(&delta) {

@@ -2,6 +2,7 @@
 //! then its watermark. Input of later epochs waits in a stash.
 
 use super::kept_rows::KeptRows;
+use super::merged_epochs::MergedEpochs;
 use super::poller::Poller;
 use super::stale_keys::StaleKeys;
 use super::{RowOutput, Rows, Site, epoch_of, least, send};
@@ -122,6 +123,7 @@ pub fn stateful<'scope>(
         let tells_end = matches!(site.local.plan.steps[site.id].action, Action::Keyed(_));
         let mut is_end_due = false;
         let (mut stale_keys, kept_rows) = (StaleKeys::of(&site), KeptRows::of_backfill(&site));
+        let mut merged_epochs = MergedEpochs::of(&site);
         move |frontiers| {
             let _busy = site.busy();
             let mut state = state.borrow_mut();
@@ -164,11 +166,14 @@ pub fn stateful<'scope>(
                 }
                 let stashed = entry.get_mut();
                 let complete = least.is_none_or(|least| epoch < least);
+                // true if the operator is not told of the epoch's end
+                let mut is_merged = false;
                 let worked = site.attempt(|| {
                     let operator = state.operator();
                     for (port, mut packet) in stashed.packets.drain(..) {
                         let rows = packet.take_selected(&inputs[port].1)?;
                         site.counters.count_input(rows.num_rows());
+                        merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
                         match &mut stale_keys {
                             _ if let Some(kept_rows) = kept_rows.as_ref().filter(|_| epoch < first) => {
                                 let completed = kept_rows.compare(&rows.into_batch()?, operator)?.completed;
@@ -188,19 +193,24 @@ pub fn stateful<'scope>(
                     if let Some(stale_keys) = stale_keys.as_mut().filter(|_| complete && !has_more) {
                         stale_keys.on_epoch(&stashed.reports, &mut state)?;
                     }
-                    let operator = state.operator();
+                    let before = mark;
                     if complete && !has_more {
-                        let before = mark;
                         mark = match (watermarks.complete(stashed.reports.drain(..)), last_mark) {
                             (_, Some(last)) if epoch + 1 == first => last,
                             (mark, last) => mark.min(last.unwrap_or(Watermark::END)),
                         };
+                        is_merged = merged_epochs
+                            .as_mut()
+                            .is_some_and(|merged| merged.continues_after(epoch, watermarks.checkpoint(), &mut state));
+                    }
+                    let operator = state.operator();
+                    if complete && !has_more && !is_merged {
                         operator.on_clock(if epoch < first { began } else { watermarks.processing_time() });
                         is_end_due = tells_end && mark == Watermark::END && watermarks.highest_reached() > before;
                         let given = if is_end_due { watermarks.highest_reached() } else { mark };
                         operator.on_epoch(epoch, site.local.plan.steps[site.id].operator_mark(given), &mut out)?;
                     }
-                    has_more = complete && operator.emit_next(&mut out)?;
+                    has_more = complete && !is_merged && operator.emit_next(&mut out)?;
                     if !has_more && std::mem::take(&mut is_end_due) {
                         operator.on_epoch(epoch, Watermark::END, &mut out)?;
                         has_more = true;
@@ -222,7 +232,7 @@ pub fn stateful<'scope>(
                 if has_more || !complete {
                     break;
                 }
-                if site.attempt(|| state.end_epoch(mark, watermarks.has_ended())).is_none() {
+                if !is_merged && site.attempt(|| state.end_epoch(mark, watermarks.has_ended())).is_none() {
                     return;
                 }
                 if let (Some(checkpointer), Some(capability), true) =

@@ -521,13 +521,14 @@ impl Analyzer<'_> {
                     );
                     Cause::new(Reason::WaitsForEnd, text).help(help)
                 }
-                Release::AtCheckpoint => {
+                // once a step has passed rows on, its sink explains the wait
+                Release::AtCheckpoint if step.role == Role::Sink || given == 0 => {
                     let last = self.0.checkpoints.first().map(|last| last.confirmed);
                     if self.checkpoint_age() < CHECKPOINT_AGE {
                         return None;
                     }
-                    let text =
-                        format!("{} is written with each checkpoint, and the next one is not there yet", step.name);
+                    let verb = if step.role == Role::Sink { "is written" } else { "emits its changes" };
+                    let text = format!("{} {verb} with each checkpoint, and the next one is not there yet", step.name);
                     let mut cause = Cause::new(Reason::WaitsForCheckpoint, text);
                     if self
                         .0
