@@ -1,5 +1,5 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
-//! not in the set. The grouping id is one more key.
+//! not in the set. The grouping id is one more key. The runtime [avoids these copies](highwater_plan::Plan::grouping_sets) where it can.
 
 use crate::names::values::fallible::nullable;
 use crate::queries::columns_of;
