@@ -144,6 +144,11 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         Ok(None)
     }
 
+    /// True if the record of an unfinished append may be in the journal.
+    pub(crate) fn has_pending_append(&self) -> bool {
+        self.pending_append.is_some()
+    }
+
     /// The number of `record` if an earlier append of it succeeded and only the response was lost. Call
     /// [`Journal::refresh`] before.
     pub fn settle(&mut self, record: &R) -> Option<u64> {

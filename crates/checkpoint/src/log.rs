@@ -520,6 +520,13 @@ impl Log {
     /// `Fenced` if a newer generation has begun. `Unavailable` if the store does not respond: the record may be in the
     /// log nevertheless. To append the same record again is safe: it is in the log once.
     pub fn append(&mut self, generation: u64, record: Record) -> Result<u64> {
+        // the newest known generation need not read the log first: if it has missed a record, the next number is taken
+        if self.generation() == generation
+            && !self.journal.has_pending_append()
+            && let Some(number) = self.journal.append_next(record.clone())?
+        {
+            return Ok(number);
+        }
         self.refresh()?;
         if let Some(number) = self.journal.settle(&record) {
             return Ok(number);

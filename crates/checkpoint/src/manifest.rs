@@ -20,10 +20,25 @@ pub const VERSION: u32 = 1;
 /// Version of a manifest with spilled state, which a program that knows only the first must refuse.
 pub const VERSION_WITH_RUNS: u32 = 2;
 
+/// Version of a manifest with state that 0.3.0 would misread, because it ignores descriptors and projections.
+pub const VERSION_WITH_DESCRIPTORS: u32 = 3;
+
+/// The lowest version of the format that a manifest with these `steps` and `spilled` states can have. A pipeline can return to any
+/// release that knows it.
+pub fn lowest_version(steps: &[StepState], spilled: &[SpilledState]) -> u32 {
+    if steps.iter().any(|state| state.projection.is_some() || state.descriptor.is_needed_to_restore()) {
+        VERSION_WITH_DESCRIPTORS
+    } else if spilled.is_empty() {
+        VERSION
+    } else {
+        VERSION_WITH_RUNS
+    }
+}
+
 /// The contents of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Version of the format: [`VERSION`] or [`VERSION_WITH_RUNS`].
+    /// Version of the format; see [`lowest_version`].
     pub version: u32,
     /// The generation that took it.
     pub generation: u64,
@@ -250,13 +265,36 @@ pub struct StepState {
     /// The columns by which a collection's input is hash-partitioned. None for other steps, and in manifests of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition_key: Option<Vec<usize>>,
+    /// Set if the step stores no rows of its own, because another state has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub projection: Option<Projection>,
+}
+
+/// Rows that are some columns of another state (ADR 52). They can be read without the plan that wrote it: the last row of a key decides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Projection {
+    /// The name of the other state.
+    pub state: String,
+    /// The columns, as indexes into the descriptor of that state.
+    pub columns: Vec<usize>,
+    /// The column of that state that is above 0 if the key has a row. None if every key has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count_column: Option<usize>,
 }
 
 impl StepState {
     /// A state without a descriptor, a watermark and a partition key.
     pub fn new(name: String, identity: String) -> StepState {
         let descriptor = StateDescriptor::default();
-        StepState { name, descriptor, successor: None, identity, watermark: Watermark::NONE, partition_key: None }
+        StepState {
+            name,
+            descriptor,
+            successor: None,
+            identity,
+            watermark: Watermark::NONE,
+            partition_key: None,
+            projection: None,
+        }
     }
 }
 
@@ -362,8 +400,10 @@ impl Manifest {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest> {
         let manifest: Manifest = unseal(bytes)?;
         match manifest.version {
-            VERSION | VERSION_WITH_RUNS => Ok(manifest.with_old_digests()),
-            other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION_WITH_RUNS}"))),
+            VERSION..=VERSION_WITH_DESCRIPTORS => Ok(manifest.with_old_digests()),
+            other => Err(Error::corrupt(format!(
+                "it has version {other}, and this program knows {VERSION_WITH_DESCRIPTORS}"
+            ))),
         }
     }
 }

@@ -17,7 +17,7 @@ use arrow::buffer::Buffer;
 use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
-use arrow::ipc::writer::StreamWriter;
+use arrow::ipc::writer::StreamEncoder;
 use bytes::Bytes;
 use highwater_core::batch::wire::compact_views;
 use highwater_core::batch::{Batch, from_arrow};
@@ -25,7 +25,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
 use highwater_core::time::{Epoch, Micros};
 use serde::{Deserialize, Serialize};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const MAGIC: &[u8; 8] = b"HWOBJECT";
@@ -37,7 +37,9 @@ const TAIL: usize = 4 + blake3::OUT_LEN;
 /// Size limit of an uncompressed section, in bytes.
 const SECTION_BYTES_MAX: u64 = OBJECT_BYTES_MAX;
 /// Sections above this size in bytes are compressed on local disks, too.
-const RAW_BYTES_MAX: usize = 256 << 20;
+const RAW_BYTES_MAX: u64 = 256 << 20;
+/// Buffers from this size on are written from where they are. Smaller ones are cheaper to copy than to hash and write one by one.
+const SHARED_BYTES_MIN: usize = 128 << 10;
 /// The greatest zstd window that a section may ask for, as a power of two: that of level 1, with some headroom.
 const WINDOW_LOG_MAX: u32 = 27;
 
@@ -155,77 +157,100 @@ struct Stored {
 
 /// Encodes `sections` as the bytes of an object, compressed.
 pub fn encode(sections: &[Section]) -> Result<Bytes> {
-    Ok(write_sections(sections, false)?.bytes)
+    Ok(write_sections(sections, false)?.chunks.concat().into())
 }
 
 /// An encoded object, with its checksum and the description of its sections.
 struct Written {
-    bytes: Bytes,
+    chunks: Vec<Bytes>,
+    bytes: u64,
     checksum: String,
     sections: Vec<SectionInfo>,
 }
 
 fn write_sections(sections: &[Section], raw: bool) -> Result<Written> {
-    let mut bytes = Vec::new();
-    bytes.extend_from_slice(MAGIC);
-    bytes.extend_from_slice(&VERSION.to_le_bytes());
-    bytes.extend_from_slice(&[0; 4]);
+    let mut buffers = vec![Buffer::from(MAGIC), Buffer::from(VERSION.to_le_bytes()), Buffer::from([0_u8; 4])];
     let mut index = Vec::with_capacity(sections.len());
-    let mut packed = Vec::new();
     for section in sections {
-        let batches = section.small()?;
-        let size = batches.iter().map(|batch| batch.get_array_memory_size()).sum::<usize>();
-        let raw = raw && size <= RAW_BYTES_MAX;
-        let start = bytes.len();
-        let plain = if raw {
-            bytes.reserve(size + size / 8 + 4096);
-            write_ipc(&batches, &mut bytes)?;
-            bytes.len() - start
-        } else {
-            packed.clear();
-            write_ipc(&batches, &mut packed)?;
-            if !packed.is_empty() {
-                zstd::stream::copy_encode(packed.as_slice(), &mut bytes, 1)
-                    .map_err(|error| Error::internal(format!("a section cannot be compressed: {error}")))?;
-            }
-            packed.len()
-        };
+        let mut stream = encode_ipc(&section.small()?)?;
+        let plain = total_bytes(&stream);
+        let raw = raw && plain <= RAW_BYTES_MAX;
+        if !raw && plain > 0 {
+            let failed = |error| Error::internal(format!("a section cannot be compressed: {error}"));
+            stream = vec![compress(&stream).map_err(failed)?];
+        }
         let keys = match section {
             Section::State { table, .. } => table.keys.clone(),
             Section::Output { .. } => Vec::new(),
         };
-        let info = SectionInfo { bytes: (bytes.len() - start) as u64, ..section.info() };
-        index.push(Stored { info, keys, plain: plain as u64, raw });
+        index.push(Stored { info: SectionInfo { bytes: total_bytes(&stream), ..section.info() }, keys, plain, raw });
+        buffers.extend(stream);
     }
     let text = serde_json::to_vec(&index).map_err(|error| Error::internal(format!("an index: {error}")))?;
     let length = u32::try_from(text.len()).map_err(|_| Error::internal("an object has too many sections"))?;
-    bytes.extend_from_slice(&text);
-    bytes.extend_from_slice(&length.to_le_bytes());
-    // the bytes are hashed once for both checksums: the one at the end of the object, and that of the whole object
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&bytes);
-    let sum = hasher.finalize();
-    bytes.extend_from_slice(sum.as_bytes());
-    hasher.update(sum.as_bytes());
-    if bytes.len() as u64 > OBJECT_BYTES_MAX {
+    buffers.extend([Buffer::from(text), Buffer::from(length.to_le_bytes())]);
+    let bytes = total_bytes(&buffers) + blake3::OUT_LEN as u64;
+    if bytes > OBJECT_BYTES_MAX {
         return Err(Error::unavailable(
             "one worker's state changes since the last checkpoint are too large for one object",
         )
         .help("take checkpoints more often, or use more workers"));
     }
+    let mut chunks = join_small_buffers(&buffers);
+    // the bytes are hashed once for both checksums: the one at the end of the object, and that of the whole object
+    let mut hasher = blake3::Hasher::new();
+    for chunk in &chunks {
+        hasher.update(chunk);
+    }
+    let sum = hasher.finalize();
+    chunks.push(Bytes::copy_from_slice(sum.as_bytes()));
+    hasher.update(sum.as_bytes());
     Ok(Written {
-        bytes: bytes.into(),
+        chunks,
+        bytes,
         checksum: hasher.finalize().to_hex().to_string(),
         sections: index.into_iter().map(|stored| stored.info).collect(),
     })
 }
 
-/// Appends `batches` to `bytes`, as an Arrow IPC stream.
-fn write_ipc(batches: &[Batch], bytes: &mut Vec<u8>) -> Result<()> {
-    let Some(first) = batches.first() else { return Ok(()) };
-    let mut writer = StreamWriter::try_new(bytes, &first.schema()).map_err(from_arrow)?;
-    batches.iter().try_for_each(|batch| writer.write(batch)).map_err(from_arrow)?;
-    writer.finish().map_err(from_arrow)
+/// Encodes `batches` as an Arrow IPC stream, which shares the buffers of their columns.
+fn encode_ipc(batches: &[Batch]) -> Result<Vec<Buffer>> {
+    let Some(first) = batches.first() else { return Ok(Vec::new()) };
+    let mut encoder = StreamEncoder::try_new(first.schema_ref()).map_err(from_arrow)?;
+    let mut stream = Vec::new();
+    for batch in batches {
+        stream.extend(encoder.encode(batch).map_err(from_arrow)?);
+    }
+    stream.extend(encoder.finish().map_err(from_arrow)?);
+    Ok(stream)
+}
+
+fn compress(stream: &[Buffer]) -> std::io::Result<Buffer> {
+    let mut encoder = zstd::stream::Encoder::new(Vec::<u8>::new(), 1)?;
+    // with a known size, zstd allocates only small tables for a small section
+    encoder.set_pledged_src_size(Some(total_bytes(stream)))?;
+    stream.iter().try_for_each(|buffer| encoder.write_all(buffer))?;
+    Ok(encoder.finish()?.into())
+}
+
+fn total_bytes(buffers: &[Buffer]) -> u64 {
+    buffers.iter().map(|buffer| buffer.len() as u64).sum()
+}
+
+fn join_small_buffers(buffers: &[Buffer]) -> Vec<Bytes> {
+    let join = |run: &[Buffer]| match run {
+        [only] => Bytes::from_owner(SharedBuffer(only.clone())),
+        small => Vec::from_iter(small.iter().map(Buffer::as_slice)).concat().into(),
+    };
+    buffers.chunk_by(|one, next| one.len().max(next.len()) < SHARED_BYTES_MIN).map(join).collect()
+}
+
+struct SharedBuffer(Buffer);
+
+impl AsRef<[u8]> for SharedBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 /// Decodes the sections of an object, in order.
@@ -241,11 +266,11 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Section>> {
     if blake3::hash(sealed).as_bytes() != sum {
         return Err(Error::corrupt("its bytes are not those that were written: the checksum differs"));
     }
-    decode_known(bytes)
+    decode_known(bytes, &|_| true)
 }
 
-/// Decodes an object whose checksum was compared before.
-fn decode_known(bytes: &Bytes) -> Result<Vec<Section>> {
+/// Decodes the wanted sections of an object whose checksum was compared before.
+fn decode_known(bytes: &Bytes, is_wanted: &dyn Fn(&SectionInfo) -> bool) -> Result<Vec<Section>> {
     let damaged = |what: &str| Error::corrupt(format!("it cannot be read: {what}"));
     if bytes.len() < HEAD + TAIL || !bytes.starts_with(MAGIC) {
         return Err(damaged("it is not a checkpoint object, or it is truncated"));
@@ -268,6 +293,9 @@ fn decode_known(bytes: &Bytes) -> Result<Vec<Section>> {
         let parts = usize::try_from(stored.info.bytes).ok().and_then(|length| rest.split_at_checked(length));
         let (packed, behind) = parts.ok_or_else(|| damaged("a section is cut off"))?;
         rest = behind;
+        if !is_wanted(&stored.info) {
+            continue;
+        }
         let place = format!("section \"{}\" of step \"{}\"", stored.info.table, stored.info.step);
         sections.push(section(stored, packed).map_err(|error| error.within(place))?);
     }
@@ -363,18 +391,10 @@ pub fn write(
     groups: (usize, usize),
     base: bool,
 ) -> Result<ObjectRef> {
-    let Written { bytes, checksum, sections } = write_sections(sections, store.is_local())?;
-    let written = ObjectRef {
-        path: path.to_owned(),
-        bytes: bytes.len() as u64,
-        blake3: checksum,
-        epoch,
-        generation,
-        groups,
-        base,
-        sections,
-    };
-    store.put(path, bytes)?;
+    let Written { chunks, bytes, checksum, sections } = write_sections(sections, store.is_local())?;
+    let written =
+        ObjectRef { path: path.to_owned(), bytes, blake3: checksum, epoch, generation, groups, base, sections };
+    store.put_chunks(path, &chunks)?;
     Ok(written)
 }
 
@@ -383,7 +403,25 @@ pub fn write(
 /// # Errors
 /// `Corrupt` if it is missing or differs from what was written.
 pub fn read(store: &Store, known: &ObjectRef) -> Result<Vec<Section>> {
-    decode_known(&bytes_of(store, known)?).map_err(|error| store.about(&known.path, error))
+    decode_known(&bytes_of(store, known)?, &|_| true).map_err(|error| store.about(&known.path, error))
+}
+
+/// Reads the tables that the object `known` has of the wanted states, each with the name of its state. If it has none, it is not read.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_states(store: &Store, known: &ObjectRef, is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String, Table)>> {
+    let is_wanted = |section: &SectionInfo| section.kind == SectionKind::State && is_wanted(&section.step);
+    if !known.sections.iter().any(is_wanted) {
+        return Ok(Vec::new());
+    }
+    let sections =
+        decode_known(&bytes_of(store, known)?, &is_wanted).map_err(|error| store.about(&known.path, error))?;
+    let table = |section| match section {
+        Section::State { step, table } => Some((step, table)),
+        Section::Output { .. } => None,
+    };
+    Ok(sections.into_iter().filter_map(table).collect())
 }
 
 /// Reads the bytes of the object `known` and compares their size and checksum.
@@ -455,6 +493,19 @@ mod tests {
     }
 
     #[test]
+    fn large_buffers_are_written_without_a_copy() {
+        let values = StringArray::from_iter_values(["a", "b"].map(|letter| letter.repeat(SHARED_BYTES_MIN)));
+        let address = values.values().as_ptr();
+        let records = vec![Batch::try_from_iter([("value", Arc::new(values) as ArrayRef)]).unwrap()];
+        let sections = [Section::Output { step: "out".into(), shard: 0, records }];
+        let written = write_sections(&sections, true).unwrap();
+        assert!(written.chunks.iter().any(|chunk| chunk.as_ptr() == address));
+        let bytes = Bytes::from(written.chunks.concat());
+        assert_eq!((written.bytes, written.checksum), (bytes.len() as u64, checksum(&bytes)));
+        assert_eq!(decode(&bytes).unwrap()[0].batches(), sections[0].batches());
+    }
+
+    #[test]
     fn a_slice_is_stored_without_the_rest() {
         let section = |rows: Batch| [Section::State { step: "s".into(), table: Table::new("t", rows, vec![]) }];
         let slice = encode(&section(rows(0).slice(0, 1))).unwrap().len();
@@ -488,8 +539,7 @@ mod tests {
         }
         assert!(refused > 2000, "{refused} of 4000 were refused");
         // the same for the rows alone, damaged before they are compressed
-        let mut plain = Vec::new();
-        write_ipc(&[pack(&rows(0)).unwrap()], &mut plain).unwrap();
+        let plain = join_small_buffers(&encode_ipc(&[pack(&rows(0)).unwrap()]).unwrap()).concat();
         for _ in 0..4000 {
             let mut changed = plain.clone();
             for _ in 0..random.random_range(1..4) {

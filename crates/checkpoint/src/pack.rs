@@ -4,10 +4,10 @@
 //! binary views, which have 16 bytes for each value, become plain strings and bytes. Each packed column has its original type in its
 //! field's metadata, so it can be unpacked without other knowledge.
 
-use arrow::array::{Array, ArrayRef, AsArray, Int32Array, RunArray, UInt32Array};
-use arrow::compute::{cast, max, min, take};
-use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, UInt64Type};
-use highwater_core::batch::{Batch, batch_of, from_arrow};
+use arrow::array::{Array, ArrayRef, AsArray, Int32Array, RunArray, UInt32Array, UInt64Array};
+use arrow::compute::{bit_or, cast, take};
+use arrow::datatypes::{DataType, Field, Int32Type, Schema, UInt8Type, UInt16Type, UInt32Type};
+use highwater_core::batch::{Batch, batch_of, bits_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 
@@ -55,29 +55,22 @@ fn packed(column: &ArrayRef) -> Result<Option<(&'static str, ArrayRef)>> {
     Ok(match column.data_type() {
         DataType::Utf8View => Some(("Utf8View", cast_to(&DataType::Utf8)?)),
         DataType::BinaryView => Some(("BinaryView", cast_to(&DataType::Binary)?)),
-        DataType::Int64 if column.len() >= ROWS_MIN => {
-            let values = column.as_primitive::<Int64Type>();
-            let narrow = match (min(values), max(values)) {
-                (Some(least), Some(greatest)) if least >= 0 => narrowest(greatest as u64),
-                _ => None,
-            };
-            narrow.map(|narrow| Ok(("Int64", cast_to(&narrow)?))).transpose()?
-        }
-        DataType::UInt64 if column.len() >= ROWS_MIN => {
-            let narrow = max(column.as_primitive::<UInt64Type>()).and_then(narrowest);
-            narrow.map(|narrow| Ok(("UInt64", cast_to(&narrow)?))).transpose()?
-        }
+        DataType::Int64 if column.len() >= ROWS_MIN => narrow(column).map(|narrow| ("Int64", narrow)),
+        DataType::UInt64 if column.len() >= ROWS_MIN => narrow(column).map(|narrow| ("UInt64", narrow)),
         _ => None,
     })
 }
 
-fn narrowest(greatest: u64) -> Option<DataType> {
-    match greatest {
-        0..=0xff => Some(DataType::UInt8),
-        0x100..=0xffff => Some(DataType::UInt16),
-        0x1_0000..=0xffff_ffff => Some(DataType::UInt32),
-        _ => None,
-    }
+/// Converts 64-bit integers to the narrowest unsigned type that holds them; none if one is negative or needs more than 32 bits.
+fn narrow(column: &ArrayRef) -> Option<ArrayRef> {
+    let values = UInt64Array::new(bits_of(column), column.nulls().cloned());
+    // unlike a minimum, a maximum and a checked cast, these loops are vectorized
+    Some(match bit_or(&values)? {
+        0..=0xff => Arc::new(values.unary::<_, UInt8Type>(|value| value as u8)),
+        0x100..=0xffff => Arc::new(values.unary::<_, UInt16Type>(|value| value as u16)),
+        0x1_0000..=0xffff_ffff => Arc::new(values.unary::<_, UInt32Type>(|value| value as u32)),
+        _ => return None,
+    })
 }
 
 /// True if all rows have the same value. Only columns of fixed width without nulls are looked at: bounds of windows, and numbers.
@@ -142,7 +135,7 @@ fn unpacked(original: &str, column: &ArrayRef) -> Option<ArrayRef> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::array::{BinaryViewArray, Int64Array, StringViewArray, TimestampMicrosecondArray, UInt64Array};
+    use arrow::array::{BinaryViewArray, Int64Array, StringViewArray, TimestampMicrosecondArray};
 
     fn check(column: ArrayRef, packed: &DataType) {
         let field = Field::new("c", column.data_type().clone(), true)

@@ -91,8 +91,8 @@ impl RetryPolicy {
 
 /// A storage backend. Paths include the prefix and were checked.
 trait Backend: Send + Sync {
-    /// Creates `path`, or returns [`BackendError::Exists`].
-    fn create(&self, path: &str, bytes: Bytes) -> Result<(), BackendError>;
+    /// Creates `path` with the concatenation of `chunks`, or returns [`BackendError::Exists`].
+    fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError>;
     /// Reads an object of at most `bytes_max` bytes; none if it does not exist.
     fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>, BackendError>;
     /// Lists the objects below the folder `path`, in any order.
@@ -207,10 +207,18 @@ impl Store {
     /// # Errors
     /// `Unavailable` if the store does not respond: the object may exist nevertheless.
     pub fn create(&self, path: &str, bytes: Bytes) -> Result<Created> {
-        self.retry_at("create", path, |full_path| match self.backend.create(full_path, bytes.clone()) {
+        self.create_from_chunks(path, &[bytes])
+    }
+
+    fn create_from_chunks(&self, path: &str, chunks: &[Bytes]) -> Result<Created> {
+        let is_own = |existing: &[u8]| {
+            let rest = chunks.iter().try_fold(existing, |rest, chunk| rest.strip_prefix(&chunk[..]));
+            rest.is_some_and(<[u8]>::is_empty)
+        };
+        self.retry_at("create", path, |full_path| match self.backend.create(full_path, chunks) {
             Ok(()) => Ok(Created::New),
             Err(BackendError::Exists) => match self.backend.get(full_path, OBJECT_BYTES_MAX)? {
-                Some(existing) if existing == bytes => Ok(Created::New),
+                Some(existing) if is_own(&existing) => Ok(Created::New),
                 Some(existing) => Ok(Created::Existed(existing)),
                 // the store could not decide between two creates, or the object was deleted at once
                 None => Err(BackendError::Transient(Error::unavailable(
@@ -226,7 +234,12 @@ impl Store {
     /// # Errors
     /// `Internal` if the path has other bytes; otherwise as [`Store::create`].
     pub fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
-        match self.create(path, bytes)? {
+        self.put_chunks(path, &[bytes])
+    }
+
+    /// As [`Store::put`], with the concatenation of `chunks`.
+    pub(crate) fn put_chunks(&self, path: &str, chunks: &[Bytes]) -> Result<()> {
+        match self.create_from_chunks(path, chunks)? {
             Created::New => Ok(()),
             Created::Existed(_) => Err(self.about(path, Error::internal("something else has this name already"))),
         }

@@ -67,7 +67,8 @@ impl Garbage {
         fail::point("sweep.objects")?;
         delete_all(store, &self.manifests, requests)?;
         delete_all(store, &self.objects, requests)?;
-        store.remove_empty_folders(|folder| is_generation(folder) || folder == "savepoints");
+        store
+            .remove_empty_folders(|folder| (self.swept.objects > 0 && is_generation(folder)) || folder == "savepoints");
         Ok(self.swept)
     }
 }
@@ -97,15 +98,33 @@ pub fn find_garbage(
     age_min: Duration,
 ) -> Result<Garbage> {
     let objects = list_state(store)?;
-    log.refresh()?;
-    let mut needed = mark(store, log, retain)?;
+    let mut needed = advance_boundary(store, log, retain)?;
     needed.paths.extend(pinned.iter().cloned());
+    unneeded_among(&objects, store, log, needed, now, age_min)
+}
+
+/// As [`find_garbage`], but only in the log. That needs no listing of all objects.
+pub fn find_old_records(store: &Store, log: &mut Log, retain: usize) -> Result<Garbage> {
+    advance_boundary(store, log, retain)?;
+    dropped_records(log)
+}
+
+/// Moves the boundary of `log` up to the checkpoints that are kept, and returns what these need.
+fn advance_boundary(store: &Store, log: &mut Log, retain: usize) -> Result<Needed> {
+    log.refresh()?;
+    let needed = mark(store, log, retain)?;
     fail::point("sweep.begin")?;
     if let Some(boundary) = boundary(log, needed.oldest) {
         log.journal_mut().advance(boundary)?;
     }
     fail::point("sweep.boundary")?;
-    unneeded_among(&objects, store, log, needed, now, age_min)
+    Ok(needed)
+}
+
+fn dropped_records(log: &Log) -> Result<Garbage> {
+    let Dropped { records, boundaries } = log.journal().dropped()?;
+    let swept = Swept { records: records.len() as u64, ..Swept::default() };
+    Ok(Garbage { records, boundaries, manifests: Vec::new(), objects: Vec::new(), swept })
 }
 
 /// Deletes what a [`sweep`] would, without writing anything first, so that a disk that is full of garbage gets room again. The log has
@@ -125,7 +144,7 @@ fn unneeded_among(
     now: Micros,
     age_min: Duration,
 ) -> Result<Garbage> {
-    let Dropped { records, boundaries } = log.journal().dropped()?;
+    let mut garbage = dropped_records(log)?;
     let age_min = Micros::try_from(age_min.as_micros()).unwrap_or(Micros::MAX);
     // a savepoint without a record is still being written, or was never finished
     let young = objects.iter().filter(|entry| entry.modified >= now.saturating_sub(age_min));
@@ -145,8 +164,6 @@ fn unneeded_among(
     };
     let in_progress = in_progress(log, objects);
     let unneeded = |entry: &&Entry| unneeded(entry) && !in_progress.contains(&entry.path);
-    let swept = Swept { records: records.len() as u64, ..Swept::default() };
-    let mut garbage = Garbage { records, boundaries, manifests: Vec::new(), objects: Vec::new(), swept };
     let mut old: Vec<&Entry> = objects.iter().filter(|entry| entry.modified < cutoff).filter(unneeded).collect();
     old.sort_by_key(|entry| !is_manifest(entry));
     for entry in old {

@@ -204,6 +204,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
             identity: "ef".repeat(32),
             watermark: Watermark::at(5),
             partition_key: None,
+            projection: None,
             descriptor: Default::default(),
             successor: None,
         }],

@@ -3,6 +3,7 @@
 //! Apart from the crates `sql` and `functions`, only this module names DataFusion. Everything here is vectorised and synchronous: there is one call for each
 //! batch, none for a row. Columns are bound by index; the names in a batch do not matter.
 
+mod accumulators;
 mod aggregate;
 mod canonical;
 pub mod decimal;
@@ -17,11 +18,11 @@ mod guards;
 mod negation;
 mod over;
 mod parentheses;
-mod running;
 #[doc(hidden)]
 pub mod tree;
 mod wide_sums;
 
+pub use accumulators::Accumulators;
 pub use aggregate::{Accumulate, AggregateFunction};
 pub use equalities::AllowedValues;
 pub use exact::of_frame;
@@ -31,15 +32,13 @@ pub use function::{ScalarFunction, missing_field};
 pub use groups::Groups;
 pub use guards::{COALESCE, TRUE_OR_FAILING, fill_nulls};
 pub use over::{BoundedFrame, OverCall};
-pub use running::RunningAccumulators;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatchOptions, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatchOptions};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{DataFusionError, ScalarValue};
-use datafusion_expr::{EmitTo, GroupsAccumulator, Operator};
-use datafusion_physical_expr::GroupsAccumulatorAdapter;
+use datafusion_expr::Operator;
 use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion_physical_expr::expressions::{BinaryExpr, Literal, NegativeExpr};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
@@ -245,7 +244,7 @@ impl Expr {
     }
 
     /// Evaluates a boolean expression as WHERE does: a result that is not true may be false or NULL.
-    fn truth(&self, batch: &Batch) -> Result<BooleanArray> {
+    pub fn truth(&self, batch: &Batch) -> Result<BooleanArray> {
         let values = self.explained(batch, |rows| guards::evaluate(&self.0, rows, Wanted::Truth))?;
         Ok(values.as_boolean().clone())
     }
@@ -504,19 +503,21 @@ impl AggregateCall {
             && self.arguments.iter().all(literal)
     }
 
-    /// True if the accumulator returns correct states even if some groups have never had a row. Other accumulators assume that every group
-    /// has had one.
-    pub fn allows_empty_groups(&self) -> bool {
-        matches!(self.function.fun().name(), "count" | "sum")
-            && !self.function.is_distinct()
-            && self.function.groups_accumulator_supported()
-    }
-
     /// True if the accumulator has a fast conversion of single rows to states.
     pub fn has_states_of_rows(&self) -> bool {
         matches!(self.function.fun().name(), "avg" | "count" | "max" | "min" | "sum")
             && !self.function.is_distinct()
             && self.function.groups_accumulator_supported()
+    }
+
+    /// True if the state is one column that equals the result.
+    pub fn stores_its_result(&self) -> bool {
+        let has_type_of_result =
+            |fields: Vec<FieldRef>| matches!(&fields[..], [state] if state.data_type() == self.field().data_type());
+        matches!(self.function.fun().name(), "count" | "max" | "min" | "sum")
+            && self.function.fun().inner().downcast_ref::<AggregateFunction>().is_none()
+            && !self.function.is_distinct()
+            && self.state_fields().is_ok_and(has_type_of_result)
     }
 
     /// True if the state does not grow with the rows, and states may be merged in any order. Then keeping a partial result is cheaper
@@ -526,22 +527,6 @@ impl AggregateCall {
             matches!(self.function.fun().name(), "any_value" | "first_value" | "last_value" | "listagg" | "string_agg");
         let is_flat = |fields: Vec<FieldRef>| fields.iter().all(|field| !field.data_type().is_nested());
         !follows_order && self.function.state_fields().is_ok_and(is_flat)
-    }
-
-    fn accumulator(&self) -> Result<Box<dyn GroupsAccumulator>> {
-        let function = Arc::clone(&self.function);
-        if self.overflow_is_null {
-            return wide_sums::accumulator(&function).map_err(from_datafusion);
-        }
-        if let Some(exact) = exact::accumulator(&function).map_err(from_datafusion)? {
-            return Ok(exact);
-        }
-        // the accumulator for groups counts duplicates twice in spite of DISTINCT
-        let adds_twice = function.is_distinct() && function.fun().name() == "bit_xor";
-        if function.groups_accumulator_supported() && !adds_twice {
-            return function.create_groups_accumulator().map_err(from_datafusion);
-        }
-        Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
     }
 
     /// As [`Expr::unprinted_parts`], for the aggregate, its arguments and its filter; and how it treats NULL.
@@ -589,117 +574,5 @@ impl fmt::Display for AggregateCall {
             Some(filter) => write!(f, " FILTER (WHERE {filter})"),
             None => Ok(()),
         }
-    }
-}
-
-/// The accumulators of all aggregates of a GROUP BY, over the same groups.
-pub struct Accumulators {
-    calls: Arc<[AggregateCall]>,
-    inner: Vec<Accumulator>,
-}
-
-struct Accumulator {
-    groups: Box<dyn GroupsAccumulator>,
-    /// The number of columns of its state.
-    width: usize,
-    /// For each argument that is a literal its column, with as many rows as the longest batch so far.
-    constants: Vec<Option<ArrayRef>>,
-}
-
-impl Accumulator {
-    /// The arguments and the filter of `call` for the rows of `batch`. An argument fails only for rows that pass the filter.
-    fn evaluate(&mut self, call: &AggregateCall, batch: &Batch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
-        let filter = call.filter.as_ref().map(|filter| filter.truth(batch)).transpose()?;
-        let mut arguments = Vec::with_capacity(call.arguments.len());
-        for (argument, constant) in call.arguments.iter().zip(&mut self.constants) {
-            arguments.push(match (argument.evaluate_cached(batch, constant), &filter) {
-                (Err(_), Some(filter)) => argument.evaluate_selected(batch, filter)?,
-                (values, _) => values?,
-            });
-        }
-        Ok((arguments, filter))
-    }
-}
-
-impl Accumulators {
-    /// Makes accumulators for `calls`, without groups.
-    pub fn new(calls: &Arc<[AggregateCall]>) -> Result<Self> {
-        let accumulator = |call: &AggregateCall| {
-            let constants = vec![None; call.arguments.len()];
-            Ok(Accumulator { groups: call.accumulator()?, width: call.state_fields()?.len(), constants })
-        };
-        let inner = calls.iter().map(accumulator).collect::<Result<_>>()?;
-        Ok(Accumulators { calls: Arc::clone(calls), inner })
-    }
-
-    /// Adds input rows: row r of `batch` to group `numbers[r]`. `groups` is the number of groups, including new ones.
-    pub fn update(&mut self, batch: &Batch, numbers: &[usize], groups: usize) -> Result<()> {
-        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
-            let (arguments, filter) = accumulator.evaluate(call, batch)?;
-            accumulator
-                .groups
-                .update_batch(&arguments, numbers, filter.as_ref(), groups)
-                .map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))?;
-        }
-        Ok(())
-    }
-
-    /// Returns the states that the rows of `batch` would have as groups of one row each. Use it if all calls have
-    /// [such states](AggregateCall::has_states_of_rows). The groups stay as they are.
-    pub fn states_of_rows(&mut self, batch: &Batch) -> Result<Vec<ArrayRef>> {
-        let mut states = Vec::new();
-        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
-            let (arguments, filter) = accumulator.evaluate(call, batch)?;
-            let of_call = accumulator.groups.convert_to_state(&arguments, filter.as_ref());
-            states.extend(of_call.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))?);
-        }
-        Ok(states)
-    }
-
-    /// Adds a first group without rows. `schema` has the columns of input rows.
-    pub fn add_empty_group(&mut self, schema: &Schema) -> Result<()> {
-        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
-            let null = |argument: &Expr| Ok(new_null_array(&argument.data_type(schema)?, 1));
-            let arguments = call.arguments.iter().map(null).collect::<Result<Vec<_>>>()?;
-            // accumulators assume that every group has a row, so this one gets a row that is filtered out
-            let filter = BooleanArray::from(vec![false]);
-            accumulator.groups.update_batch(&arguments, &[0], Some(&filter), 1).map_err(from_datafusion)?;
-        }
-        Ok(())
-    }
-
-    /// Adds partial results: row r of `states`, which has the state columns of all calls in order, to group `numbers[r]`.
-    pub fn merge(&mut self, states: &[ArrayRef], numbers: &[usize], groups: usize) -> Result<()> {
-        let mut rest = states;
-        for accumulator in &mut self.inner {
-            let (own, others) = rest.split_at(accumulator.width);
-            accumulator.groups.merge_batch(own, numbers, groups).map_err(from_datafusion)?;
-            rest = others;
-        }
-        Ok(())
-    }
-
-    /// Takes the results of all groups, in order, with one column for each call. There are no groups afterwards.
-    pub fn results(&mut self) -> Result<Vec<ArrayRef>> {
-        let results = self.calls.iter().zip(&mut self.inner).map(|(call, accumulator)| {
-            let result = accumulator.groups.evaluate(EmitTo::All);
-            result.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))
-        });
-        results.collect()
-    }
-
-    /// Takes the partial results of all groups, in order, with the columns of [`AggregateCall::state_fields`]. There are no groups
-    /// afterwards.
-    pub fn states(&mut self) -> Result<Vec<ArrayRef>> {
-        let states = self.calls.iter().zip(&mut self.inner).map(|(call, accumulator)| {
-            let state = accumulator.groups.state(EmitTo::All);
-            state.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))
-        });
-        Ok(states.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
-    }
-
-    /// Memory in use, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.inner.iter().map(|accumulator| accumulator.groups.size()).sum()
     }
 }

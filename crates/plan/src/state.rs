@@ -72,6 +72,14 @@ impl StateDescriptor {
         Kind::named(&self.kind)
     }
 
+    /// True if a release that reads no descriptors, such as 0.3.0, must not restore this state.
+    pub fn is_needed_to_restore(&self) -> bool {
+        self.kind().is_some_and(|kind| {
+            let known = kind.version_before_descriptors();
+            self.version > known && !kind.restores(known, self.version)
+        })
+    }
+
     /// True for a state of an earlier release about which nothing is known.
     pub fn is_unknown(&self) -> bool {
         self.kind.is_empty()

@@ -8,6 +8,8 @@ pub(crate) mod custom_state;
 mod joined_deltas;
 pub(crate) mod key_log;
 pub(crate) mod migration;
+pub(crate) mod projected_rows;
+mod projections;
 pub(crate) mod restore;
 pub(crate) mod restore_point;
 pub(crate) mod startup;

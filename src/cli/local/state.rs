@@ -425,7 +425,9 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
     let state = sums(manifest.state_objects(), SectionKind::State);
     for step in &manifest.steps {
         let mut own = state.iter().filter(|((name, _), _)| *name == step.name).peekable();
-        if own.peek().is_none() {
+        if let Some(projection) = &step.projection {
+            steps.add_row([&step.name, &step.watermark.to_string(), &format!("(in {})", projection.state)]);
+        } else if own.peek().is_none() {
             steps.add_row([step.name.as_str(), &step.watermark.to_string()]);
         }
         for ((_, table), sum) in own {

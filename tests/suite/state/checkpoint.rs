@@ -65,6 +65,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
             identity: "bb".into(),
             watermark: Watermark::at(epoch as i64),
             partition_key: None,
+            projection: None,
             descriptor: Default::default(),
             successor: None,
         }],

@@ -77,8 +77,8 @@ impl Faulty {
 }
 
 impl Backend for Faulty {
-    fn create(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
-        self.call(Operation::Create, path, || self.inner.create(path, bytes))
+    fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError> {
+        self.call(Operation::Create, path, || self.inner.create(path, chunks))
     }
 
     fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>, BackendError> {

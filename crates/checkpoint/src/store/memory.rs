@@ -34,12 +34,12 @@ fn inside<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
 }
 
 impl Backend for Memory {
-    fn create(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
+    fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError> {
         let mut objects = self.objects();
         if objects.contains_key(path) {
             return Err(BackendError::Exists);
         }
-        objects.insert(path.to_owned(), (bytes, self.clock.wall()));
+        objects.insert(path.to_owned(), (chunks.concat().into(), self.clock.wall()));
         Ok(())
     }
 

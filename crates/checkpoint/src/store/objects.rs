@@ -165,10 +165,11 @@ fn backend_error(error: object_store::Error) -> BackendError {
 }
 
 impl Backend for Objects {
-    fn create(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
+    fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError> {
         let path = self.path(path)?;
-        let size = bytes.len() as u64;
-        let put = self.store.put_opts(&path, PutPayload::from_bytes(bytes), PutMode::Create.into());
+        let payload: PutPayload = chunks.iter().cloned().collect();
+        let size = payload.content_length() as u64;
+        let put = self.store.put_opts(&path, payload, PutMode::Create.into());
         self.wait(size, put)?.map(|_| ()).map_err(backend_error)
     }
 
@@ -248,6 +249,6 @@ mod tests {
         assert_eq!(limit(bucket.list("a").map(drop)), 20);
         assert_eq!(limit(bucket.folders("a").map(drop)), 20);
         assert_eq!(limit(bucket.delete("a")), 20);
-        assert_eq!(limit(bucket.create("a", vec![0; 300 << 10].into())), 1020);
+        assert_eq!(limit(bucket.create("a", &[vec![0; 300 << 10].into()])), 1020);
     }
 }

@@ -68,6 +68,12 @@ impl ChangelogState {
         self.table(&unsaved)
     }
 
+    /// As [`ChangelogState::delta`], where nothing is retracted. No changes can cancel out, so sorting them is left to restores and folds.
+    pub fn delta_of_insertions(&mut self) -> Result<Delta> {
+        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
+        Ok(Table::of_batches(TABLE, &self.schema, &unsaved, self.keys.clone())?.into_iter().collect())
+    }
+
     /// Makes a delta of `changes`, consolidated.
     pub fn table(&self, changes: &[Batch]) -> Result<Delta> {
         let sum = consolidated(changes, &self.schema)?;

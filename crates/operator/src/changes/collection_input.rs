@@ -2,7 +2,7 @@
 //!
 //! Checkpoints do not have what collections compute; it is computed again from their input rows. So this operator's state is the sum of all
 //! rows that it has passed on. In memory it holds only the changes since the last delta and, with a time to live, the rows that have not
-//! expired. A delta has the changes since the last one.
+//! expired. A delta has the changes since the last one. If another state has the rows, the runtime takes no deltas (ADR 52).
 
 use super::changelog::ChangelogState;
 use crate::aggregate::panes::event_times;
@@ -209,7 +209,11 @@ impl Operator for CollectionInput {
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        self.changelog.delta()
+        if self.updating || self.expiring.is_some() {
+            self.changelog.delta()
+        } else {
+            self.changelog.delta_of_insertions()
+        }
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {

@@ -160,6 +160,14 @@ impl Kind {
         self.entry().3.len() as u32 + 1
     }
 
+    /// Its newest version in 0.3.0. An operator that is added later needs 0 here.
+    pub(super) fn version_before_descriptors(self) -> u32 {
+        match self {
+            Kind::CollectionInput | Kind::OverTime | Kind::TemporalJoin | Kind::Upsert => 2,
+            _ => 1,
+        }
+    }
+
     pub(super) fn named(name: &str) -> Option<Kind> {
         OPERATORS.iter().find(|entry| entry.1 == name).map(|entry| entry.0)
     }

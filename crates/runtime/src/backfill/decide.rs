@@ -223,10 +223,14 @@ impl<'a> Decider<'a> {
         let has_gap = |id: &StepId| stored[id].has_gap || comparison.reads_other_input(plan, *id);
         let earlier_gaps = stored.keys().filter(|id| has_gap(id) && !suppliers.empty.contains(id));
         decision.backfill.with_gaps = earlier_gaps.chain(&decision.lossy).copied().collect();
-        let needs_former = decision.backfill.reads_former_output() || !decision.backfill.converted.is_empty();
-        decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
         decision.matches.clone_from(&comparison.matches);
         take_states_away(&mut decision.matches, plan, suppliers.empty);
+        let taken: BTreeSet<&String> = decision.matches.iter().filter_map(|matched| matched.takes.as_ref()).collect();
+        let mut projections = suppliers.manifest.steps.iter().filter_map(|state| state.projection.as_ref());
+        let needs_former = decision.backfill.reads_former_output()
+            || !decision.backfill.converted.is_empty()
+            || projections.any(|projection| !taken.contains(&projection.state));
+        decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
         decision.inexact =
             find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), decision.has_edits);
         let (dropped, refusal) = comparison.describe_losses(losses);

@@ -78,7 +78,7 @@ pub struct Backfill {
     pub(crate) corrected: BTreeMap<StepId, Correction>,
     /// The sinks whose keys are known.
     pub(crate) key_records: BTreeMap<StepId, KeyRecord>,
-    /// The checkpoint with all its state; only if the former keys or rows of sinks are read, or tables converted.
+    /// The checkpoint with all its state; only if the run reads state that no step restores, such as the former keys of a sink.
     pub(crate) former: Option<Manifest>,
     /// The steps that hold other rows than their queries give, each with what is still known of them.
     pub(super) outdated: BTreeMap<StepId, KnownKeys>,
@@ -150,6 +150,14 @@ impl Backfill {
     /// True if the results of the past are not yet those of the tables, so that views must not show them.
     pub(crate) fn has_incomplete_rows(&self) -> bool {
         !self.awaited_columns.is_empty() || !self.deferred.is_empty() || !self.converted.is_empty()
+    }
+
+    /// True if step `id` has the rows of a fresh run, with all their columns.
+    pub(crate) fn has_exact_rows(&self, id: StepId) -> bool {
+        !self.outdated.contains_key(&id)
+            && !self.with_gaps.contains(&id)
+            && !self.null_columns.contains_key(&id)
+            && !self.completed_columns.contains_key(&id)
     }
 
     /// True if it reads what the former queries have written to sinks.

@@ -3,7 +3,8 @@
 //! A fold runs all objects through operators, and leaves a base without garbage. It costs the size of the state. Where that is large and the
 //! changes are few, folds are rare, and so small deltas are merged in between: stored as one object, which costs only their own size.
 
-use super::restore::Compaction;
+use super::joined_deltas::is_joined;
+use super::restore::{Compaction, FOLD_MEMORY_FACTOR};
 use super::restore_point::Maintenance;
 use highwater_checkpoint::decide::expired;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
@@ -11,6 +12,15 @@ use highwater_core::time::Watermark;
 
 /// Size of the deltas, as a multiple of the base, from which they are folded even if the last fold removed little.
 const DELTAS_PER_BASE_MAX: f64 = 4.0;
+
+/// Deltas are large if there are more than so many objects, with more than so many bytes to restore or sections in each manifest.
+/// Their fold does not wait for [`Maintenance::deltas_min`].
+const LARGE_OBJECTS: usize = 8;
+const LARGE_BYTES: u64 = 64 << 20;
+const LARGE_SECTIONS: usize = 512;
+
+/// Limit for [`Maintenance::deltas_min`] in a bucket, where a restore waits for a request for each object.
+pub const BUCKET_DELTAS_MAX: usize = 24;
 
 /// Limit for the size of the deltas of a merge, which has them all in memory.
 const MERGE_BYTES_MAX: u64 = 32 << 20;
@@ -30,6 +40,8 @@ pub struct Chain {
     maintenance: Maintenance,
     /// The number of deltas since the last compaction began.
     recent: usize,
+    /// The number of deltas that merges have taken out of `links` since the last fold.
+    merged: usize,
     /// By how much the last fold made the base grow, as a share of the deltas that it read. The others cancelled or were superseded.
     growth: f64,
 }
@@ -60,7 +72,10 @@ impl Chain {
         let mut links: Vec<Link> = state.iter().filter(overlaps).cloned().map(Link::new).collect();
         links.sort_by_key(|link| (link.object.epoch, !link.object.base));
         let recent = links.iter().filter(|link| !link.object.base).count();
+        let is_merged = |link: &&Link| !link.object.base && link.object.sections.iter().any(|of| is_joined(&of.table));
+        let merged = links.iter().filter(is_merged).count().saturating_mul(maintenance.merge_every);
         Chain {
+            merged,
             groups,
             links,
             fresh: Vec::new(),
@@ -92,11 +107,12 @@ impl Chain {
         self.running.as_ref().map(|(_, paths)| paths.clone()).unwrap_or_default()
     }
 
-    /// The compaction to begin now, with its input; `None` while one is in progress, or if none is worth it.
-    pub fn begin_compaction(&mut self) -> Option<(Compaction, Vec<ObjectRef>)> {
+    /// The compaction to begin now, with its input; `None` while one is in progress, or if none is worth it. A fold may take
+    /// `memory` bytes.
+    pub fn begin_compaction(&mut self, memory: u64) -> Option<(Compaction, Vec<ObjectRef>)> {
         let (compaction, first) = match self.running {
             Some(_) => return None,
-            None if self.is_fold_due() => (Compaction::Fold, 0),
+            None if self.is_fold_due(memory) => (Compaction::Fold, 0),
             None => (Compaction::Merge, self.first_to_merge()?),
         };
         let input: Vec<ObjectRef> = self.links[first..].iter().map(|link| link.object.clone()).collect();
@@ -112,9 +128,13 @@ impl Chain {
         let Sizes { base, deltas } = self.sizes(&input);
         let mut links: Vec<Link> = results.iter().cloned().map(Link::new).collect();
         match compaction {
-            Compaction::Fold => self.growth = (self.sizes(&links).base - base) / deltas.max(1.0),
+            Compaction::Fold => {
+                self.growth = (self.sizes(&links).base - base) / deltas.max(1.0);
+                self.merged = 0;
+            }
             Compaction::Merge => {
                 links.iter_mut().for_each(|merged| merged.bytes = merged.bytes.max(deltas as u64));
+                self.merged += input.len().saturating_sub(1);
                 self.replaced.extend(paths);
             }
         }
@@ -124,11 +144,16 @@ impl Chain {
     }
 
     /// True if a fold would halve the size of the objects, going by the last one. So state that only grows is not written again and again.
-    fn is_fold_due(&self) -> bool {
+    fn is_fold_due(&self, memory: u64) -> bool {
         let Sizes { base, deltas } = self.sizes(&self.links);
         let folded = base + self.growth.max(0.0) * deltas;
-        let count = self.links.iter().filter(|link| !self.is_own_base(link)).count();
-        count > self.maintenance.deltas_min && (base + deltas > 2.0 * folded || deltas > DELTAS_PER_BASE_MAX * base)
+        let unfolded = self.links.iter().filter(|link| !self.is_own_base(link));
+        let count = unfolded.clone().count();
+        let sections: usize = unfolded.map(|link| link.object.sections.len()).sum();
+        let are_large = count > LARGE_OBJECTS
+            && (deltas as u64 > LARGE_BYTES.min(memory / FOLD_MEMORY_FACTOR) || sections > LARGE_SECTIONS);
+        (are_large || count + self.merged > self.maintenance.deltas_min)
+            && (base + deltas > 2.0 * folded || deltas > DELTAS_PER_BASE_MAX * base)
     }
 
     /// Where the deltas to merge begin: the recent ones, and each earlier one that is not larger than all after it. So a delta is copied once
@@ -197,7 +222,7 @@ mod tests {
         for epoch in 1..=checkpoints {
             chain.add(Some(object("delta", epoch, 100)));
             history.objects_max = history.objects_max.max(chain.links.len());
-            let Some((compaction, input)) = chain.begin_compaction() else { continue };
+            let Some((compaction, input)) = chain.begin_compaction(u64::MAX) else { continue };
             assert_eq!(chain.pinned().len(), input.len());
             let result = if compaction == Compaction::Fold {
                 history.folds.push(epoch);
@@ -221,6 +246,23 @@ mod tests {
     #[test]
     fn state_that_is_overwritten_is_folded_when_half_of_it_is_garbage() {
         assert_eq!(history(70, |_| 1000).folds, [3, 44, 55, 66]);
+    }
+
+    #[test]
+    fn the_first_fold_waits_until_deltas_are_many_or_large() {
+        let first_fold = |delta_bytes: u64, memory: u64| {
+            let mut chain = Chain::new(&[], (0, 1), Maintenance::default());
+            (1..1000).find(|epoch| {
+                chain.add(Some(object("delta", *epoch, delta_bytes)));
+                let compaction = chain.begin_compaction(memory);
+                chain.end_compaction(vec![object("merged", *epoch, 0)]);
+                matches!(compaction, Some((Compaction::Fold, _)))
+            })
+        };
+        assert_eq!(first_fold(100, u64::MAX), Some(129));
+        assert_eq!(first_fold(1 << 20, u64::MAX), Some(65));
+        assert_eq!(first_fold(1 << 20, 256 << 20), Some(17));
+        assert_eq!(first_fold(1 << 30, u64::MAX), Some(9));
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! A generation also detects on append that a newer one has begun. But its next checkpoint may take long to complete,
 //! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
 
+use super::projections::choose_projection;
 use super::restore_point::{Checkpoints, Maintenance, SplitNames};
 use super::sweeper::Sweeper;
 use super::writer::{Ack, Acks};
@@ -27,18 +28,18 @@ use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::legacy::add_digests;
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{
-    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, VERSION,
-    VERSION_WITH_RUNS,
+    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets,
+    lowest_version,
 };
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
-use highwater_checkpoint::sweep::find_garbage;
+use highwater_checkpoint::sweep::{find_garbage, find_old_records};
 use highwater_connector::SplitStart;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::fail;
-use highwater_core::time::{Clock, Epoch, Report, Watermark};
+use highwater_core::time::{Clock, Epoch, Micros, Report, Watermark};
 use highwater_plan::{LeavingOut, Plan, Step, StepId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -60,6 +61,10 @@ const IDLE_FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of a generation's first checkpoint that is followed by a sweep. It is early, so that short-lived generations do
 /// not leave more and more objects behind, but not before anything was published.
 const SWEEP_FIRST: u64 = 2;
+
+/// Sweeps list all objects at most this often within [`Maintenance::sweep_age`]: the store has all checkpoints of that time, and few of
+/// them have become old enough since the last listing.
+const LISTINGS_PER_SWEEP_AGE: u32 = 10;
 
 /// Committed checkpoints, each with the number of the worker that it is sent to.
 pub type Commits = Vec<(u64, Epoch)>;
@@ -89,14 +94,14 @@ pub fn committer<'scope>(
             retain: local.plan.settings.checkpoint_retain,
             clock: Arc::clone(&local.context.clock),
             commits: 0,
+            listed_at: None,
             maintenance: checkpoints.maintenance,
             leftovers: checkpoints.leftovers.clone(),
             sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload, Arc::clone(&local.metrics))?,
         };
-        tail = Some((
-            ManifestBuilder::new(&local.plan, peers, checkpoints),
-            IoThread::start("commit", &checkpoints.offload, log_writer.work())?,
-        ));
+        let io_thread = IoThread::start("commit", &checkpoints.offload, log_writer.work())?;
+        io_thread.wake_with(poller.waker());
+        tail = Some((ManifestBuilder::new(&local.plan, peers, checkpoints), io_thread));
     }
     // in a simulation timers fire at once, whatever their delay
     let is_simulated = matches!(checkpoints.offload, Offload::Inline(_));
@@ -185,8 +190,10 @@ pub fn committer<'scope>(
             if !followers.poll() {
                 last = None;
             }
-            if io_thread.in_flight() > 0 || last.is_some() {
+            if last.is_some() {
                 poller.wait();
+            } else if io_thread.in_flight() > 0 {
+                poller.sleep();
             } else {
                 poller.found();
                 if is_simulated || now(&local) >= wake_at {
@@ -241,6 +248,8 @@ struct LogWriter {
     retain: usize,
     clock: Arc<dyn Clock>,
     commits: u64,
+    /// When a sweep last listed all objects, by the wall clock.
+    listed_at: Option<Micros>,
     maintenance: Maintenance,
     leftovers: Option<Leftovers>,
     sweeper: Sweeper,
@@ -297,7 +306,14 @@ impl LogWriter {
         self.commits += 1;
         let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
         if self.commits % every == first % every {
+            let pause = self.maintenance.sweep_age / LISTINGS_PER_SWEEP_AGE;
+            let is_recent = |at: Micros| Duration::from_micros(self.clock.wall().abs_diff(at)) < pause;
+            let skips_objects = self.sweeper.has_succeeded() && self.listed_at.is_some_and(is_recent);
             self.sweeper.sweep(|| {
+                if skips_objects {
+                    return find_old_records(&self.store, log, self.retain);
+                }
+                self.listed_at = Some(self.clock.wall());
                 // objects' ages are by the store's clock, and the newest of them was written just now
                 let written = self.store.list(&format!("g{}/e{epoch}", self.generation))?;
                 let now = written.iter().map(|entry| entry.modified).max();
@@ -357,6 +373,7 @@ impl ManifestBuilder {
                 descriptor,
                 watermark: beginning.mark_of(&step.name),
                 partition_key: partition_key(step),
+                projection: choose_projection(plan, id, beginning),
                 ..StepState::new(state_name(step), identity.stored())
             };
             (id, state)
@@ -566,14 +583,15 @@ impl ManifestBuilder {
             splits: splits.values().cloned().collect(),
             reached: self.reached[id],
         });
+        let steps: Vec<StepState> = self.steps.iter().map(|(_, state)| state.clone()).collect();
         Manifest {
-            version: if self.spilled.is_empty() { VERSION } else { VERSION_WITH_RUNS },
+            version: lowest_version(&steps, &self.spilled),
             generation: self.generation,
             epoch,
             workers: self.workers,
             fingerprint: self.fingerprint.clone(),
             has_descriptors: true,
-            steps: self.steps.iter().map(|(_, state)| state.clone()).collect(),
+            steps,
             sources: sources.collect(),
             sinks: sinks.into_values().collect(),
             state: self.state.clone(),

@@ -7,20 +7,21 @@
 use super::restore_point::Checkpoints;
 use crate::backfill::roles::KeyRecord;
 use crate::backfill::sink_keys::KeyedSink;
-use crate::steps::kept_rows::hashes;
-use arrow::compute::concat_batches;
-use arrow::datatypes::SchemaRef;
+use arrow::array::{ArrayRef, Int64Array, make_array};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
-use highwater_core::batch::changes::{consolidated, weights};
-use highwater_core::batch::{BATCH_ROWS, Batch, bytes_of, from_arrow, select_rows, with_schema};
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, select_rows, with_schema};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::Plan;
+use highwater_plan::expr::Groups;
 use highwater_plan::operator::{Operator, Output};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Name of the table in a delta.
 const TABLE: &str = "keys";
@@ -37,53 +38,52 @@ pub(crate) struct KeyLog {
     schema: SchemaRef,
     /// True if the input is a changelog of exactly the sink's rows. Weights are then added up, so that an update leaves no entry.
     sums_weights: bool,
-    entries: Vec<Batch>,
-    /// The number of rows in `entries`, now and after they were last reduced.
-    rows: usize,
-    reduced_rows: usize,
-    /// The footprint of `entries`.
-    bytes: usize,
+    /// Floating-point columns are held as their bits, because a sink may tell -0.0 from 0.0.
+    keys: Groups,
+    /// The weight of each key.
+    weights: Vec<i64>,
 }
 
 impl KeyLog {
-    pub(crate) fn new(schema: SchemaRef, sums_weights: bool) -> Self {
-        KeyLog { schema, sums_weights, entries: Vec::new(), rows: 0, reduced_rows: 0, bytes: 0 }
+    pub(crate) fn new(schema: SchemaRef, sums_weights: bool) -> Result<Self> {
+        let as_bits = |field: &FieldRef| match field.data_type() {
+            DataType::Float32 => Field::new(field.name(), DataType::UInt32, true),
+            DataType::Float64 => Field::new(field.name(), DataType::UInt64, true),
+            _ => field.as_ref().clone(),
+        };
+        let key: Fields = schema.fields()[..schema.fields().len() - 1].iter().map(as_bits).collect();
+        Ok(KeyLog { schema, sums_weights, keys: Groups::new(Arc::new(Schema::new(key)))?, weights: Vec::new() })
     }
 
     fn add(&mut self, entries: Batch) -> Result<()> {
-        self.rows += entries.num_rows();
-        self.bytes += footprint(&entries);
-        self.entries.push(with_schema(entries, &self.schema)?);
-        // reducing at each doubling bounds the memory by the number of keys, at a constant cost for each entry
-        if self.rows > 2 * self.reduced_rows + BATCH_ROWS {
-            let reduced = self.take_reduced()?;
-            self.put_reduced(reduced);
+        let entries = with_schema(entries, &self.schema)?;
+        let keys = reinterpret(entries.columns(), self.keys.schema())?;
+        let mut numbers = Vec::new();
+        self.keys.intern(&keys, entries.num_rows(), &mut numbers)?;
+        self.weights.resize(self.keys.len(), 0);
+        for (number, weight) in numbers.into_iter().zip(weights(&entries)) {
+            self.weights[number] = if self.sums_weights { self.weights[number] + weight } else { *weight };
         }
         Ok(())
     }
 
-    fn put_reduced(&mut self, entries: Batch) {
-        self.rows = entries.num_rows();
-        self.reduced_rows = self.rows;
-        self.bytes = footprint(&entries);
-        self.entries = vec![entries];
-    }
-
     /// Removes all entries, and returns at most one for each key.
     fn take_reduced(&mut self) -> Result<Batch> {
-        let entries = std::mem::take(&mut self.entries);
-        self.rows = 0;
-        self.reduced_rows = 0;
-        self.bytes = 0;
-        if self.sums_weights {
-            return consolidated(&entries, &self.schema);
+        let empty = KeyLog::new(Arc::clone(&self.schema), self.sums_weights)?;
+        let KeyLog { schema, sums_weights, mut keys, weights } = std::mem::replace(self, empty);
+        let count = weights.len();
+        let changed: Vec<u32> = (0..count as u32).filter(|key| !sums_weights || weights[*key as usize] != 0).collect();
+        if changed.is_empty() {
+            return Ok(Batch::new_empty(schema));
         }
-        let all = concat_batches(&self.schema, &entries).map_err(from_arrow)?;
-        let keys = hashes(&all, &self.key())?;
-        let mut seen = HashSet::new();
-        let mut last: Vec<u32> = (0..keys.len() as u32).rev().filter(|row| seen.insert(keys[*row as usize])).collect();
-        last.reverse();
-        select_rows(&all, last)
+        let mut columns = reinterpret(&keys.drain()?, &schema)?;
+        columns.push(Arc::new(Int64Array::from(weights)));
+        select_rows(&batch_of(schema, columns, count)?, changed)
+    }
+
+    /// The memory of the entries, and of the copy that storing them takes.
+    fn bytes(&self) -> usize {
+        2 * (self.keys.bytes() + size_of_val(self.weights.as_slice()))
     }
 
     /// The key columns of the entries.
@@ -94,6 +94,17 @@ impl KeyLog {
     fn table_of(&self, entries: Batch) -> Option<Table> {
         (entries.num_rows() > 0).then(|| Table::new(TABLE, entries, self.key()))
     }
+}
+
+/// Gives the leading `columns` the types of the leading fields of `schema`, without changing their bits.
+fn reinterpret(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>> {
+    let convert = |(column, field): (&ArrayRef, &FieldRef)| {
+        if column.data_type() == field.data_type() {
+            return Ok(Arc::clone(column));
+        }
+        column.to_data().into_builder().data_type(field.data_type().clone()).build().map(make_array).map_err(from_arrow)
+    };
+    columns.iter().zip(schema.fields()).map(convert).collect()
 }
 
 /// The operator of a log.
@@ -109,13 +120,12 @@ pub(crate) struct LogWriter {
 
 impl LogWriter {
     fn limit_memory(&mut self) -> Result<()> {
-        if self.log.bytes <= self.bytes_max {
+        if self.log.bytes() <= self.bytes_max {
             return Ok(());
         }
         let entries = self.log.take_reduced()?;
-        if footprint(&entries) <= self.bytes_max / 2 {
-            self.log.put_reduced(entries);
-            return Ok(());
+        if footprint(&entries) <= self.bytes_max / 4 {
+            return self.log.add(entries);
         }
         self.log.table_of(entries).map_or(Ok(()), |table| (self.write_part)(table, self.open_epoch))
     }
@@ -146,18 +156,23 @@ fn footprint(entries: &Batch) -> usize {
 
 /// The number of passes in which the logs in `objects` can be folded within `memory` bytes. Logs do not spill, so unlike other deltas
 /// they may be much larger than the memory.
-pub(super) fn passes_for_key_logs(plan: &Plan, checkpoints: &Checkpoints, objects: &[ObjectRef], memory: u64) -> u64 {
-    let logs = empty_logs(plan, checkpoints);
+pub(super) fn passes_for_key_logs(
+    plan: &Plan,
+    checkpoints: &Checkpoints,
+    objects: &[ObjectRef],
+    memory: u64,
+) -> Result<u64> {
+    let logs = empty_logs(plan, checkpoints)?;
     let sections =
         objects.iter().flat_map(|object| &object.sections).filter(|section| logs.contains_key(&section.step));
     let bytes: u64 = sections.map(|section| 2 * section.bytes + section.rows * ENTRY_OVERHEAD as u64).sum();
-    bytes.div_ceil(memory.max(FOLD_BYTES_MIN))
+    Ok(bytes.div_ceil(memory.max(FOLD_BYTES_MIN)))
 }
 
 /// The logs of the run, by name.
-fn empty_logs(plan: &Plan, checkpoints: &Checkpoints) -> BTreeMap<String, KeyLog> {
+fn empty_logs(plan: &Plan, checkpoints: &Checkpoints) -> Result<BTreeMap<String, KeyLog>> {
     let log_of = |sink: KeyedSink| match sink.record(&checkpoints.beginning)? {
-        KeyRecord::Log(role) => Some((role.name, KeyLog::new(sink.entry_schema(), false))),
+        KeyRecord::Log(role) => Some(KeyLog::new(sink.entry_schema(), false).map(|log| (role.name, log))),
         KeyRecord::State => None,
     };
     KeyedSink::all(plan).filter_map(log_of).collect()
@@ -172,15 +187,11 @@ pub(super) fn compact_key_logs(
     groups: &Range<usize>,
     is_base: bool,
 ) -> Result<Vec<Section>> {
-    let mut logs = empty_logs(plan, checkpoints);
+    let mut logs = empty_logs(plan, checkpoints)?;
     for (object, parts) in parts_of(objects, groups) {
-        if !object.sections.iter().any(|section| logs.contains_key(&section.step)) {
-            continue;
-        }
-        for section in object::read(&checkpoints.store, object)? {
-            if let Section::State { step, table } = section
-                && let Some(log) = logs.get_mut(&step)
-            {
+        let tables = object::read_states(&checkpoints.store, object, &|state| logs.contains_key(state))?;
+        for (state, table) in tables {
+            if let Some(log) = logs.get_mut(&state) {
                 parts.iter().try_for_each(|groups| log.add(table.share(groups)?.rows))?;
             }
         }

@@ -2,6 +2,7 @@
 
 use super::key_log::{compact_key_logs, passes_for_key_logs};
 use super::migration::read_migrated;
+use super::projections::choose_projection;
 use super::restore_point::{Beginning, Checkpoints};
 use super::stored_state::{StoredState, visible_groups};
 use crate::checkpointing::custom_state::{check_divisible, is_partitioned_custom};
@@ -12,7 +13,7 @@ use crate::legacy::partition_keys::with_stored_key;
 use crate::metrics::startup::Startup;
 use crate::spill::operator_state::OperatorState;
 use highwater_checkpoint::decide::parts_of;
-use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::Gives;
 use highwater_core::error::{Error, Result};
@@ -27,7 +28,7 @@ use std::ops::Range;
 use tracing::{info, warn};
 
 /// A fold takes about this many times the size of its objects in memory.
-const FOLD_MEMORY_FACTOR: u64 = 16;
+pub(super) const FOLD_MEMORY_FACTOR: u64 = 16;
 
 /// Limit for the number of passes of a fold, each of which reads all deltas.
 const FOLD_PASSES_MAX: u64 = 8;
@@ -40,7 +41,15 @@ pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>>
     for id in (0..plan.steps.len()).filter(is_built) {
         let Some(operator) = operator_of(plan, id, local.worker, local.context.workers)? else { continue };
         let tracked = local.takes_checkpoints() && !plan.steps[id].action.over_collections();
-        states.insert(id, OperatorState::new(id, operator, tracked, local));
+        let state = match &local.checkpoints {
+            Some(checkpoints) if choose_projection(plan, id, &checkpoints.beginning).is_some() => {
+                let restored = checkpoints.beginning.state_of(&plan.steps[id].name);
+                let has_stored_rows = restored.is_some_and(|state| state.projection.is_none());
+                OperatorState::new(id, operator, false, local).dropping_stored_rows(has_stored_rows)
+            }
+            _ => OperatorState::new(id, operator, tracked, local),
+        };
+        states.insert(id, state);
     }
     let Some(checkpoints @ Checkpoints { beginning, .. }) = local.checkpoints.as_deref() else { return Ok(states) };
     let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\": restore", plan.steps[id].name));
@@ -146,18 +155,14 @@ impl Deltas<'_> {
     fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
         let visible = |state: &str| visible_groups(object, parts, state, self.spilled);
         let mut deltas: BTreeMap<StepId, Delta> = BTreeMap::new();
-        if object.sections.iter().all(|section| section.kind != SectionKind::State || visible(&section.step).is_empty())
-        {
-            return Ok(deltas);
-        }
-        for section in object::read(&self.checkpoints.store, object)? {
-            let Section::State { step: state, table } = section else { continue };
+        let is_wanted = |state: &str| {
+            let has_step = |name: &&str| self.plan.steps.iter().any(|step| step.name == *name);
+            self.checkpoints.beginning.steps_of(state).iter().any(has_step) && !visible(state).is_empty()
+        };
+        for (state, table) in object::read_states(&self.checkpoints.store, object, &is_wanted)? {
             for name in self.checkpoints.beginning.steps_of(&state) {
                 let Some(id) = self.plan.steps.iter().position(|step| step.name == name) else { continue };
-                let groups = visible(&state);
-                if !groups.is_empty() {
-                    deltas.entry(id).or_default().extend(self.shares_of(id, table.clone(), object, groups)?);
-                }
+                deltas.entry(id).or_default().extend(self.shares_of(id, table.clone(), object, visible(&state))?);
             }
         }
         Ok(deltas)
@@ -232,7 +237,7 @@ impl FoldJob {
         // the state of a program's own operator need not be divisible by key
         let is_divisible = !plan.steps.iter().any(|step| matches!(step.action, Action::Custom(_)));
         let of_steps = (bytes * FOLD_MEMORY_FACTOR).div_ceil(memory.max(1)).clamp(1, FOLD_PASSES_MAX);
-        let of_logs = passes_for_key_logs(plan, checkpoints, &self.objects, memory);
+        let of_logs = passes_for_key_logs(plan, checkpoints, &self.objects, memory)?;
         let passes = if is_divisible { of_steps.max(of_logs) } else { 1 };
         let width = own.len().div_ceil(passes as usize).max(1);
         let base = |(pass, start): (usize, usize)| {

@@ -203,7 +203,8 @@ impl Checkpoints {
 /// Settings for compaction (folding) and garbage collection (sweeping) of checkpoints. Simulations do both more often than the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Maintenance {
-    /// Up to this number, delta objects are not folded. Above it they are folded into a new base once that is expected to halve their size.
+    /// Up to this number, deltas are not folded unless they are large. Above it they are folded into a new base once that is expected to
+    /// halve their size.
     pub deltas_min: usize,
     /// Number of small delta objects that are merged into one while no fold is due.
     pub merge_every: usize,
@@ -221,7 +222,7 @@ pub struct Maintenance {
 impl Default for Maintenance {
     fn default() -> Self {
         let sweep_age = Duration::from_secs(10 * 60);
-        Maintenance { deltas_min: 8, merge_every: 32, sweep_every: 16, sweep_age, part_bytes: 32 << 20, follow: true }
+        Maintenance { deltas_min: 128, merge_every: 32, sweep_every: 16, sweep_age, part_bytes: 32 << 20, follow: true }
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! Staged records need not stay in memory until the next checkpoint. If there are many, they are written early, as a part of
 //! it, although its epoch is not known yet. The checkpoint then names its parts. Parts that no checkpoint names are swept.
+//! The newest parts also stay in memory while there is room, so that the publisher need not read them back.
 
 use crate::process::io_thread::IoThread;
 use crate::spill::budget::Reservation;
@@ -11,7 +12,7 @@ use crate::spill::operator_state::OperatorState;
 use highwater_checkpoint::object::{ObjectRef, Section, SectionInfo, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, bytes_of};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::StepId;
@@ -26,6 +27,9 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// Limit for the number of parts that are being written. Above it a sink accepts no further epoch.
 const PARTS_MAX: usize = 2;
+
+/// Written parts stay in memory while all unpublished records there are no larger than so many parts.
+const CACHED_PARTS_MAX: usize = 4;
 
 /// A small budget makes parts no smaller than this, because each is a request to the store.
 pub const PART_BYTES_MIN: usize = 1 << 20;
@@ -68,7 +72,7 @@ impl StepCheckpointer {
                 let records: Vec<Batch> = delta.into_iter().map(|table| table.rows).collect();
                 let mut outbox = outbox.borrow_mut();
                 let shard = outbox.shard;
-                outbox.stage(epoch, records.clone());
+                let records = outbox.stage(epoch, records);
                 match records.is_empty() {
                     true => Vec::new(),
                     false => vec![Section::Output { step: self.name.clone(), shard, records }],
@@ -89,8 +93,8 @@ impl StepCheckpointer {
         let mut outbox = outbox.borrow_mut();
         if operator.waiting_bytes() >= outbox.part_bytes() {
             let records: Vec<Batch> = operator.delta()?.into_iter().map(|table| table.rows).collect();
-            outbox.parts.submit((epoch, records));
-            outbox.given += 1;
+            outbox.write_part(epoch, records);
+            outbox.evict_parts();
         }
         outbox.open_bytes = operator.waiting_bytes();
         Ok(())
@@ -101,8 +105,7 @@ impl StepCheckpointer {
         let Some(outbox) = &self.outbox else { return Ok(false) };
         let mut outbox = outbox.borrow_mut();
         outbox.collect()?;
-        let waiting_max = WAITING_BYTES_MAX.min(outbox.memory.fair_share() as usize / 2);
-        Ok(outbox.committed_bytes > waiting_max || outbox.parts.in_flight() > PARTS_MAX)
+        Ok(outbox.committed_bytes > outbox.waiting_bytes_max() || outbox.parts.in_flight() > PARTS_MAX)
     }
 }
 
@@ -127,6 +130,8 @@ pub struct Outbox {
     part_bytes: usize,
     /// Number of parts since the last checkpoint that were handed to the writer.
     given: usize,
+    /// The records of the last of those parts, each with their memory in bytes.
+    cached: VecDeque<(Vec<Batch>, usize)>,
     /// Written parts that are not assigned to a checkpoint yet.
     written: VecDeque<ObjectRef>,
 }
@@ -138,8 +143,12 @@ pub struct Staged {
     pub epoch: Epoch,
     /// The parts that were written early.
     pub parts: Vec<ObjectRef>,
-    /// Records that were not written early, in memory; `None` if they are to be read from `object`.
+    /// The records in memory: those of the cached parts, and the rest. `None` if all are to be read from the store.
     pub records: Option<Vec<Batch>>,
+    /// The number of the last parts that are in `records`.
+    cached_parts: usize,
+    /// True if some records are in no part.
+    has_rest: bool,
     /// The object with the rest, once it is written.
     pub object: Option<ObjectRef>,
     /// Number of parts that are not written yet.
@@ -161,6 +170,7 @@ impl Outbox {
             parts,
             part_bytes,
             given: 0,
+            cached: VecDeque::new(),
             written: VecDeque::new(),
         }
     }
@@ -171,16 +181,56 @@ impl Outbox {
         self.part_bytes.min(affordable.max(PART_BYTES_MIN))
     }
 
-    fn stage(&mut self, epoch: Epoch, records: Vec<Batch>) {
-        self.open_bytes = 0;
-        let due = std::mem::take(&mut self.given);
-        if records.is_empty() && due == 0 {
-            return;
+    fn waiting_bytes_max(&self) -> usize {
+        WAITING_BYTES_MAX.min(self.memory.fair_share() as usize / 2)
+    }
+
+    /// The memory of the cached parts, and of the checkpoints that are not published yet.
+    fn held_bytes(&self) -> usize {
+        let uncommitted = self.waiting.iter().rev().take_while(|staged| !staged.committed).map(Staged::bytes);
+        uncommitted.chain(self.cached.iter().map(|(_, bytes)| *bytes)).sum::<usize>() + self.committed_bytes
+    }
+
+    fn write_part(&mut self, epoch: Epoch, records: Vec<Batch>) {
+        self.cached.push_back((records.clone(), memory_of(&records)));
+        self.parts.submit((epoch, records));
+        self.given += 1;
+    }
+
+    /// Drops the oldest cached parts that exceed the limit. That is low enough for the cache to cause no backpressure by itself.
+    fn evict_parts(&mut self) {
+        let limit = self.part_bytes().saturating_mul(CACHED_PARTS_MAX).min(self.waiting_bytes_max() / 2);
+        while !self.cached.is_empty() && self.held_bytes() > limit {
+            self.cached.pop_front();
         }
-        let bytes = records.iter().map(Batch::get_array_memory_size).sum();
-        let (parts, records) = (Vec::new(), Some(records));
-        self.waiting.push_back(Staged { epoch, parts, records, object: None, due, committed: false, bytes });
+    }
+
+    /// Ends checkpoint `epoch` with the `rest` of its records. Returns those that belong into the worker's object.
+    fn stage(&mut self, epoch: Epoch, mut rest: Vec<Batch>) -> Vec<Batch> {
+        self.open_bytes = 0;
+        // in one object with state, published records would be kept and read until the next fold
+        if bytes_of(&rest) >= PART_BYTES_MIN {
+            self.write_part(epoch, std::mem::take(&mut rest));
+        }
+        let due = std::mem::take(&mut self.given);
+        if rest.is_empty() && due == 0 {
+            return rest;
+        }
+        let cached_parts = self.cached.len();
+        let records: Vec<Batch> = self.cached.drain(..).flat_map(|(part, _)| part).chain(rest.clone()).collect();
+        self.waiting.push_back(Staged {
+            epoch,
+            parts: Vec::new(),
+            bytes: memory_of(&records),
+            records: Some(records),
+            cached_parts,
+            has_rest: !rest.is_empty(),
+            object: None,
+            due,
+            committed: false,
+        });
         self.assign_parts();
+        rest
     }
 
     /// Collects the parts that have been written, and updates the budget.
@@ -189,10 +239,9 @@ impl Outbox {
             self.written.push_back(part?);
         }
         self.assign_parts();
-        let uncommitted: usize =
-            self.waiting.iter().rev().take_while(|staged| !staged.committed).map(Staged::bytes).sum();
+        self.evict_parts();
         let in_parts = self.parts.in_flight() * self.part_bytes();
-        self.memory.resize(self.open_bytes + in_parts + uncommitted + self.committed_bytes);
+        self.memory.resize(self.open_bytes + in_parts + self.held_bytes());
         Ok(())
     }
 
@@ -218,7 +267,7 @@ impl Outbox {
 
     /// Records that the records of a checkpoint that were in memory are now stored in `object`.
     pub fn stored(&mut self, object: &ObjectRef) {
-        for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch) {
+        for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch && staged.has_rest) {
             staged.object.get_or_insert_with(|| object.clone());
         }
     }
@@ -249,6 +298,8 @@ impl Staged {
             epoch: objects[0].epoch,
             parts: objects.to_vec(),
             records: None,
+            cached_parts: 0,
+            has_rest: false,
             object: None,
             due: 0,
             committed: true,
@@ -259,18 +310,35 @@ impl Staged {
 
     /// A copy without the records in memory: they are read from the store when they are needed.
     pub fn kept(&self) -> Staged {
-        Staged { epoch: self.epoch, parts: self.parts.clone(), records: None, object: self.object.clone(), ..*self }
+        Staged {
+            epoch: self.epoch,
+            parts: self.parts.clone(),
+            records: None,
+            cached_parts: 0,
+            object: self.object.clone(),
+            ..*self
+        }
     }
 
     /// The objects to read from the store for this checkpoint.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
-        self.parts.iter().chain(self.object.iter().filter(|_| self.records.is_none()))
+        let uncached = &self.parts[..self.parts.len() - self.cached_parts];
+        uncached.iter().chain(self.object.iter().filter(|_| self.records.is_none()))
+    }
+
+    /// True if the store has all its records.
+    pub fn is_stored(&self) -> bool {
+        self.due == 0 && (self.object.is_some() || !self.has_rest)
     }
 
     /// Size of its records in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+}
+
+fn memory_of(records: &[Batch]) -> usize {
+    records.iter().map(Batch::get_array_memory_size).sum()
 }
 
 /// True if `object` has records of `shard` of sink step `step`.

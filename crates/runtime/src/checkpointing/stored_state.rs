@@ -1,10 +1,10 @@
 //! Reads the tables of one state as a checkpoint has them, without the operator that wrote them.
 
 use super::joined_deltas::split_deltas;
-use crate::spill::stored_runs::read_runs;
+use crate::spill::stored_runs::{OpenTables, read_runs};
 use highwater_checkpoint::decide::{parts_of, without_groups};
 use highwater_checkpoint::manifest::Manifest;
-use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use highwater_checkpoint::object::{self, ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
@@ -31,6 +31,12 @@ impl<'a> StoredState<'a> {
         sections.filter(|section| section.step == self.name).map(|section| section.bytes).sum()
     }
 
+    /// The size of its sorted runs, in bytes.
+    pub(crate) fn spilled_bytes(&self) -> u64 {
+        let spilled = self.manifest.spilled.iter().filter(|spilled| spilled.step == self.name);
+        spilled.flat_map(SpilledState::objects).map(|object| object.bytes).sum()
+    }
+
     /// Calls `consume` with the tables of the key `groups`, in the order of a restore: first the spilled runs, a few keys at a time, and
     /// then each delta. `combine` says how the operator's runs add up.
     pub(crate) fn read(
@@ -39,8 +45,19 @@ impl<'a> StoredState<'a> {
         combine: Combine,
         consume: &mut dyn FnMut(Delta) -> Result<()>,
     ) -> Result<()> {
+        self.read_next(groups, combine, &mut OpenTables::new(), consume)
+    }
+
+    /// As [`StoredState::read`], with the SSTables that the read of the preceding key groups has left `open`.
+    pub(crate) fn read_next(
+        &self,
+        groups: &Range<usize>,
+        combine: Combine,
+        open: &mut OpenTables,
+        consume: &mut dyn FnMut(Delta) -> Result<()>,
+    ) -> Result<()> {
         for spilled in self.manifest.spilled.iter().filter(|spilled| spilled.overlaps(self.name, groups)) {
-            read_runs(self.store, spilled, TokenRange::of_groups(groups), combine, consume)?;
+            read_runs(self.store, spilled, TokenRange::of_groups(groups), combine, open, consume)?;
         }
         for (object, parts) in parts_of(&self.manifest.state, groups) {
             let visible = visible_groups(object, &parts, self.name, &self.manifest.spilled);
@@ -54,11 +71,7 @@ impl<'a> StoredState<'a> {
 
     fn read_object(&self, object: &ObjectRef, visible: &[Range<usize>]) -> Result<Delta> {
         let mut tables = Delta::new();
-        for section in object::read(self.store, object)? {
-            let table = match section {
-                Section::State { step, table } if step == self.name => table,
-                _ => continue,
-            };
+        for (_, table) in object::read_states(self.store, object, &|state| state == self.name)? {
             for groups in visible {
                 tables.push(table.share(groups)?);
             }

@@ -63,6 +63,11 @@ impl Sweeper {
         }
     }
 
+    /// True if the last sweep has ended without an error.
+    pub fn has_succeeded(&self) -> bool {
+        self.failures == 0 && self.thread.in_flight() == 0
+    }
+
     /// True if the sweep in flight ends within `time`.
     fn finish_within(&mut self, time: Duration) -> bool {
         match self.thread.wait_within(time).and_then(Option::transpose) {

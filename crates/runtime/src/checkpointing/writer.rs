@@ -5,7 +5,7 @@
 //! Periodically delta objects are folded into a base. That also happens outside the worker, with operators of the same
 //! kind.
 
-use super::chain::Chain;
+use super::chain::{BUCKET_DELTAS_MAX, Chain};
 use super::restore::FoldJob;
 use super::restore_point::Checkpoints;
 use super::step_checkpoint::{Parts, SharedOutbox, StepDelta};
@@ -117,7 +117,11 @@ pub fn writer<'scope>(
     let mut watermarks = Watermarks::new(&sources, scope.peers(), 0);
     let worker = scope.index();
     let groups = groups_of(worker, scope.peers());
-    let mut chain = Chain::new(&checkpoints.beginning.state(), (groups.start, groups.end), checkpoints.maintenance);
+    let mut maintenance = checkpoints.maintenance;
+    if !checkpoints.store.is_local() {
+        maintenance.deltas_min = maintenance.deltas_min.min(BUCKET_DELTAS_MAX);
+    }
+    let mut chain = Chain::new(&checkpoints.beginning.state(), (groups.start, groups.end), maintenance);
     let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
     let mut io_thread =
         IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, gathered): (Epoch, Gathered)| {
@@ -126,9 +130,11 @@ pub fn writer<'scope>(
     let (plan, peers, folding) = (Arc::clone(&local.plan), scope.peers(), Arc::clone(checkpoints));
     let (folded_plan, budget) = (Arc::clone(&plan), Arc::clone(&local.budget));
     let mut folder = IoThread::start("fold", &checkpoints.offload, move |fold_job: FoldJob| {
-        fold_job.run(&folded_plan, &folding, worker, peers, budget.of_worker().min(budget.epoch_bytes()))
+        fold_job.run(&folded_plan, &folding, worker, peers, budget.fold_bytes())
     })?;
     let (local, beginning) = (local.clone(), checkpoints.beginning.clone());
+    io_thread.wake_with(poller.waker());
+    folder.wake_with(poller.waker());
     builder.build(move |_| {
         let mut stash: EpochBuffer<StepDelta> = EpochBuffer::new();
         let mut gathered = Gathered::default();
@@ -199,7 +205,7 @@ pub fn writer<'scope>(
                         published
                             .extend(outbox.borrow().published.iter().map(|(shard, epoch)| (*step, *shard, *epoch)));
                     }
-                    if let Some((compaction, objects)) = chain.begin_compaction() {
+                    if let Some((compaction, objects)) = chain.begin_compaction(local.budget.fold_bytes()) {
                         folder.submit(FoldJob {
                             compaction,
                             objects,
@@ -227,8 +233,11 @@ pub fn writer<'scope>(
                 pending.clear();
                 return;
             }
-            if !pending.is_empty() || folder.in_flight() > 0 {
+            if pending.front().is_some_and(|checkpoint| checkpoint.written.is_some()) {
+                // it waits for parts of staged output, whose threads belong to the sinks
                 poller.wait();
+            } else if !pending.is_empty() || folder.in_flight() > 0 {
+                poller.sleep();
             } else {
                 poller.found();
             }

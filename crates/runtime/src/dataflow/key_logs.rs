@@ -27,16 +27,16 @@ use timely::dataflow::operators::Concatenate;
 
 impl<'scope> Dataflow<'scope, '_> {
     /// Builds the key log of sink `id`, if it has one.
-    pub(super) fn add_key_log(&mut self, id: StepId) {
+    pub(super) fn add_key_log(&mut self, id: StepId) -> Result<()> {
         let checkpoints = self.local.checkpoints.as_ref().filter(|_| self.local.takes_checkpoints());
-        let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return };
-        let Some(KeyRecord::Log(role)) = sink.record(&checkpoints.beginning) else { return };
+        let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return Ok(()) };
+        let Some(KeyRecord::Log(role)) = sink.record(&checkpoints.beginning) else { return Ok(()) };
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
         let mut entries = self.log_entries(&sink, &role);
         if let Some(keys) = role.copied {
             entries = self.scope.concatenate([read_former_keys(self.scope, keys, site.clone()), entries]);
         }
-        let log = KeyLog::new(sink.entry_schema(), role.sums_weights);
+        let log = KeyLog::new(sink.entry_schema(), role.sums_weights)?;
         let route = Route::Key(log.key());
         let router = router(&route, &site.input, &site).by_partitions_of(None);
         let rows = coalesce(entries, &route, &site.input, &site);
@@ -58,6 +58,7 @@ impl<'scope> Dataflow<'scope, '_> {
         );
         self.step_deltas.push(built.step_deltas);
         self.staged.push(built.rows);
+        Ok(())
     }
 
     /// The operator for the `log` of sink `id`, which is called `name`. It blocks while it writes a part, so that no second one piles up.

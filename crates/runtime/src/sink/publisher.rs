@@ -75,6 +75,7 @@ pub fn publisher<'scope>(
     outbox.borrow_mut().published.insert(shard as u32, shard_publisher.reached);
     let watches_marker = sink.staging().is_some_and(|staging| staging.watches_marker());
     let mut io_thread = IoThread::start("publish", &checkpoints.offload, move |job: Job| shard_publisher.work(job))?;
+    io_thread.wake_with(poller.waker());
     site.local.control.add_publisher();
     let first_epoch = checkpoints.beginning.first;
     builder.build(move |mut capabilities| {
@@ -104,7 +105,6 @@ pub fn publisher<'scope>(
                 return;
             }
             let now = site.local.context.clock.monotonic();
-            let in_flight = io_thread.in_flight();
             match io_thread.poll() {
                 Ok(None) => {}
                 Ok(Some(JobResult::Done { published, bytes, has_open_file })) => {
@@ -132,7 +132,7 @@ pub fn publisher<'scope>(
                     warn!(table, %error, "cannot publish now; trying again");
                     site.counters.failed();
                     site.counters.set_retry(Some(error.to_string()), site.local.context.clock.wall());
-                    retry = Some((job, now + retry_pause));
+                    retry = Some((*job, now + retry_pause));
                     retry_pause = BACKOFF.after(retry_pause);
                 }
                 Ok(Some(JobResult::Failed(error))) | Err(error) => {
@@ -163,19 +163,16 @@ pub fn publisher<'scope>(
                     io_thread.submit(Job::CheckMarker);
                 }
             }
-            if io_thread.in_flight() != in_flight {
-                poller.found();
-            }
-            match io_thread.in_flight() > 0 || retry.is_some() {
-                true => {
-                    if let Err(error) = stop_timer.check(&site.local) {
-                        site.local.control.fail(error.within(format!("table \"{table}\"")));
-                    }
-                    site.counters.publishing().busy_since.get_or_insert_with(|| site.local.context.clock.wall());
-                    poller.wait();
+            if io_thread.in_flight() > 0 || retry.is_some() {
+                if let Err(error) = stop_timer.check(&site.local) {
+                    site.local.control.fail(error.within(format!("table \"{table}\"")));
                 }
-                // commits activate the operator
-                false => poller.rest(Duration::MAX),
+                site.counters.publishing().busy_since.get_or_insert_with(|| site.local.context.clock.wall());
+            }
+            match &retry {
+                Some((_, at)) => poller.rest(at.saturating_sub(now)),
+                // commits activate the operator, too
+                None => poller.sleep(),
             }
         }
     });
@@ -199,7 +196,7 @@ enum Job {
 /// The outcome of a job.
 enum JobResult {
     Done { published: Option<Epoch>, bytes: usize, has_open_file: bool },
-    Retry { job: Job, error: Error },
+    Retry { job: Box<Job>, error: Error },
     Failed(Error),
 }
 
@@ -239,7 +236,7 @@ impl ShardPublisher {
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced) => {
                 match self.refusals.newer_generation() {
                     Some(newer) => JobResult::Failed(newer),
-                    None => JobResult::Retry { job, error },
+                    None => JobResult::Retry { job: Box::new(job), error },
                 }
             }
             Err(error) => JobResult::Failed(error),
@@ -261,7 +258,7 @@ impl ShardPublisher {
         match job {
             Job::Begin | Job::CheckMarker => {}
             Job::Publish(staged) => {
-                if staged.object.is_none() && staged.records.as_ref().is_some_and(|records| !records.is_empty()) {
+                if !staged.is_stored() {
                     return Err(Error::internal("records are committed, but were never stored"));
                 }
                 publish_staged(publisher.as_mut(), &self.store, &self.step, self.refusals.name.shard, staged)?;

@@ -21,6 +21,12 @@ pub const KEY_BYTES_MAX: u64 = 256 << 10;
 /// The bytes that a row with a new key may add to a step besides its own: in hash tables, lists of changes, results and deltas.
 pub const ROW_OVERHEAD: u64 = 256;
 
+/// Bytes of spilled rows that a worker replays in one round.
+const ROUND_BYTES: u64 = 16 << 20;
+
+/// Replayed rows take up to this many times their size on disk in the steps that index them.
+const REPLAY_MEMORY_FACTOR: u64 = 8;
+
 /// How much of its budget a process uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pressure {
@@ -158,6 +164,21 @@ impl Budget {
     /// The footprint of the rows that one worker may take in between two chances to spill.
     pub fn epoch_bytes(&self) -> u64 {
         (self.growth.limit() / self.workers).max(1)
+    }
+
+    /// The memory that a worker's fold of checkpoints may take.
+    pub fn fold_bytes(&self) -> u64 {
+        self.of_worker().min(self.epoch_bytes())
+    }
+
+    /// The stored bytes whose rows a worker has room to replay at once.
+    pub fn replay_bytes(&self) -> u64 {
+        self.epoch_bytes().div_ceil(REPLAY_MEMORY_FACTOR)
+    }
+
+    /// The number of rounds in which a worker replays `bytes` of spilled rows.
+    pub fn replay_rounds(&self, bytes: u64) -> u64 {
+        bytes.div_ceil(self.portion(bytes, self.replay_bytes().min(ROUND_BYTES)))
     }
 
     /// True if some state of the process is on disk.

@@ -9,7 +9,11 @@ use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::state::records::{Combine, Token, TokenRange};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Open SSTables by their paths. A reader of consecutive ranges keeps them, because opening one in a bucket downloads it.
+pub type OpenTables = BTreeMap<String, Arc<SsTable>>;
 
 /// Approximate size of the records that are decoded at a time.
 const SLICE_BYTES: u64 = 2 << 20;
@@ -21,12 +25,14 @@ pub fn read_runs(
     spilled: &SpilledState,
     range: TokenRange,
     combine: Combine,
+    open: &mut OpenTables,
     consume: &mut dyn FnMut(Delta) -> Result<()>,
 ) -> Result<()> {
+    open.retain(|_, sstable| sstable.layout().range.last >= range.first);
     let mut tables = Vec::new();
     for table in &spilled.tables {
         if ![timers::EVENT_TIME, timers::PROCESSING_TIME].contains(&table.name.as_str()) {
-            let runs = table.runs.iter().map(|run| open_run(store, run, range)).collect::<Result<_>>()?;
+            let runs = table.runs.iter().map(|run| open_run(store, run, range, open)).collect::<Result<_>>()?;
             let header = Header::parse(table)?;
             tables.push((header.coder()?, header, Runs { runs, combine }));
         }
@@ -46,11 +52,20 @@ pub fn read_runs(
     Ok(())
 }
 
-fn open_run(store: &Store, fragments: &[Fragment<SsTableRef>], wanted: TokenRange) -> Result<Run> {
+fn open_run(
+    store: &Store,
+    fragments: &[Fragment<SsTableRef>],
+    wanted: TokenRange,
+    open: &mut OpenTables,
+) -> Result<Run> {
     let mut run = Run::new();
     for fragment in fragments {
         if let Some(range) = fragment.range.intersect(wanted) {
-            run.push(Fragment { sstable: Arc::new(SsTable::open(store, &fragment.sstable, false)?), range });
+            let path = &fragment.sstable.object.path;
+            if !open.contains_key(path) {
+                open.insert(path.clone(), Arc::new(SsTable::open(store, &fragment.sstable, false)?));
+            }
+            run.push(Fragment { sstable: Arc::clone(&open[path]), range });
         }
     }
     Ok(run)

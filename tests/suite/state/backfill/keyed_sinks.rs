@@ -53,7 +53,7 @@ fn into_t(query: &str) -> String {
     keyed("t", query)
 }
 
-fn store_of(world: &World) -> Store {
+pub(super) fn store_of(world: &World) -> Store {
     Store::existing(&world.folder.path().join("store").display().to_string(), "pipeline").unwrap()
 }
 
