@@ -53,6 +53,7 @@ use highwater_core::time::{Clock, Epoch, Micros, Watermark};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 /// A table that is read.
@@ -185,6 +186,15 @@ pub trait Source: Send + Sync {
             Some(source) => source.polling_interval(),
             None => self.discovery_interval().filter(|_| self.has_consecutive_splits()),
         }
+    }
+    /// Allows the splits that are opened from now on to hold new rows back for up to `delay` while they are caught up, so that they
+    /// need fewer requests. It does no I/O.
+    fn allow_delay(&self, delay: Duration) {
+        self.wrapped().into_iter().for_each(|source| source.allow_delay(delay));
+    }
+    /// True if the splits are the partitions of topics, whose number limits the workers that can read.
+    fn has_partitions(&self) -> bool {
+        self.wrapped().is_some_and(Source::has_partitions)
     }
     /// True if new splits take over from earlier ones that [end silently](Split::ends_silently), so that the watermark needs an idle timeout.
     fn needs_idle_timeout(&self) -> bool {
@@ -449,6 +459,11 @@ pub trait Split {
     /// so that the error ends the run.
     fn reject(&mut self, error: &Error) -> bool {
         self.wrapped_mut().is_some_and(|split| split.reject(error))
+    }
+    /// Asks the split to call `waker` when it may have new rows. If it returns true, it is otherwise polled only once in each epoch, and at
+    /// least twice a second. It returns false if it has rows already, or if only polling can find them.
+    fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        self.wrapped_mut().is_some_and(|split| split.wake_on_rows(waker))
     }
     /// Says that the split will not be polled for a while, because it is ahead of others. It may free its buffers.
     fn pause(&mut self) {

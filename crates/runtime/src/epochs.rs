@@ -1,5 +1,6 @@
 //! Progress without a shared clock: who ends epochs, and how watermarks follow from the sources' reports.
 
+pub(crate) mod assignment;
 pub(crate) mod metronome;
 pub(crate) mod reports;
 pub(crate) mod watermarks;

@@ -199,7 +199,9 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
         let step = |worker: &mut timely::worker::Worker| {
             worker.step_or_park(Some(SLEEP_MAX));
         };
+        shared.control.unpark_when_ending();
         work(worker, &shared, &step);
+        shared.control.set_ending();
     };
     let workers = timely::execute::execute_from(builders, Box::new(()), WorkerConfig::default(), work)
         .map_err(Error::internal)?;

@@ -58,6 +58,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 use timely::container::{CapacityContainerBuilder, NoopBuilder};
 use timely::dataflow::channels::pact::Pipeline;
@@ -71,9 +72,12 @@ use waking::Waking;
 /// Reports of epochs, each with the number of the worker that it is sent to.
 pub type Reports = Vec<(u64, Report)>;
 
-/// Bounds of the interval at which a source without new rows is polled.
+/// Bounds of the interval at which a source without new rows is polled, unless its splits wake it.
 const IDLE_POLL_MIN: Duration = Duration::from_millis(10);
 const IDLE_POLL_MAX: Duration = Duration::from_millis(25);
+
+/// Time from a wake-up until the source reads. The partitions of one response arrive one after the other, and are to make one batch.
+const WAKE_DELAY: Duration = Duration::from_millis(1);
 
 /// The outputs of a source.
 pub struct Streams<'scope> {
@@ -112,7 +116,11 @@ pub fn source<'scope>(
     if let Tick::Every(every) = local.plan.settings.tick {
         // rows wait for the end of their epoch anyway
         poller = poller.with_longest((every / 4).clamp(IDLE_POLL_MIN, IDLE_POLL_MAX));
+        if local.replay.is_none() {
+            step.source.allow_delay(every);
+        }
     }
+    let waker = poller.waker();
     let (index, peers) = (scope.index(), scope.peers());
     let clock = Arc::clone(&local.context.clock);
     let counters = local.counters(id);
@@ -139,6 +147,9 @@ pub fn source<'scope>(
             if reader.local.control.failed() {
                 capabilities = None;
                 return;
+            }
+            if poller.take_woken() && inbox.is_empty() {
+                return poller.wait_at_most(WAKE_DELAY);
             }
             let _busy = counters.busy(clock.as_ref());
             let mut outbox = Vec::new();
@@ -179,6 +190,7 @@ pub fn source<'scope>(
                     }
                     match next_turn {
                         Turn::Again => poller.poll_now(),
+                        Turn::Pause if reader.wake_on_rows(&waker) => poller.sleep(),
                         Turn::Pause => poller.wait(),
                         Turn::Done => {
                             reader.alignment.publish(Watermark::END);
@@ -487,6 +499,16 @@ impl Reader {
             return Ok(Turn::Again);
         }
         Ok(if read || self.ended() { Turn::Again } else { Turn::Pause })
+    }
+
+    /// Asks the splits to call `waker` when they have new rows. True if all will, so that the source need not poll.
+    fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        // otherwise the source ends its epochs itself, and has to notice when earlier ones are finished
+        let follows_metronome = matches!(self.local.plan.settings.tick, Tick::Every(_)) && self.local.replay.is_none();
+        // the memory of finished epochs is released in a turn, and other sources may wait for it
+        follows_metronome
+            && self.in_flight_bytes < reading::TURN_BYTES
+            && self.splits.iter_mut().flatten().all(|open| open.ended || open.split.wake_on_rows(waker))
     }
 
     /// True if no split may add rows to an epoch that ends after `rows_per_split` rows.

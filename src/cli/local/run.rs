@@ -24,7 +24,7 @@ use highwater_connector::Context;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::terminal::visible;
-use highwater_core::time::{Clock, Epoch, Rewind, SystemClock};
+use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
 use highwater_core::tls::Tls;
 use highwater_plan::{Connectors, Plan, Settings};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
@@ -46,7 +46,6 @@ use std::time::Duration;
 
 /// Interval at which the end of a run is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const SERVED_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time that child processes may take to end after the workers of their parent.
 const CHILD_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -469,12 +468,12 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
     let elapsed = || clock.monotonic().saturating_sub(start);
     let mut progress = Progress::new(live);
     let mut last_refresh = Duration::ZERO;
-    // poll rarely under a server: it has many idle pipelines, and exit latency matters only after a stop request
-    let longest = if child::admin_socket().is_some() { SERVED_POLL_INTERVAL } else { POLL_INTERVAL };
+    // a server has many idle pipelines, and shows no progress line
+    let pause = if child::admin_socket().is_some() { 2 * REFRESH } else { REFRESH };
+    let mut last_polls = PollInterval::default();
+    run_control.unpark_when_ending();
     while !running.finished() {
-        // the duration that a short run reports stays exact to 5 %
-        let pause = (elapsed() / 20).clamp(Duration::from_millis(1), longest);
-        std::thread::sleep(if run_control.stopping() { POLL_INTERVAL } else { pause });
+        std::thread::park_timeout(if run_control.is_ending() { last_polls.next(elapsed()) } else { pause });
         if !quiet && elapsed().saturating_sub(last_refresh) >= REFRESH {
             last_refresh = elapsed();
             progress.show(last_refresh, running.snapshot());

@@ -5,7 +5,7 @@
 use super::roles::PastSplit;
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
-use crate::epochs::metronome::worker_of;
+use crate::epochs::assignment::Assignment;
 use crate::source::footprint::Estimator;
 use crate::source::row_builder::RowBuilder;
 use crate::source::{Reports, row_builder_of, tracked};
@@ -177,9 +177,10 @@ struct Reading {
 
 impl Rereader {
     fn new(id: StepId, step: &SourceStep, epoch: Epoch, local: &Local) -> Self {
-        let is_own = |past: &&PastSplit| {
-            worker_of(&local.plan, id, step.row_order(), past.number, local.context.workers) == local.worker
-        };
+        let assignment = Assignment::new(&local.plan, local.context.workers, |source, _| {
+            local.backfill().rereads.get(&source).map_or(0, Vec::len)
+        });
+        let is_own = |past: &&PastSplit| assignment.worker_of(id, past.number) == local.worker;
         let reading = |past: &PastSplit| Reading {
             past: past.clone(),
             split: None,

@@ -4,6 +4,7 @@
 //! it delays the next tick: under load epochs grow, and the cost of a row falls. It ticks early when sources would otherwise use up
 //! their budget and wait for the end of the epoch. A tick waits for the next commit in the [logs](crate::source::logs) of databases.
 
+use super::assignment::{Assignment, warn_of_idle_workers};
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
 use crate::source::discovery::{Discovery, Found, added_during_stop};
@@ -11,10 +12,10 @@ use crate::source::logs::Cut;
 use crate::source::reservations::{reserve_splits, start_logs};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::manifest::SplitState;
-use highwater_connector::{Phase, RowOrder, SplitStart};
+use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, Rewind, Watermark};
-use highwater_plan::{Interval, Plan, SourceStep, StepId, Tick};
+use highwater_plan::{Interval, SourceStep, StepId, Tick};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -229,15 +230,17 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 }
                 until_tick = match cut {
                     Some(Cut::NotYet) => CUT_POLL,
+                    _ if open.len() >= open_max => Duration::MAX,
                     _ => (last + every).saturating_sub(local.context.clock.monotonic()),
                 };
             }
             // the sources of other workers cannot wake it when they run out of memory
             let is_filling = local.budget.in_flight.used() > local.budget.in_flight.limit() / 16;
-            match open.is_empty() && !is_filling {
-                // a source that may read no further wakes it
-                true => poller.rest(until_tick),
-                false => poller.wait_at_most(until_tick),
+            if is_filling {
+                poller.wait_at_most(until_tick);
+            } else {
+                // the end of an epoch wakes it, and so does a source that may read no further
+                poller.rest(until_tick);
             }
         }
     });
@@ -322,16 +325,10 @@ impl CheckpointSchedule {
     }
 }
 
-/// The worker that reads split `number` of source `id`. Workers take turns, unless the splits have to be read one after the other.
-/// Each source begins with another worker, so that tables with few splits do not all meet on the first ones.
-pub fn worker_of(plan: &Plan, id: StepId, order: RowOrder, number: u32, workers: usize) -> usize {
-    let first = plan.sources().take_while(|(other, _)| *other != id).count();
-    if order == RowOrder::AcrossSplits { id % workers } else { (first + number as usize) % workers }
-}
-
 /// Assigns splits to workers.
 struct SplitAssigner {
     peers: u64,
+    assignment: Assignment,
     /// For the committer, if there is one.
     names: Option<SplitNames>,
     wall: Micros,
@@ -341,8 +338,9 @@ impl SplitAssigner {
     /// Lists and assigns the splits of all sources, and starts to look for new ones.
     fn start(local: &Local, peers: u64) -> Result<(Self, Discovery, Orders)> {
         let names = local.checkpoints.as_ref().map(|checkpoints| checkpoints.names.clone());
-        let assigner = SplitAssigner { peers, names, wall: local.context.clock.wall() };
-        let (mut known, mut orders) = (BTreeMap::new(), Vec::new());
+        let wall = local.context.clock.wall();
+        let mut known = BTreeMap::new();
+        let mut listed: BTreeMap<StepId, Vec<AssignedSplit>> = BTreeMap::new();
         let mut of_logs = start_logs(local)?;
         for (id, source) in local.plan.sources() {
             let mut started = of_logs.remove(&id).map(Vec::into_iter);
@@ -372,15 +370,20 @@ impl SplitAssigner {
                 return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));
             }
             known.insert(id, splits.iter().map(|split| (split.number, split.start.name.clone())).collect());
-            orders.extend(assigner.assign(&local.plan, id, source, splits));
+            listed.insert(id, splits);
         }
+        warn_of_idle_workers(&local.plan, listed.values().map(Vec::len).sum(), peers as usize);
+        let assignment = Assignment::new(&local.plan, peers as usize, |id, _| listed[&id].len());
+        let assigner = SplitAssigner { peers, assignment, names, wall };
+        let sources = local.plan.sources().zip(listed.into_values());
+        let orders = sources.flat_map(|((id, source), splits)| assigner.assign(id, source, splits)).collect();
         Ok((assigner, Discovery::start(local, known)?, orders))
     }
 
     /// The orders that follow from a search during the run.
     fn more(&self, Found { source, new, obsolete, ceiling }: Found, local: &Local) -> Orders {
         let (_, step) = local.plan.sources().find(|(id, _)| *id == source).expect("only sources find splits");
-        let mut orders = self.assign(&local.plan, source, step, new.into_iter().map(AssignedSplit::whole).collect());
+        let mut orders = self.assign(source, step, new.into_iter().map(AssignedSplit::whole).collect());
         orders.retain(|(_, order)| !matches!(order, Order::Read { splits, .. } if splits.is_empty()));
         if !obsolete.is_empty() {
             let forget = Order::Forget { source: source as u32, splits: obsolete };
@@ -391,13 +394,13 @@ impl SplitAssigner {
     }
 
     /// Assigns splits: one order for each worker.
-    fn assign(&self, plan: &Plan, source: StepId, step: &SourceStep, splits: Vec<AssignedSplit>) -> Orders {
+    fn assign(&self, source: StepId, step: &SourceStep, splits: Vec<AssignedSplit>) -> Orders {
         let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
         for split in splits {
             self.names.iter().for_each(|names| names.note(source, split.number, &split.start.name));
             let worker = match step.source.phase(split.start.id()) {
                 Phase::AfterSnapshot if step.source.log().is_some() => 0,
-                _ => worker_of(plan, source, step.row_order(), split.number, self.peers as usize),
+                _ => self.assignment.worker_of(source, split.number),
             };
             shares[worker].push(split);
         }

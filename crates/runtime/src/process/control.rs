@@ -2,8 +2,10 @@
 
 use crate::source::suspect::Suspect;
 use highwater_core::error::Error;
+use highwater_core::error::poison::lock;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::Thread;
 
 /// The first error and the requests to stop. Later errors are consequences of the first, so they are ignored.
 #[derive(Default)]
@@ -18,6 +20,9 @@ pub struct RunControl {
     /// The publishers of this process that have not yet handled a checkpoint of this run.
     untried_publishers: AtomicU64,
     suspect: Mutex<Option<Suspect>>,
+    is_ending: AtomicBool,
+    /// The threads to unpark when `is_ending` is set.
+    waiting: Mutex<Vec<Thread>>,
 }
 
 impl RunControl {
@@ -26,6 +31,22 @@ impl RunControl {
         let mut first = self.error.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         first.get_or_insert(error);
         self.failed.store(true, Ordering::Release);
+        self.set_ending();
+    }
+
+    /// True once the run has failed or one of this process's workers has ended. The other workers are then about to end.
+    pub fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::Acquire)
+    }
+
+    /// Unparks the calling thread when the run [is ending](RunControl::is_ending).
+    pub fn unpark_when_ending(&self) {
+        lock(&self.waiting).push(std::thread::current());
+    }
+
+    pub(crate) fn set_ending(&self) {
+        self.is_ending.store(true, Ordering::Release);
+        lock(&self.waiting).iter().for_each(Thread::unpark);
     }
 
     /// True once the run has failed: every worker exits.

@@ -7,7 +7,8 @@
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
 use highwater_core::error::{Error, Result};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
 /// Number of jobs that are handed to the thread in advance; the others wait in the backlog.
@@ -32,6 +33,7 @@ pub struct IoThread<J, A> {
     /// The name and the body of the thread, until the first job. Many never get one.
     unstarted: Option<(String, Box<dyn FnOnce() + Send>)>,
     start_error: Option<Error>,
+    waker: Arc<OnceLock<Waker>>,
 }
 
 enum Place<J, A> {
@@ -43,6 +45,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
     /// A thread called `name`, which starts with the first job and does its jobs by `work`.
     pub fn start(name: &str, offload: &Offload, mut work: impl FnMut(J) -> A + Send + 'static) -> Result<Self> {
         let mut unstarted = None;
+        let waker: Arc<OnceLock<Waker>> = Arc::default();
         let place = match offload {
             Offload::Inline(delay) => {
                 Place::Inline { work: Box::new(work), polls_left: delay(), delay: Arc::clone(delay) }
@@ -51,18 +54,25 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
                 let (jobs, given) = bounded::<J>(AHEAD);
                 // capacity for one more result than there can be jobs in progress, so that the thread never blocks on it
                 let (result_sender, results) = bounded(AHEAD + 2);
+                let waker = Arc::clone(&waker);
                 let run = move || {
                     for job in given {
                         if result_sender.send(work(job)).is_err() {
                             return;
                         }
+                        waker.get().into_iter().for_each(Waker::wake_by_ref);
                     }
                 };
                 unstarted = Some((name.to_owned(), Box::new(run) as Box<dyn FnOnce() + Send>));
                 Place::Thread { jobs, results }
             }
         };
-        Ok(IoThread { place, backlog: VecDeque::new(), in_flight: 0, unstarted, start_error: None })
+        Ok(IoThread { place, backlog: VecDeque::new(), in_flight: 0, unstarted, start_error: None, waker })
+    }
+
+    /// Calls `waker` after each job from now on, so that the owner need not poll for results. Only the first waker counts.
+    pub fn wake_with(&self, waker: Waker) {
+        _ = self.waker.set(waker);
     }
 
     /// Adds a job. Never blocks.
@@ -74,6 +84,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
         self.backlog.push_back(job);
         self.in_flight += 1;
         self.dispatch();
+        self.wake_if_inline();
     }
 
     /// Number of jobs whose results were not taken yet.
@@ -106,6 +117,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
             },
         };
         self.in_flight -= usize::from(result.is_some());
+        self.wake_if_inline();
         Ok(result)
     }
 
@@ -134,6 +146,13 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
             }
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(self.ended()),
+        }
+    }
+
+    /// Inline work advances only while it is polled.
+    fn wake_if_inline(&self) {
+        if self.in_flight > 0 && matches!(self.place, Place::Inline { .. }) {
+            self.waker.get().into_iter().for_each(Waker::wake_by_ref);
         }
     }
 

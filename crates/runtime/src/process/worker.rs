@@ -12,13 +12,14 @@ use crate::source::start_positions::StartPositions;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
+use highwater_plan::Tick;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use timely::worker::Worker;
 
-/// The longest time that a worker sleeps before it checks whether the run has ended.
-pub const SLEEP_MAX: Duration = Duration::from_millis(10);
+/// The longest time that a worker sleeps. Messages, timers and a failure of the run wake it earlier.
+pub const SLEEP_MAX: Duration = Duration::from_millis(200);
 
 /// The checkpoint store of a run, and how to use it.
 #[derive(Clone)]
@@ -80,8 +81,16 @@ pub fn run(
     if let Ok(replay_rounds) = built {
         rebuild_state(worker, &local, &replay_rounds, step);
     }
+    let ticks_by_time = matches!(local.plan.settings.tick, Tick::Every(_));
+    let mut unfinished = Some(0);
     while worker.has_dataflows() && !local.control.failed() {
         step(worker);
+        // the metronome has no input, so timely does not tell it that an epoch is finished
+        let reached = local.probe.with_frontier(|frontier| frontier.first().copied());
+        if reached != unfinished && worker.index() == 0 && (ticks_by_time || reached.is_none()) {
+            local.early_tick.wake();
+        }
+        unfinished = reached;
     }
     if !local.takes_checkpoints() && !local.control.failed() {
         local.acknowledgements.run(|_| true);

@@ -13,6 +13,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_core::time::Clock;
 use std::sync::{Arc, PoisonError};
+use std::task::Waker;
 use std::time::Duration;
 
 /// Pause after each row in isolation mode, so that a panic has time to happen: this duration and this number of polls,
@@ -164,6 +165,10 @@ impl Split for TrackedSplit {
         let mut refused = self.split.take_refused();
         refused.append(&mut self.refused);
         refused
+    }
+
+    fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        self.paused_until.is_none() && self.split.wake_on_rows(waker)
     }
 
     fn caught_up(&self) -> bool {

@@ -6,9 +6,10 @@ use super::logs::TurnEnd;
 use super::pacing::Pacer;
 use super::rehearsal::Emitted;
 use super::{Event, Open, Reader};
+use arrow::compute::concat_batches;
 use highwater_connector::bad::{Refused, dead_letters};
 use highwater_connector::{Phase, Polled, RowOrder};
-use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::time::{Reset, Watermark};
 use highwater_format::bad_records::OnBad;
@@ -33,6 +34,33 @@ const TURN_PREVIEWS: usize = 16;
 
 /// While downstream lookups have capacity for fewer batches than this, a source reads one batch in a turn.
 const ROOMY_BATCHES: usize = 16;
+
+/// Copying a batch of at most this many rows costs less than passing it through the steps by itself.
+const SMALL_BATCH_ROWS: usize = 512;
+
+/// Concatenates the consecutive small batches among `events`, such as those of the partitions of a slow topic.
+fn concat_small_batches(events: &mut Vec<Event>) -> Result<()> {
+    let is_small = |event: &Event| matches!(event, Event::Rows(rows, omissions) if rows.num_rows() <= SMALL_BATCH_ROWS && omissions.is_empty());
+    let mut rest = std::mem::take(events).into_iter().peekable();
+    while rest.peek().is_some() {
+        let mut batches = Vec::new();
+        let mut count = 0;
+        while count + SMALL_BATCH_ROWS <= BATCH_ROWS
+            && let Some(Event::Rows(rows, _)) = rest.next_if(is_small)
+        {
+            count += rows.num_rows();
+            batches.push(rows);
+        }
+        match batches.first() {
+            None => events.extend(rest.next()),
+            Some(first) => {
+                let rows = concat_batches(first.schema_ref(), &batches).map_err(from_arrow)?;
+                events.push(Event::Rows(rows, Vec::new()));
+            }
+        }
+    }
+    Ok(())
+}
 
 /// Limits of one turn of a source.
 struct Limits {
@@ -123,6 +151,9 @@ impl Reader {
         }
         if self.emitted.len() > earlier {
             self.emitted.drain(..earlier);
+            if self.emitted.len() > 1 {
+                concat_small_batches(outbox)?;
+            }
         }
         self.set_behind(!self.has_room(before + bytes_max));
         if is_awaited {

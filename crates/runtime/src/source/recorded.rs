@@ -6,7 +6,7 @@
 use super::bootstrap::Backlog;
 use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
-use crate::epochs::metronome::worker_of;
+use crate::epochs::assignment::Assignment;
 use crate::replay::Replay;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
@@ -150,9 +150,10 @@ impl Reader {
 
     /// Opens the splits that are new in this epoch, at the beginning those of the checkpoint, and sets the goal of each split.
     fn begin_recorded_epoch(&mut self, cursor: &mut ReplayCursor) -> Result<()> {
-        let is_own = |number| {
-            worker_of(&self.local.plan, self.id, self.order, number, self.local.context.workers) == self.worker
-        };
+        let assignment = Assignment::new(&self.local.plan, self.local.context.workers, |_, step| {
+            cursor.replay.recorded.names.get(&step.table).map_or(0, BTreeMap::len)
+        });
+        let is_own = |number| assignment.worker_of(self.id, number) == self.worker;
         let mut goals: BTreeMap<u32, SplitReport> = BTreeMap::new();
         if let Some(bound) = cursor.of(&self.step.table) {
             let own = bound.splits.iter().filter(|split| is_own(split.split));

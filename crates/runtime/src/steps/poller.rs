@@ -1,18 +1,39 @@
-//! Timers of operators that poll: sources, and operators that wait for a response from outside the dataflow.
+//! Timers and wakers of sources, and of other operators that wait for something outside the dataflow.
 
 use highwater_core::time::PollInterval;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 use timely::dataflow::Scope;
 use timely::progress::Timestamp;
-use timely::scheduling::Activator;
+use timely::scheduling::{Activator, SyncActivator};
 
 /// Interval at which an operator with nothing in progress notices that the run has failed or is to stop.
-const REST: Duration = Duration::from_millis(50);
+const REST: Duration = Duration::from_millis(100);
+
+/// Interval at which an operator that waits for its waker checks its timeouts.
+const SLEEP: Duration = Duration::from_millis(500);
+
+/// Runs an operator at the request of another thread.
+struct Wakeup {
+    activator: SyncActivator,
+    is_woken: AtomicBool,
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Ordering::Release);
+        // it fails only if the worker has ended
+        _ = self.activator.activate();
+    }
+}
 
 /// Runs an operator again after a while, less often the longer it finds nothing.
 pub struct Poller {
     activator: Activator,
+    wakeup: Arc<Wakeup>,
     /// Start of the worker's timers. None in a simulation, where they fire at once.
     timer: Option<Instant>,
     interval: PollInterval,
@@ -23,7 +44,9 @@ pub struct Poller {
 impl Poller {
     /// For the operator with this address in `scope`.
     pub fn new<T: Timestamp>(scope: Scope<'_, T>, address: Rc<[usize]>) -> Self {
+        let activator = scope.worker().sync_activator_for(address.to_vec());
         Poller {
+            wakeup: Arc::new(Wakeup { activator, is_woken: AtomicBool::new(false) }),
             activator: scope.activator_for(address),
             timer: scope.worker().timer(),
             interval: PollInterval::default(),
@@ -35,6 +58,16 @@ impl Poller {
     pub fn with_longest(mut self, longest: Duration) -> Self {
         self.interval = PollInterval::up_to(longest);
         self
+    }
+
+    /// A waker by which any thread can run the operator.
+    pub fn waker(&self) -> Waker {
+        Waker::from(Arc::clone(&self.wakeup))
+    }
+
+    /// True if a [waker](Poller::waker) was called since the last call.
+    pub fn take_woken(&self) -> bool {
+        self.wakeup.is_woken.swap(false, Ordering::AcqRel)
     }
 
     /// Records that the operator has found something to do: the next poll comes soon.
@@ -63,10 +96,19 @@ impl Poller {
     /// Lets the operator sleep until a message comes or `limit` is over, because nothing is in progress that it would
     /// have to poll.
     pub fn rest(&mut self, limit: Duration) {
+        self.sleep_at_most(REST.min(limit));
+    }
+
+    /// Lets the operator sleep until a message comes or its [waker](Poller::waker) is called.
+    pub fn sleep(&mut self) {
+        self.sleep_at_most(SLEEP);
+    }
+
+    fn sleep_at_most(&mut self, limit: Duration) {
         self.found();
         // the end of a short run is noticed in a fraction of its length
         let age = self.timer.map_or(Duration::ZERO, |timer| timer.elapsed());
-        self.run_after(REST.min(limit).min(age / 8));
+        self.run_after(limit.min(age / 8));
     }
 
     fn run_after(&mut self, pause: Duration) {

@@ -3,13 +3,13 @@
 use nix::libc::c_int;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use std::process::{Command, ExitStatus, exit};
+use std::process::{Child, Command, ExitStatus, exit};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Interval at which the supervisor checks whether the process has ended.
+/// Interval at which the supervisor checks whether the process has ended, if it cannot wait for that.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process that runs a supervisor's pipeline.
@@ -35,7 +35,9 @@ impl Supervised {
                 return Ok(status);
             }
             drop(child);
-            thread::sleep(EXIT_POLL_INTERVAL);
+            if !wait_without_reaping(&running) {
+                thread::sleep(EXIT_POLL_INTERVAL);
+            }
         }
     }
 
@@ -62,4 +64,16 @@ impl Supervised {
             }
         }
     }
+}
+
+/// Blocks until `child` has ended, and leaves its id reserved. False if the wait has failed.
+#[cfg(target_os = "linux")]
+fn wait_without_reaping(child: &Child) -> bool {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+    waitid(Id::Pid(Pid::from_raw(child.id().cast_signed())), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn wait_without_reaping(_: &Child) -> bool {
+    false
 }
