@@ -6,13 +6,15 @@
 
 use crate::client::ClientMonitor;
 use highwater_core::error::Error;
+use highwater_core::error::poison::lock;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka_sys as sys;
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, c_void};
 use std::ptr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
 
 /// Maximum number of messages that one call takes from the queue.
 const TAKE: usize = 1000;
@@ -21,6 +23,12 @@ const TAKE: usize = 1000;
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 320;
 
 pub(crate) type SharedConsumer = Arc<BaseConsumer<ClientMonitor>>;
+
+/// The number of errors, log lines and statistics that wait for `consumer` to be polled.
+pub(crate) fn waiting_events(consumer: &BaseConsumer<ClientMonitor>) -> usize {
+    // SAFETY: the client is alive.
+    usize::try_from(unsafe { sys::rd_kafka_outq_len(consumer.client().native_ptr()) }).unwrap_or(0)
+}
 
 /// An item of a partition's queue.
 #[derive(Debug)]
@@ -221,6 +229,16 @@ fn item_of(message: &sys::rd_kafka_message_t) -> QueueItem<'_> {
 pub(crate) struct Queue {
     queue: *mut sys::rd_kafka_queue_t,
     pub(crate) consumer: SharedConsumer,
+    /// Set once librdkafka has a pointer to them, for [`wake_all`].
+    wakers: Option<Arc<Wakers>>,
+}
+
+type Wakers = Mutex<Vec<Waker>>;
+
+/// librdkafka calls this with the queue locked, when an empty queue gets a message.
+unsafe extern "C" fn wake_all(_: *mut sys::rd_kafka_t, wakers: *mut c_void) {
+    // SAFETY: a `Queue` removes this callback before it drops its wakers.
+    lock(unsafe { &*wakers.cast::<Wakers>() }).drain(..).for_each(Waker::wake);
 }
 
 // SAFETY: librdkafka's queues have locks of their own.
@@ -230,16 +248,40 @@ impl Queue {
     /// An empty queue, to which partitions can be [forwarded](PartitionQueue::forward_to).
     pub(crate) fn new(consumer: SharedConsumer) -> Self {
         // SAFETY: the client lives as long as `consumer`, which the new queue holds.
-        Queue { queue: unsafe { sys::rd_kafka_queue_new(consumer.client().native_ptr()) }, consumer }
+        Queue { queue: unsafe { sys::rd_kafka_queue_new(consumer.client().native_ptr()) }, consumer, wakers: None }
+    }
+
+    fn is_empty(&self) -> bool {
+        // SAFETY: the queue is ours.
+        unsafe { sys::rd_kafka_queue_length(self.queue) == 0 }
+    }
+
+    /// Calls `waker` once when the next message arrives. False if that cannot be relied on, because the queue has messages already.
+    pub(crate) fn wake_on_message(&mut self, waker: &Waker) -> bool {
+        let wakers = self.wakers.get_or_insert_with(|| {
+            let wakers: Arc<Wakers> = Arc::default();
+            let pointer = Arc::as_ptr(&wakers).cast_mut().cast();
+            // SAFETY: the queue is ours, and keeps the wakers until it has removed the callback.
+            unsafe { sys::rd_kafka_queue_cb_event_enable(self.queue, Some(wake_all), pointer) };
+            wakers
+        });
+        let mut wakers = lock(wakers);
+        // `will_wake` may not recognize a clone, and the list of a quiet topic would then grow without bound
+        if !wakers.iter().any(|known| known.data() == waker.data()) {
+            wakers.push(waker.clone());
+        }
+        // the callback takes the two locks in the opposite order
+        drop(wakers);
+        self.is_empty()
     }
 
     /// The next messages; none if it is empty. Those of an assignment that has ended are discarded. Never waits.
     pub(crate) fn take(&self) -> Option<Messages> {
+        if self.is_empty() {
+            return None;
+        }
         // SAFETY: the queue is ours, and there is room for `TAKE` pointers, of which the call writes as many as it returns (-1 for none).
         let mut taken = unsafe {
-            if sys::rd_kafka_queue_length(self.queue) == 0 {
-                return None;
-            }
             let mut taken = Vec::with_capacity(TAKE);
             let count = sys::rd_kafka_consume_batch_queue(self.queue, 0, taken.as_mut_ptr(), TAKE);
             taken.set_len(usize::try_from(count).unwrap_or(0));
@@ -252,6 +294,10 @@ impl Queue {
 
 impl Drop for Queue {
     fn drop(&mut self) {
+        if self.wakers.is_some() {
+            // SAFETY: the queue is ours. The call takes its lock, so no callback runs afterwards.
+            unsafe { sys::rd_kafka_queue_cb_event_enable(self.queue, None, ptr::null_mut()) };
+        }
         // SAFETY: the queue is ours and not used after this; its client lives until `consumer` is dropped, later.
         unsafe { sys::rd_kafka_queue_destroy(self.queue) };
     }
@@ -282,7 +328,7 @@ impl PartitionQueue {
         }
         // SAFETY: `queue` is ours since the call above; no destination means that its messages stay in it.
         unsafe { sys::rd_kafka_queue_forward(queue, ptr::null_mut()) };
-        let queue = Queue { queue, consumer: Arc::clone(consumer) };
+        let queue = Queue { queue, consumer: Arc::clone(consumer), wakers: None };
         Some(PartitionQueue { queue, topic, partition, taken: None, reported_at: None })
     }
 

@@ -115,6 +115,8 @@ pub struct KafkaSource {
     commits: bool,
     /// Kept from one search for new partitions to the next.
     metadata_client: Mutex<Option<Arc<MetadataClient>>>,
+    /// See [`Source::allow_delay`].
+    delay: Mutex<Duration>,
 }
 
 /// Offsets by partition.
@@ -195,6 +197,7 @@ impl KafkaSource {
             table: table.name.clone(),
             commits: options.flag(&COMMIT)?,
             metadata_client: Mutex::default(),
+            delay: Mutex::default(),
         })
     }
 
@@ -435,6 +438,14 @@ impl Source for KafkaSource {
         Some(FETCH_WAIT_MAX)
     }
 
+    fn allow_delay(&self, delay: Duration) {
+        *lock(&self.delay) = delay;
+    }
+
+    fn has_partitions(&self) -> bool {
+        true
+    }
+
     fn discovers_before_watermarks(&self) -> bool {
         true
     }
@@ -548,7 +559,9 @@ impl Source for KafkaSource {
             Ok(range)
         };
         let ranges = splits.iter().map(range_of).collect::<Result<Vec<_>>>()?;
-        let feeds = Feed::open(&ranges, &self.connection, context)?;
+        // a range with an end is behind until it has ended
+        let delay = if ranges.iter().all(|range| range.end.is_some()) { Duration::ZERO } else { *lock(&self.delay) };
+        let feeds = Feed::open(&ranges, &self.connection, delay, context)?;
         let split = |(range, feed)| Ok(Box::new(KafkaSplit::new(self, range, feed, context)?) as Box<dyn Split>);
         ranges.into_iter().zip(feeds).map(split).collect()
     }

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 /// Creates a topic with `records` records in each partition, in lz4. Record `n` has the value `value(n)` and a time of `n + 1` seconds.
-fn backlog(bootstrap: &str, partitions: i32, records: usize, value: impl Fn(usize) -> String) -> String {
+pub fn backlog(bootstrap: &str, partitions: i32, records: usize, value: impl Fn(usize) -> String) -> String {
     let topic = create_topic(bootstrap, "backlog", partitions);
     let client = producer(bootstrap, &[("compression.type", "lz4")]);
     let values: Vec<String> = (0..records).map(value).collect();
@@ -32,7 +32,7 @@ fn compressible(number: usize) -> String {
 }
 
 /// The command that runs `sql` in `directory`.
-fn program(directory: &tempfile::TempDir, sql: &str, workers: &str) -> Command {
+pub fn program(directory: &tempfile::TempDir, sql: &str, workers: &str) -> Command {
     std::fs::write(directory.path().join("p.sql"), sql).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
     command.current_dir(directory).args(["run", "p.sql", "--workers", workers]);

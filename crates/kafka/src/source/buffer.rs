@@ -94,6 +94,10 @@ impl Buffer {
         self.high
     }
 
+    pub(super) fn has_response(&self) -> bool {
+        self.high.is_some()
+    }
+
     /// The number of offsets that are known to be ready for fetching.
     pub(super) fn unfetched(&mut self) -> usize {
         if self.is_drained {

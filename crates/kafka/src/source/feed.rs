@@ -13,6 +13,8 @@ use highwater_core::time::Watermark;
 use rdkafka::consumer::Consumer;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::Waker;
+use std::time::Duration;
 
 /// What the feeds of one connection share. Its consumers and its thread end with the last of them.
 struct Fetcher {
@@ -23,9 +25,9 @@ struct Fetcher {
 
 impl Fetcher {
     /// Opens the live consumer, and starts a thread for the work that no worker should wait for.
-    fn start(connection: &Connection, context: &Context) -> Result<Arc<Self>> {
+    fn start(connection: &Connection, delay: Duration, context: &Context) -> Result<Arc<Self>> {
         let (_running, stopped) = channel();
-        let prefetch = Mutex::new(Prefetch::new(connection, context)?);
+        let prefetch = Mutex::new(Prefetch::new(connection, delay, context)?);
         let fetcher = Arc::new(Fetcher { prefetch, topics: Mutex::default(), _running });
         let (weak, clock) = (Arc::downgrade(&fetcher), Arc::clone(&context.clock));
         let run = move || {
@@ -63,16 +65,21 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Starts to fetch `ranges`, and returns their feeds in the same order.
-    pub(super) fn open(ranges: &[PartitionRange], connection: &Connection, context: &Context) -> Result<Vec<Feed>> {
+    /// Starts to fetch `ranges`, and returns their feeds in the same order. New records may be held back for `delay`.
+    pub(super) fn open(
+        ranges: &[PartitionRange],
+        connection: &Connection,
+        delay: Duration,
+        context: &Context,
+    ) -> Result<Vec<Feed>> {
         static OPEN: Mutex<Vec<Weak<Fetcher>>> = Mutex::new(Vec::new());
         let mut open = lock(&OPEN);
         open.retain(|fetcher| fetcher.strong_count() > 0);
-        let accepts = |fetcher: &Arc<Fetcher>| lock(&fetcher.prefetch).accepts(ranges, connection, context);
+        let accepts = |fetcher: &Arc<Fetcher>| lock(&fetcher.prefetch).accepts(ranges, connection, delay, context);
         let found = open.iter().filter_map(Weak::upgrade).find(accepts);
         let fetcher = match found {
             Some(fetcher) => fetcher,
-            None => Fetcher::start(connection, context).inspect(|fetcher| open.push(Arc::downgrade(fetcher)))?,
+            None => Fetcher::start(connection, delay, context).inspect(|fetcher| open.push(Arc::downgrade(fetcher)))?,
         };
         let indexes = lock(&fetcher.prefetch).add(ranges)?;
         let topics = WatchedTopic::all_of(ranges);
@@ -92,6 +99,11 @@ impl Feed {
     /// See [`Prefetch::take`].
     pub(super) fn take(&self, watermark: Watermark) -> Result<Option<Chunk>> {
         self.prefetch().take(self.index, watermark)
+    }
+
+    /// See [`Prefetch::wake_on_records`].
+    pub(super) fn wake_on_records(&self, waker: &Waker) -> bool {
+        self.prefetch().wake_on_records(self.index, waker)
     }
 
     /// Returns the rest of `chunk`, which begins at `offset`.

@@ -26,6 +26,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
 use std::thread::ThreadId;
 use std::time::Duration;
 use tracing::debug;
@@ -85,6 +86,7 @@ struct BacklogConsumer {
     /// The topics whose leaders it has requested, by group.
     topics: HashSet<(usize, String)>,
     turns: usize,
+    /// By the monotonic clock: [`Prefetch::now`] runs slowly while all splits sleep.
     used_at: Duration,
 }
 
@@ -96,6 +98,8 @@ pub(super) struct Prefetch {
     indexes: HashMap<(String, i32), usize>,
     groups: Vec<Group>,
     live: Queue,
+    /// See [`Role::Live`].
+    delay: Duration,
     backlog_consumers: HashMap<(ThreadId, Role), BacklogConsumer>,
     account: Account,
     budget_bytes: usize,
@@ -111,8 +115,8 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    pub(super) fn new(connection: &Connection, context: &Context) -> Result<Self> {
-        let live = consumers::open(Role::Live, connection, context)?;
+    pub(super) fn new(connection: &Connection, delay: Duration, context: &Context) -> Result<Self> {
+        let live = consumers::open(Role::Live { delay }, connection, context)?;
         INSTANCES.fetch_add(1, Relaxed);
         Ok(Prefetch {
             connection: connection.clone(),
@@ -121,6 +125,7 @@ impl Prefetch {
             indexes: HashMap::new(),
             groups: Vec::new(),
             live,
+            delay,
             backlog_consumers: HashMap::new(),
             account: Account::open(Purpose::Prefetch, "the prefetch from Kafka"),
             budget_bytes: budget_bytes(),
@@ -138,9 +143,16 @@ impl Prefetch {
     }
 
     /// True if the calling worker may [add](Prefetch::add) `ranges`. A consumer has only one position in each partition.
-    pub(super) fn accepts(&self, ranges: &[PartitionRange], connection: &Connection, context: &Context) -> bool {
+    pub(super) fn accepts(
+        &self,
+        ranges: &[PartitionRange],
+        connection: &Connection,
+        delay: Duration,
+        context: &Context,
+    ) -> bool {
         let workers = self.groups.iter().map(|group| group.consumer.0).chain([std::thread::current().id()]);
         self.connection.identity == connection.identity
+            && self.delay == delay
             && self.connection.address(&self.context) == connection.address(context)
             && workers.collect::<HashSet<_>>().len() <= WORKERS_MAX
             && ranges.iter().all(|range| !self.indexes.contains_key(&(range.topic.clone(), range.partition)))
@@ -199,6 +211,16 @@ impl Prefetch {
         Ok(chunk)
     }
 
+    /// Calls `waker` when buffer `index` may have new records. False if its split has to poll, as it does for turns and evictions.
+    pub(super) fn wake_on_records(&mut self, index: usize, waker: &Waker) -> bool {
+        let buffer = &self.buffers[index];
+        // before its first response a consumer may wait for its events to be handled, such as the request for a token
+        buffer.state == State::Live
+            && buffer.has_response()
+            && buffer.chunks.is_empty()
+            && self.live.wake_on_message(waker)
+    }
+
     /// Returns a chunk that was not read to its end, so that it can be evicted.
     pub(super) fn put_back(&mut self, index: usize, chunk: Chunk) {
         self.count(index, &chunk);
@@ -219,7 +241,7 @@ impl Prefetch {
 
     /// Removes the backlog consumers that are no longer used. Dropping them takes a while.
     pub(super) fn take_unused(&mut self) -> Vec<Queue> {
-        let now = self.now;
+        let now = self.last_maintenance;
         let unused = self.backlog_consumers.extract_if(|_, of| of.turns == 0 && now > of.used_at + UNUSED_TIMEOUT);
         unused.map(|(_, consumer)| consumer.discarded).collect()
     }
@@ -382,7 +404,12 @@ impl Prefetch {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let discarded = consumers::open(group.consumer.1, &self.connection, &self.context)?;
-                    entry.insert(BacklogConsumer { discarded, topics: HashSet::new(), turns: 0, used_at: self.now })
+                    entry.insert(BacklogConsumer {
+                        discarded,
+                        topics: HashSet::new(),
+                        turns: 0,
+                        used_at: self.last_maintenance,
+                    })
                 }
             };
             // a split that has stopped asking would not read its response
@@ -415,7 +442,7 @@ impl Prefetch {
             State::Turn { role, reserved_bytes, .. } => {
                 let consumer =
                     self.backlog_consumers.get_mut(&(group.consumer.0, role)).expect("a consumer outlives its turns");
-                (consumer.turns, consumer.used_at) = (consumer.turns - 1, self.now);
+                (consumer.turns, consumer.used_at) = (consumer.turns - 1, self.last_maintenance);
                 group.backlog_bytes -= reserved_bytes;
                 buffer.unassign(&consumer.discarded)?;
             }

@@ -15,6 +15,7 @@ use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use std::cell::Cell;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 use tracing::warn;
 
@@ -40,7 +41,7 @@ pub(super) struct KafkaSplit {
     position: i64,
     /// The offset of each record of the last batch.
     offsets: Vec<i64>,
-    /// Size of the last batch in bytes, an estimate for the next one.
+    /// The estimated size of the next batch.
     batch_bytes: usize,
     /// The error that keeps the partition from being read at the moment.
     partition_error: Option<Code>,
@@ -194,7 +195,8 @@ impl Split for KafkaSplit {
             self.feed.close()?;
         }
         if let Some(gathered) = gathered {
-            self.batch_bytes = bytes;
+            // without room to spare, every other batch would outgrow its buffer and be copied
+            self.batch_bytes = bytes + bytes / 16;
             let parts = gathered.finish();
             self.reader.prepare(&parts).map_err(|error| error.within(self.origin_of(0).place))?;
             self.reader.check_keys(&parts).map_err(|(record, error)| error.within(self.origin_of(record).place))?;
@@ -231,6 +233,11 @@ impl Split for KafkaSplit {
         let bad = self.record_map.take_bad();
         let record = |at| self.parts.as_ref().and_then(|parts| parts.value(at));
         Refused::all(bad, |at| (record(at), self.origin_of(at)))
+    }
+
+    fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        // a range can reach its end without a message, if only aborted records are left
+        self.range.end.is_none() && self.failed.is_none() && self.feed.wake_on_records(waker)
     }
 
     fn caught_up(&self) -> bool {
