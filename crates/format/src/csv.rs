@@ -12,7 +12,8 @@ mod flink;
 pub(crate) mod header;
 
 use crate::declared::{DeclaredField, is_inferred, with_names};
-use crate::records::{self, COMMENT, SkippedLines};
+use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
+use crate::records::{COMMENT, RecordWriter, SkippedLines};
 use crate::{
     BadRecord, CONVERT, Decode, Encode, Framing, RECORD_BYTES_MAX, first_bad, in_batches, reason, scalars, warn_once,
 };
@@ -377,13 +378,14 @@ fn value<T>(text: Option<&str>, kind: &DataType, read: impl Fn(&str) -> Option<T
 pub struct CsvEncoder {
     settings: Settings,
     schema: SchemaRef,
+    records: RecordWriter,
 }
 
 impl CsvEncoder {
     /// Makes an encoder for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
         check_types(schema, settings)?;
-        Ok(CsvEncoder { settings: settings.clone(), schema: with_names(schema) })
+        Ok(CsvEncoder { settings: settings.clone(), schema: with_names(schema), records: RecordWriter::default() })
     }
 }
 
@@ -395,29 +397,35 @@ impl Encode for CsvEncoder {
             columns.push((field, self.writable(column).map_err(|reason| failure(field, reason))?));
         }
         let options = FormatOptions::new()
-            .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
-            .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
+            .with_timestamp_format(Some(SQL_TIMESTAMP))
+            .with_timestamp_tz_format(Some(SQL_TIMESTAMP_WITH_ZONE));
         let mut formatters = Vec::with_capacity(columns.len());
         for (field, column) in &columns {
             let formatter =
                 ArrayFormatter::try_new(column, &options).map_err(|error| failure(field, reason(&error)))?;
-            formatters.push((field, column.logical_nulls(), formatter));
+            formatters.push((field, column.logical_nulls(), Printer::new(column, TimeStyle::default()), formatter));
         }
-        let mut lines = Vec::new();
-        let mut ends = Vec::with_capacity(rows.num_rows());
+        let mut digits = Vec::new();
         let mut text = String::new();
-        for row in 0..rows.num_rows() {
-            for (place, (field, nulls, formatter)) in formatters.iter().enumerate() {
-                lines.extend((place > 0).then_some(self.settings.delimiter));
-                text.clear();
-                formatter.value(row).write(&mut text).map_err(|error| failure(field, reason(&error)))?;
-                let value = nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then_some(text.as_str());
-                let written = fields::write(value, columns.len() == 1, &self.settings, &mut lines);
-                written.map_err(|reason| failure(field, reason))?;
+        self.records.write(rows.num_rows(), |row, line| {
+            for (place, (field, nulls, printer, formatter)) in formatters.iter().enumerate() {
+                line.extend((place > 0).then_some(self.settings.delimiter));
+                let value = if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                    None
+                } else if let Some(printer) = printer {
+                    digits.clear();
+                    printer.print(row, &mut digits);
+                    Some(str::from_utf8(&digits).expect("numbers and times are ASCII"))
+                } else {
+                    text.clear();
+                    formatter.value(row).write(&mut text).map_err(|error| failure(field, reason(&error)))?;
+                    Some(text.as_str())
+                };
+                fields::write(value, columns.len() == 1, &self.settings, line)
+                    .map_err(|reason| failure(field, reason))?;
             }
-            ends.push(lines.len());
-        }
-        records::array(lines, &ends)
+            Ok(())
+        })
     }
 }
 

@@ -24,9 +24,10 @@ pub(crate) mod whole_rows;
 
 use crate::declared::with_names;
 use crate::json::by_name::{Values, ValuesByName};
-use crate::json::columns::ColumnReader;
+use crate::json::columns::{ColumnReader, Context};
+use crate::json::padding::Padding;
 use crate::json::scan::{Scanner, unquoted};
-use crate::json::{self, JsonEncoder, Texts, explain, fields_of, one_object};
+use crate::json::{self, JsonEncoder, Texts, explain, fields_of, one_object, text_of};
 use crate::schemas::{Language, Registry, SchemaCache, split_schema_id};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StructArray, new_empty_array};
@@ -131,23 +132,39 @@ impl EventReader {
     fn read(&mut self, records: &BinaryArray, is_whole: bool) -> Result<Events, BadRecord> {
         let mut events = Vec::with_capacity(records.len());
         let mut parts = [&PARTS[..], &PARTS[..4]].map(|parts| ValuesByName::new(parts.iter().copied(), records.len()));
-        let texts = Texts::new(records, &(0..records.len()));
+        let row = self.row.clone();
+        for side in 0..SIDES.len() {
+            parts[0].nest(side, row.values_for_fields(records.len()));
+        }
+        let texts = Texts::new(records, 0..records.len());
+        let padding = texts.padding();
+        // a tombstone follows a deletion so that the topic can drop the key; Flink takes an empty value for one, too
+        let is_tombstone = |index: usize| records.is_null(index) || records.value(index).is_empty();
+        if self.registry.is_none() {
+            texts.take_all(&mut parts[0], |index| !is_tombstone(index))?;
+        }
         for index in 0..records.len() {
-            let event = if records.is_null(index) || records.value(index).is_empty() {
-                // a tombstone, which follows a deletion so that the topic can drop the key; Flink takes an empty value for one, too
+            let event = if is_tombstone(index) {
                 Ok(Event::default())
             } else if self.registry.is_some() {
                 self.parse_framed(records.value(index), index, &mut parts)
             } else {
-                texts.get(index).and_then(|record| self.parse(record, index, &mut parts))
+                self.parse(records.value(index), padding, index, &mut parts)
             };
             events.push(event.map_err(|reason| BadRecord { index, reason })?);
         }
-        let read = read_rows(&self.row, &events, &mut self.last_schema, false)?;
+        let contexts = [0, 1].map(|side| {
+            // rows are scanned again if one is in a payload, or is not used by its `op`
+            let scanned = parts[0].values[side].iter().map(|row| row.map(str::as_ptr));
+            let are_used = scanned.eq(events.iter().map(|event| event.sides[side].map(str::as_ptr)));
+            Context { lenient: false, padding, fields: parts[0].fields(side).filter(|_| are_used) }
+        });
+        let read = read_rows(&row, &events, &mut self.last_schema, contexts)?;
+        let lenient = Context { lenient: true, padding, fields: None };
         let sides = match &self.whole_row {
             _ if !is_whole || events.iter().all(|event| event.source.is_none()) => None,
             // a column that is not read makes no record bad
-            Some(reader) => read_rows(reader, &events, &mut self.last_schema, true).ok(),
+            Some(reader) => read_rows(reader, &events, &mut self.last_schema, [lenient; 2]).ok(),
             None => Some(read.clone()),
         };
         let whole = sides
@@ -174,7 +191,7 @@ impl EventReader {
         }
     }
 
-    /// As [`EventReader::parse`], for a record that begins with a schema id.
+    /// Scans and parses a record that begins with a schema id.
     fn parse_framed<'a>(
         &mut self,
         record: &'a [u8],
@@ -184,25 +201,26 @@ impl EventReader {
         let (id, text) = split_schema_id(record)?;
         let registered_schema = Some(Arc::clone(self.schemas.get(id)?));
         let text = str::from_utf8(text).map_err(|_| "it is not UTF-8 after its schema id")?;
-        Ok(Event { registered_schema, ..self.parse(text, row, parts)? })
+        one_object(text, |object| parts[0].take_object(row, object))?;
+        Ok(Event { registered_schema, ..self.parse(text.as_bytes(), Padding::default(), row, parts)? })
     }
 
-    /// Splits `record` into the parts of an event. `row` of `outer` gets its [`PARTS`], and `row` of `inner` those of its payload.
+    /// Makes an event of `record`, whose [`PARTS`] are in `row` of `outer`. `row` of `inner` gets those of its payload.
     fn parse<'a>(
         &self,
-        record: &'a str,
+        record: &[u8],
+        padding: Padding<'a>,
         row: usize,
         [outer, inner]: &mut [ValuesByName<'a, '_>; 2],
     ) -> Result<Event<'a>, String> {
-        one_object(record, |object| outer.take_object(row, object))?;
         let embedded_schema = outer.values[5][row];
         let found = match outer.values[4][row].filter(|payload| payload.starts_with('{')) {
-            Some(payload) => inner.take_object(row, &mut Scanner::new(payload)).map(|()| inner)?,
+            Some(payload) => inner.take_object(row, &mut Scanner::new(padding.text(payload))).map(|()| inner)?,
             None => outer,
         };
         let [before, after, op, source] = [0, 1, 2, 3].map(|part| found.values[part][row]);
         // a tombstone, as Connect's early versions wrap it
-        if op.is_none() && fields_of(record) == [("schema".into(), "null"), ("payload".into(), "null")] {
+        if op.is_none() && fields_of(text_of(record)?) == [("schema".into(), "null"), ("payload".into(), "null")] {
             return Ok(Event::default());
         }
         let op = op.filter(|op| op.starts_with('"')).map(unquoted).transpose()?;
@@ -237,12 +255,12 @@ impl LastSchema {
     }
 }
 
-/// Reads the rows `before` and `after` of `events` with `reader`. A value that does not fit is NULL if `lenient`.
+/// Reads the rows `before` and `after` of `events` with `reader`.
 fn read_rows(
     reader: &ColumnReader,
     events: &[Event],
     schema: &mut LastSchema,
-    lenient: bool,
+    contexts: [Context; 2],
 ) -> Result<[StructArray; 2], BadRecord> {
     let mut sides = [Vec::new(), Vec::new()];
     let mut start = 0;
@@ -261,7 +279,8 @@ fn read_rows(
         }
         for (side, rows) in sides.iter_mut().enumerate() {
             let values: Values = run.iter().map(|event| event.sides[side]).collect();
-            rows.push(reader.column(&values, lenient).map_err(|mut mismatch| {
+            let context = Context { fields: contexts[side].fields.filter(|_| start == 0), ..contexts[side] };
+            rows.push(reader.column(&values, context).map_err(|mut mismatch| {
                 mismatch.path.insert(0, SIDES[side].into());
                 BadRecord { index: start + mismatch.row, reason: explain(&mismatch) }
             })?);
@@ -284,7 +303,9 @@ fn connector_of(source: Option<&str>) -> &str {
 
 /// Refuses `before` if it has one field, which is a key. Unlike other keys, this shows without a `source` and without earlier rows.
 fn refuse_single_field(before: &str, source: Option<&str>) -> Result<(), String> {
-    if matches!(fields_of(before)[..], [(_, value)] if value != "null") && !logs_whole_rows(connector_of(source)) {
+    let mut row = Scanner::new(before);
+    let has_value = row.take(b'{') && row.name().is_ok() && row.value().is_ok_and(|value| value != "null");
+    if has_value && row.take(b'}') && !logs_whole_rows(connector_of(source)) {
         let advice = whole_rows::ADVICE;
         return Err(format!("\"before\" has only one value, which is most likely the key of its row: {advice}"));
     }

@@ -9,7 +9,7 @@ use crate::conversion::find;
 use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
 use crate::debezium::whole_rows::{Evidence, WholeEvents, logs_whole_rows};
-use crate::json::columns::ColumnReader;
+use crate::json::columns::{ColumnReader, Context};
 use crate::json::{self, JsonEncoder, explain};
 use crate::messages::{decode_grouped, select};
 use crate::schemas::{Language, SchemaCache, frame, split_schema_id, unsupported_schema};
@@ -257,7 +257,7 @@ impl Version {
         let objects =
             self.encoder.encode(&struct_array(&fields, stored, None, rows.len()).into()).map_err(unexpected)?;
         let text = |row: usize| str::from_utf8(objects.value(row)).ok().filter(|_| rows.is_valid(row));
-        let converted = self.reader.column(&(0..rows.len()).map(text).collect::<Vec<_>>(), false);
+        let converted = self.reader.column(&(0..rows.len()).map(text).collect::<Vec<_>>(), Context::default());
         let converted = converted.map_err(|mut mismatch| {
             mismatch.path.insert(0, side.into());
             BadRecord { index: mismatch.row, reason: explain(&mismatch) }

@@ -15,12 +15,14 @@
 pub(crate) mod by_name;
 pub(crate) mod columns;
 pub mod field_order;
-pub(crate) mod flink;
 mod non_finite;
+pub(crate) mod padding;
 pub mod scan;
+mod writer;
 
 use crate::column_mapping::with_field_names;
 use crate::declared::{DeclaredField, same_name, with_names};
+use crate::records::RecordWriter;
 use crate::scalars::out_of_range;
 use crate::unmatched::warn_if_no_column_matches;
 use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
@@ -28,9 +30,11 @@ use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StructArray
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use arrow::json::EncoderOptions;
 use arrow::json::writer::make_encoder;
-use columns::{ColumnReader, Mismatch, earlier, values_for};
+use by_name::{ABSENT, GROUP_ROWS, ValuesByName};
+use columns::{ColumnReader, Context, Mismatch, earlier, values_for};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use padding::Padding;
 use scan::{Scanner, unquoted};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -86,21 +90,21 @@ impl JsonDecoder {
     /// Reads the records of `range`. A value that does not fit is NULL if `lenient`.
     fn read(&mut self, records: &BinaryArray, range: Range<usize>, lenient: bool) -> Result<Batch, BadRecord> {
         let mut found = values_for(&self.parts, range.len());
-        let (mut end, mut bad, texts) = (range.len(), None, Texts::new(records, &range));
-        for (row, index) in range.clone().enumerate() {
-            let read = match records.is_valid(index) {
-                true => texts.get(index).and_then(|text| one_object(text, |object| found.take_object(row, object))),
-                false => tombstone(&self.schema),
-            };
-            if let Err(reason) = read {
-                (end, bad) = (row, Some(BadRecord { index, reason }));
-                break;
-            }
+        let texts = Texts::new(records, range.clone());
+        let mut bad = texts.take_all(&mut found, |index| records.is_valid(index)).err();
+        let scanned = range.start..bad.as_ref().map_or(range.end, |bad| bad.index);
+        if records.null_count() > 0
+            && let Err(reason) = tombstone(&self.schema)
+            && let Some(index) = scanned.into_iter().find(|index| records.is_null(*index))
+        {
+            bad = Some(BadRecord { index, reason });
         }
+        let end = bad.as_ref().map_or(range.end, |bad| bad.index) - range.start;
         // earlier records may still have values that do not fit
         let (mut columns, mut first) = (Vec::with_capacity(self.parts.len()), None);
-        for (part, values) in self.parts.iter().zip(&found.values) {
-            match part.column(&values[..end], lenient) {
+        for (column, (part, values)) in self.parts.iter().zip(&found.values).enumerate() {
+            let context = Context { lenient, padding: texts.padding(), fields: found.fields(column) };
+            match part.column(&values[..end], context) {
                 Ok(column) => columns.push(column),
                 Err(mut mismatch) => {
                     mismatch.path.insert(0, part.name.clone());
@@ -189,22 +193,59 @@ pub(crate) struct Texts<'a> {
     records: &'a BinaryArray,
     /// All records of the range, or nothing if one is not UTF-8.
     all: &'a str,
-    start: i32,
+    range: Range<usize>,
 }
 
 impl<'a> Texts<'a> {
-    pub fn new(records: &'a BinaryArray, range: &Range<usize>) -> Self {
+    pub fn new(records: &'a BinaryArray, range: Range<usize>) -> Self {
         let (start, end) = (records.value_offsets()[range.start], records.value_offsets()[range.end]);
         let all = std::str::from_utf8(&records.value_data()[start as usize..end as usize]).unwrap_or_default();
-        Texts { records, all, start }
+        Texts { records, all, range }
     }
 
-    pub fn get(&self, index: usize) -> Result<&'a str, String> {
-        let bound = |index: usize| (self.records.value_offsets()[index] - self.start) as usize;
-        match self.all.get(bound(index)..bound(index + 1)) {
-            Some(text) if text.starts_with('{') && text.len() <= RECORD_BYTES_MAX => Ok(text),
-            _ => text_of(self.records.value(index)),
+    pub fn padding(&self) -> Padding<'a> {
+        Padding(self.all)
+    }
+
+    /// Stores the fields of each record that `is_read` in `found`.
+    ///
+    /// # Errors
+    /// The first record that is not one object. Those before it are stored.
+    pub fn take_all(&self, found: &mut ValuesByName<'a, '_>, is_read: impl Fn(usize) -> bool) -> Result<(), BadRecord> {
+        for first in self.range.clone().step_by(GROUP_ROWS) {
+            let group = (first..self.range.end.min(first + GROUP_ROWS)).filter(|index| is_read(*index));
+            if self.take_group(found, first, group.clone()) {
+                continue;
+            }
+            for index in group {
+                let row = index - self.range.start;
+                found.clear(row);
+                text_of(self.records.value(index))
+                    .and_then(|text| one_object(text, |object| found.take_object(row, object)))
+                    .map_err(|reason| BadRecord { index, reason })?;
+            }
         }
+        Ok(())
+    }
+
+    /// Scans the records `group` in lockstep. False if one may be bad. Its scan can run into the next record, so the error is of no use.
+    fn take_group(
+        &self,
+        found: &mut ValuesByName<'a, '_>,
+        first: usize,
+        mut group: impl Iterator<Item = usize> + Clone,
+    ) -> bool {
+        let offsets = self.records.value_offsets();
+        let start_of = |index: usize| (offsets[index] - offsets[self.range.start]) as usize;
+        let mut starts = [ABSENT; GROUP_ROWS];
+        for index in group.clone() {
+            if !self.all.is_char_boundary(start_of(index)) || start_of(index + 1) - start_of(index) > RECORD_BYTES_MAX {
+                return false;
+            }
+            starts[index - first] = start_of(index) as u32;
+        }
+        let Ok(ends) = found.take_group(first - self.range.start, self.all, starts) else { return false };
+        group.all(|index| Scanner::at(self.all, ends[index - first] as usize).ends_at(start_of(index + 1)))
     }
 }
 
@@ -278,6 +319,7 @@ pub(crate) fn explain(mismatch: &Mismatch) -> String {
 pub struct JsonEncoder {
     fields: Fields,
     options: EncoderOptions,
+    records: RecordWriter,
 }
 
 impl JsonEncoder {
@@ -285,28 +327,16 @@ impl JsonEncoder {
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
         let named = with_names(schema);
         let fields = named.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-        let mut options = EncoderOptions::default().with_explicit_nulls(settings.nulls);
-        if !settings.iso_timestamps {
-            options = options
-                .with_timestamp_format("%Y-%m-%d %H:%M:%S%.f".into())
-                .with_timestamp_tz_format("%Y-%m-%d %H:%M:%S%.f%:z".into());
-        }
-        if settings.flink {
-            let encoders = flink::FlinkEncoders { iso_timestamps: settings.iso_timestamps };
-            options = options.with_encoder_factory(Arc::new(encoders));
-        } else {
-            options = options.with_encoder_factory(Arc::new(non_finite::NonFiniteEncoders));
-        }
-        let encoder = JsonEncoder { fields, options };
-        encoder.objects(
-            &Batch::new_empty(Arc::new(Schema::new(encoder.fields.clone()))),
-            &mut Vec::new(),
-            &mut Vec::new(),
-        )?;
+        let options = writer::encoder_options(settings);
+        let mut encoder = JsonEncoder { fields, options, records: RecordWriter::default() };
+        // types that JSON cannot hold are refused before the first row
+        encoder.encode(&Batch::new_empty(Arc::new(Schema::new(encoder.fields.clone()))))?;
         Ok(encoder)
     }
+}
 
-    fn objects(&self, rows: &Batch, bytes: &mut Vec<u8>, ends: &mut Vec<usize>) -> Result<()> {
+impl Encode for JsonEncoder {
+    fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
         let mismatch = |error| Error::invalid(format!("format 'json' cannot write these columns: {}", reason(&error)));
         let own = rows.columns().iter().zip(&self.fields);
         if let Some((_, field, reason)) =
@@ -319,19 +349,10 @@ impl JsonEncoder {
             StructArray::try_new_with_length(self.fields.clone(), columns, None, rows.num_rows()).map_err(mismatch)?;
         let root = Arc::new(Field::new("row", objects.data_type().clone(), false));
         let mut encoder = make_encoder(&root, &objects, &self.options).map_err(mismatch)?;
-        for row in 0..rows.num_rows() {
-            encoder.encode(row, bytes);
-            ends.push(bytes.len());
-        }
-        Ok(())
-    }
-}
-
-impl Encode for JsonEncoder {
-    fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
-        let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(rows.num_rows()));
-        self.objects(rows, &mut bytes, &mut ends)?;
-        crate::records::array(bytes, &ends)
+        self.records.write(rows.num_rows(), |row, record| {
+            encoder.encode(row, record);
+            Ok(())
+        })
     }
 }
 

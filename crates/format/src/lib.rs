@@ -39,6 +39,7 @@ pub mod raw_number;
 
 pub mod bad_records;
 mod precision;
+mod printer;
 pub mod protobuf;
 mod records;
 mod scalars;
@@ -60,6 +61,7 @@ pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
 
 use arrow::array::{Array, BinaryArray};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
@@ -128,8 +130,16 @@ pub fn encode_unless_deleted(
     if values.len() == rows.num_rows() {
         return Ok(values);
     }
-    let mut values = values.iter();
-    Ok((0..rows.num_rows()).map(|row| if is_deletion(row) { None } else { values.next().flatten() }).collect())
+    let mut offsets = Vec::with_capacity(rows.num_rows() + 1);
+    let mut has_value = Vec::with_capacity(rows.num_rows());
+    let mut next = 0;
+    offsets.push(values.value_offsets()[0]);
+    for is_written in (0..rows.num_rows()).map(|row| !is_deletion(row)) {
+        has_value.push(is_written && values.is_valid(next));
+        next += usize::from(is_written);
+        offsets.push(values.value_offsets()[next]);
+    }
+    Ok(BinaryArray::new(OffsetBuffer::new(offsets.into()), values.values().clone(), Some(NullBuffer::from(has_value))))
 }
 
 /// A record that a format cannot read.

@@ -102,6 +102,10 @@ impl WriteFile for LinesWriter {
             Some((fields, key)) => self.encoder.encode(&change::from_weighted_rows(rows, fields, key)?.0)?,
             None => self.encoder.encode(rows)?,
         };
+        if let Compressor::None(bytes) = &mut self.compressor {
+            let offsets = records.value_offsets();
+            bytes.reserve((offsets[offsets.len() - 1] - offsets[0]) as usize + offsets.len());
+        }
         for record in &records {
             self.compressor.write_all(record.unwrap_or_default()).map_err(compression_error)?;
             self.compressor.write_all(b"\n").map_err(compression_error)?;

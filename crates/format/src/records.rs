@@ -4,6 +4,7 @@
 //! unless the quote is never closed as a field's quote is: then its line is a record, a bad one, and the lines after it are read.
 //! The last record of a stream may lack its newline.
 
+use crate::swar::SPARE_BYTES;
 use arrow::array::BinaryArray;
 use arrow::buffer::{Buffer, OffsetBuffer, ScalarBuffer};
 use highwater_core::error::{Error, Result};
@@ -65,6 +66,42 @@ impl Records {
     pub fn finish(self) -> BinaryArray {
         let ends = OffsetBuffer::new(ScalarBuffer::from(self.ends));
         BinaryArray::new(ends, Buffer::from_vec(self.bytes), None)
+    }
+}
+
+/// Sizes the buffer for a batch of records by the batch before it. Growing a buffer copies it, and a sink that stages the records also
+/// holds their spare capacity.
+#[derive(Default)]
+pub(crate) struct RecordWriter {
+    /// The average size of the last batch's records.
+    record_bytes: usize,
+}
+
+impl RecordWriter {
+    /// One large record must not make the next batch reserve as much for each row.
+    const RESERVED_BYTES_MAX: usize = 16 << 20;
+
+    /// Makes `count` records, each of which `append` writes.
+    pub fn write(
+        &mut self,
+        count: usize,
+        mut append: impl FnMut(usize, &mut Vec<u8>) -> Result<()>,
+    ) -> Result<BinaryArray> {
+        let expected = (count * self.record_bytes).min(Self::RESERVED_BYTES_MAX);
+        let mut records = Records::with_capacity(count, expected + expected / 16 + SPARE_BYTES);
+        for row in 0..count {
+            append(row, &mut records.bytes)?;
+            records.ends.push(records.bytes.len() as i32);
+        }
+        let size = records.bytes();
+        check_size(size)?;
+        if count > 0 {
+            self.record_bytes = size.div_ceil(count);
+        }
+        if records.bytes.capacity() > size + size / 4 + SPARE_BYTES {
+            records.bytes.shrink_to_fit();
+        }
+        Ok(records.finish())
     }
 }
 

@@ -14,6 +14,7 @@ use arrow::datatypes::{
 use arrow::error::ArrowError;
 use chrono::NaiveDate;
 use highwater_core::batch::type_name;
+use std::cell::Cell;
 use std::str::FromStr;
 
 /// The years 1 to 9999, in days and in microseconds since 1970.
@@ -24,7 +25,7 @@ const DAY_MICROS: i64 = 86_400_000_000;
 /// Length of a date as text.
 const DATE_BYTES: usize = "2026-12-18".len();
 
-const POWERS_OF_TEN: [u128; 39] = {
+pub(crate) const POWERS_OF_TEN: [u128; 39] = {
     let (mut powers, mut exponent) = ([1; 39], 1);
     while exponent < powers.len() {
         powers[exponent] = powers[exponent - 1] * 10;
@@ -173,20 +174,24 @@ pub(crate) fn time(text: &str) -> Option<i64> {
 pub(crate) struct Zone {
     rules: Tz,
     is_utc: bool,
+    last_minute: LastMinute,
 }
+
+/// The text of the last timestamp up to its minute, and its seconds since 1970. Most events of a stream share it with the one before.
+type LastMinute = Cell<Option<([u8; 16], i64)>>;
 
 impl Zone {
     /// UTC if there is no name.
     pub fn named(name: Option<&str>) -> Result<Zone, ArrowError> {
         let name = name.unwrap_or("+00:00");
-        Ok(Zone { rules: name.parse()?, is_utc: matches!(name, "+00:00" | "UTC") })
+        Ok(Zone { rules: name.parse()?, is_utc: matches!(name, "+00:00" | "UTC"), last_minute: LastMinute::default() })
     }
 }
 
 /// Parses a TIMESTAMP in RFC 3339 or SQL form, as microseconds since 1970. A text without an offset is in `zone`. Seconds may be missing.
 pub(crate) fn timestamp(text: &str, zone: &Zone) -> Option<i64> {
     let in_utc = text.strip_suffix('Z').or(zone.is_utc.then_some(text));
-    if let Some(micros) = in_utc.and_then(|text| usual_timestamp(text.as_bytes())) {
+    if let Some(micros) = in_utc.and_then(|text| usual_timestamp(text.as_bytes(), &zone.last_minute)) {
         return Some(micros);
     }
     let (text, zone) = (text.trim_ascii(), &zone.rules);
@@ -197,14 +202,22 @@ pub(crate) fn timestamp(text: &str, zone: &Zone) -> Option<i64> {
 }
 
 /// Parses `2026-12-18 05:06:07`, perhaps with a `T` and up to six decimals, without the cost of applying a time zone.
-fn usual_timestamp(text: &[u8]) -> Option<i64> {
-    let (whole, fraction) = text.split_first_chunk::<19>()?;
-    let [_, _, _, _, b'-', _, _, b'-', _, _, b' ' | b'T', _, _, b':', _, _, b':', _, _] = whole else { return None };
+fn usual_timestamp(text: &[u8], last_minute: &LastMinute) -> Option<i64> {
+    let (start, [b':', tens @ b'0'..=b'5', ones, fraction @ ..]) = text.split_first_chunk::<16>()? else { return None };
     let number = |digits: &[u8]| {
         digits.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| number * 10 + u32::from(digit - b'0')))
     };
-    let day = NaiveDate::from_ymd_opt(number(&whole[..4])? as i32, number(&whole[5..7])?, number(&whole[8..10])?)?;
-    let time = day.and_hms_opt(number(&whole[11..13])?, number(&whole[14..16])?, number(&whole[17..])?)?;
+    let minute = match last_minute.get() {
+        Some((last, minute)) if last == *start => minute,
+        _ => {
+            let [_, _, _, _, b'-', _, _, b'-', _, _, b' ' | b'T', _, _, b':', _, _] = start else { return None };
+            let day =
+                NaiveDate::from_ymd_opt(number(&start[..4])? as i32, number(&start[5..7])?, number(&start[8..10])?)?;
+            let minute = day.and_hms_opt(number(&start[11..13])?, number(&start[14..])?, 0)?.and_utc().timestamp();
+            last_minute.set(Some((*start, minute)));
+            minute
+        }
+    };
     let micros = match fraction {
         [] => 0,
         [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => {
@@ -212,7 +225,7 @@ fn usual_timestamp(text: &[u8]) -> Option<i64> {
         }
         _ => return None,
     };
-    Some(time.and_utc().timestamp() * 1_000_000 + i64::from(micros))
+    Some((minute + i64::from(number(&[*tens, *ones])?)) * 1_000_000 + i64::from(micros))
 }
 
 /// Adds seconds to a text that begins like `2026-12-18 05:06`; None if it has another form or has seconds.
@@ -354,6 +367,9 @@ pub fn out_of_range(column: &ArrayRef) -> Option<String> {
         }
         DataType::Struct(_) => column.as_struct().columns().iter().find_map(out_of_range),
         DataType::List(_) => out_of_range(column.as_list::<i32>().values()),
+        DataType::LargeList(_) => out_of_range(column.as_list::<i64>().values()),
+        DataType::FixedSizeList(..) => out_of_range(column.as_fixed_size_list().values()),
+        DataType::Dictionary(..) => out_of_range(column.as_any_dictionary().values()),
         DataType::Map(..) => column.as_map().entries().columns().iter().find_map(out_of_range),
         _ => None,
     }
@@ -370,11 +386,11 @@ mod tests {
             for time in [" 00:00:00", "T23:59:59.5", " 12:00:01.000001", "T05:06:07.123"] {
                 let text = format!("{day}{time}");
                 let expected = string_to_datetime(&utc, &text).unwrap().timestamp_micros();
-                assert_eq!(usual_timestamp(text.as_bytes()), Some(expected), "{text}");
+                assert_eq!(usual_timestamp(text.as_bytes(), &LastMinute::default()), Some(expected), "{text}");
             }
         }
         for text in ["2023-02-29 00:00:00", "2024-01-01 24:00:00", "2024-01-01 00:00:00.", "2024-01-01 00:00:0x"] {
-            assert_eq!(usual_timestamp(text.as_bytes()), None, "{text}");
+            assert_eq!(usual_timestamp(text.as_bytes(), &LastMinute::default()), None, "{text}");
         }
         for text in ["0", "-0.5", "12.", "007.25", "999999999999999999", "-1.23456"] {
             for scale in [5, 6, 18] {

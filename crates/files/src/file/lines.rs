@@ -457,7 +457,7 @@ impl Blocks {
             0 if self.block_bytes > RECORD_BYTES_MAX => return Err(too_long()),
             0 => self.block_bytes * 2,
             // Rows are short: what is read beyond them is read again.
-            _ if full => (consumed + consumed / 4).clamp(BLOCK_BYTES / 32, BLOCK_BYTES),
+            _ if full => (consumed + consumed / 8).clamp(BLOCK_BYTES / 32, BLOCK_BYTES),
             _ => BLOCK_BYTES,
         };
         bytes.truncate(self.block_bytes.max(BLOCK_BYTES));

@@ -5,6 +5,7 @@
 
 use crate::declared::with_names;
 use crate::messages::{decode_grouped, select};
+use crate::records::RecordWriter;
 use crate::schemas::{FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaCache, frame, split_schema_id};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, BinaryArray};
@@ -56,6 +57,7 @@ pub(crate) struct FramedEncoder {
     schema: RegisteredSchema,
     /// The schema's id, once the registry has given it.
     id: Option<u32>,
+    records: RecordWriter,
 }
 
 impl FramedEncoder {
@@ -65,7 +67,7 @@ impl FramedEncoder {
         schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
         schema["title"] = TITLE.into();
         let schema = RegisteredSchema { language: Language::Json, text: schema.to_string(), references: Vec::new() };
-        FramedEncoder { inner, registry, schema, id: None }
+        FramedEncoder { inner, registry, schema, id: None, records: RecordWriter::default() }
     }
 }
 
@@ -74,7 +76,12 @@ impl Encode for FramedEncoder {
         let id = self.id.map_or_else(|| self.registry.id_of(TITLE, &self.schema), Ok)?;
         self.id = Some(id);
         let objects = self.inner.encode(rows)?;
-        Ok(objects.iter().map(|object| object.map(|object| [&frame(id), object].concat())).collect())
+        let frame = frame(id);
+        self.records.write(rows.num_rows(), |row, record| {
+            record.extend_from_slice(&frame);
+            record.extend_from_slice(objects.value(row));
+            Ok(())
+        })
     }
 }
 

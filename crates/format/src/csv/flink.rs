@@ -3,7 +3,7 @@
 
 use super::{Settings, of_texts};
 use crate::declared::parts;
-use crate::json::flink::write_timestamp;
+use crate::printer::{TimeStyle, print_timestamp};
 use crate::{reason, scalars};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, ListArray, StringArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
@@ -77,7 +77,7 @@ pub(super) fn format(column: &ArrayRef, settings: &Settings) -> Result<ArrayRef,
         DataType::Timestamp(TimeUnit::Microsecond, zone) => {
             let text = |micros: i64| {
                 let mut text = Vec::new();
-                write_timestamp(micros, ' ', &mut text);
+                print_timestamp(micros, TimeStyle { iso: false, flink: true }, &mut text);
                 text.extend(zone.as_ref().map(|_| b'Z'));
                 String::from_utf8(text).expect("a timestamp is ASCII")
             };

@@ -2,7 +2,7 @@
 
 use crate::BadRecord;
 use crate::json::by_name::{ValuesByName, non_null};
-use crate::json::columns::{ColumnReader, Encoding};
+use crate::json::columns::{ColumnReader, Context, Encoding};
 use crate::json::scan::Scanner;
 use crate::json::{explain, object};
 use crate::schemas::without_schema_id;
@@ -43,7 +43,7 @@ impl MetadataReader {
             None => Ok(None),
         };
         let values = records.iter().enumerate().map(find).collect::<Result<Vec<_>, _>>()?;
-        self.column.column(&values, false).map_err(|mismatch| BadRecord {
+        self.column.column(&values, Context::default()).map_err(|mismatch| BadRecord {
             index: mismatch.row,
             reason: format!("field \"{}\": {}", self.path.join("."), explain(&mismatch)),
         })

@@ -1,12 +1,25 @@
 //! Sorts the fields of objects into columns by name.
+//!
+//! A group of objects is scanned in lockstep: the first field of each, then the second. The first object's label is resolved once and only
+//! compared in the others, and the processor overlaps their scans, which do not depend on each other. An object whose next label differs
+//! leaves the group, and is scanned to its end alone.
 
-use super::field_order::FieldOrder;
+use super::field_order::{FieldOrder, Head, LastField};
 use super::scan::{Scanner, unquoted};
 use crate::declared::same_name;
 use std::collections::HashMap;
 
 /// With more columns than this, names are looked up in hash tables.
 const SEARCHED_NAMES_MAX: usize = 32;
+
+/// The number of objects that are scanned in lockstep. Their texts should fit into the processor's first cache.
+pub(super) const GROUP_ROWS: usize = 32;
+
+/// For each row of a group a position in their common text, or [`ABSENT`].
+pub(super) type Positions = [u32; GROUP_ROWS];
+
+/// A position beyond every text.
+pub(super) const ABSENT: u32 = u32::MAX;
 
 /// The JSON text of one field in each record; `None` where it is missing or null.
 pub(crate) type Values<'a> = Vec<Option<&'a str>>;
@@ -21,13 +34,19 @@ pub(crate) fn non_null(value: &str) -> Option<&str> {
 pub(crate) struct ValuesByName<'a, 'n> {
     names: Names<'n>,
     pub values: Vec<Values<'a>>,
-    /// For each column, 1 + the last row in which a field matched its name exactly; 0 if there is none.
-    exact: Vec<usize>,
+    columns: Vec<Column<'a, 'n>>,
     /// The columns that take only a field with their exact name.
     pub case_sensitive: Vec<usize>,
     order: Option<FieldOrder<Target>>,
     /// True once any field has matched a column.
     pub found_any: bool,
+}
+
+struct Column<'a, 'n> {
+    /// For each row, true if a field matched the column's name exactly.
+    exact: Vec<bool>,
+    /// The fields of its values, if it is a ROW. They are collected in the same scan.
+    fields: Option<Box<ValuesByName<'a, 'n>>>,
 }
 
 /// The names of the columns.
@@ -77,36 +96,206 @@ enum Target {
 impl<'a, 'n> ValuesByName<'a, 'n> {
     pub fn new(names: impl Iterator<Item = &'n str>, rows: usize) -> Self {
         let names: Vec<&str> = names.collect();
-        let (values, exact) = (vec![vec![None; rows]; names.len()], vec![0; names.len()]);
+        let values = names.iter().map(|_| vec![None; rows]).collect();
+        let columns = names.iter().map(|_| Column { exact: vec![false; rows], fields: None }).collect();
         ValuesByName {
             names: Names::new(names),
             values,
-            exact,
+            columns,
             case_sensitive: Vec::new(),
             order: None,
             found_any: false,
         }
     }
 
+    /// Makes scans collect the fields of the objects in `column`, too.
+    pub fn nest(&mut self, column: usize, fields: Option<Self>) {
+        self.columns[column].fields = fields.map(Box::new);
+    }
+
+    /// The fields of the objects in `column`, if they were collected.
+    pub fn fields(&self, column: usize) -> Option<&Self> {
+        self.columns[column].fields.as_deref()
+    }
+
     /// Stores field `name` (in quotes) of row `row`. Returns false if it belongs to no column.
     pub fn take(&mut self, row: usize, name: &str, value: &'a str) -> bool {
         let target = Target::of(name, &self.names, &self.case_sensitive);
-        target.store(&mut self.values, &mut self.exact, row, value);
+        if let Some(column) = target.claim(&mut self.columns, row) {
+            self.values[column][row] = non_null(value);
+        }
         !matches!(target, Target::None)
     }
 
     /// Consumes an object and stores its fields as row `row`.
     pub fn take_object(&mut self, row: usize, object: &mut Scanner<'a>) -> Result<(), String> {
-        let ValuesByName { names, values, exact, case_sensitive, order, found_any } = self;
-        let target_of = |name: &str| {
-            let target = Target::of(name, names, case_sensitive);
-            *found_any |= !matches!(target, Target::None);
-            target
+        self.take_rest(row, object, LastField::NONE)
+    }
+
+    /// Stores the fields of the objects at `positions` of `text` as the rows from `first` on. Returns the positions of their ends.
+    ///
+    /// # Errors
+    /// Any of the objects' errors.
+    pub(super) fn take_group(
+        &mut self,
+        first: usize,
+        text: &'a str,
+        mut positions: Positions,
+    ) -> Result<Positions, String> {
+        let mut ends = [ABSENT; GROUP_ROWS];
+        let Some(leader) = positions.iter().position(|at| *at != ABSENT) else { return Ok(ends) };
+        let mut last = LastField::NONE;
+        loop {
+            let previous = last;
+            let mut scanner = Scanner::at(text, positions[leader] as usize);
+            let target = self.next_field(&mut scanner, &mut last)?;
+            let label = scanner.since(positions[leader] as usize);
+            let mut others = skip_label(text, &mut positions, label);
+            while others != 0 {
+                let index = others.trailing_zeros() as usize;
+                let mut scanner = Scanner::at(text, std::mem::replace(&mut positions[index], ABSENT) as usize);
+                self.take_rest(first + index, &mut scanner, previous)?;
+                ends[index] = scanner.position() as u32;
+                others &= others - 1;
+            }
+            let Some(target) = target else {
+                return Ok(std::array::from_fn(|index| ends[index].min(positions[index])));
+            };
+            // all objects of the group have had the same fields, so the leader's claim holds for each
+            match target.claim(&mut self.columns, first + leader) {
+                Some(column) => {
+                    self.take_values(column, matches!(target, Target::Exact(_)), first, text, &mut positions)?
+                }
+                None => skip_values(text, &mut positions)?,
+            }
+        }
+    }
+
+    /// Consumes the values at `positions`, and stores them in `column` from row `first` on.
+    #[inline(never)]
+    fn take_values(
+        &mut self,
+        column: usize,
+        is_exact: bool,
+        first: usize,
+        text: &'a str,
+        positions: &mut Positions,
+    ) -> Result<(), String> {
+        let Column { exact, fields } = &mut self.columns[column];
+        let values = &mut self.values[column][first..];
+        for (exact, at) in exact[first..].iter_mut().zip(&*positions) {
+            *exact |= is_exact & (*at != ABSENT);
+        }
+        let Some(fields) = fields else {
+            for (at, value) in positions.iter_mut().zip(values).filter(|(at, _)| **at != ABSENT) {
+                let mut scanner = Scanner::at(text, *at as usize);
+                *value = non_null(scanner.value()?);
+                *at = scanner.position() as u32;
+            }
+            return Ok(());
         };
-        object.object_in(order.get_or_insert_default(), target_of, |target, value| {
-            target.store(values, exact, row, value)
+        let mut starts = [ABSENT; GROUP_ROWS];
+        for (index, at) in positions.iter_mut().enumerate().filter(|(_, at)| **at != ABSENT) {
+            // the field is repeated
+            if values[index].is_some() {
+                fields.clear(first + index);
+            }
+            let mut scanner = Scanner::at(text, *at as usize);
+            if scanner.peek() == Some(b'{') {
+                starts[index] = scanner.position() as u32;
+            } else {
+                values[index] = non_null(scanner.value()?);
+                *at = scanner.position() as u32;
+            }
+        }
+        let ends = fields.take_group(first, text, starts)?;
+        for index in (0..GROUP_ROWS).filter(|index| ends[*index] != ABSENT) {
+            values[index] = Some(&text[starts[index] as usize..ends[index] as usize]);
+            positions[index] = ends[index];
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn next_field(&mut self, scanner: &mut Scanner<'a>, last: &mut LastField) -> Result<Option<Target>, String> {
+        scanner.next_field(self.order.get_or_insert_default(), last, |name| {
+            let target = Target::of(name, &self.names, &self.case_sensitive);
+            self.found_any |= !matches!(target, Target::None);
+            target
         })
     }
+
+    /// Consumes the rest of an object after field `last`.
+    fn take_rest(&mut self, row: usize, object: &mut Scanner<'a>, mut last: LastField) -> Result<(), String> {
+        let mut scanner = object.clone();
+        while let Some(target) = self.next_field(&mut scanner, &mut last)? {
+            let Some(column) = target.claim(&mut self.columns, row) else {
+                scanner.skip_value()?;
+                continue;
+            };
+            let value = &mut self.values[column][row];
+            *value = non_null(match &mut self.columns[column].fields {
+                None => scanner.value()?,
+                Some(fields) => {
+                    // the field is repeated
+                    if value.is_some() {
+                        fields.clear(row);
+                    }
+                    scanner.with_copy(|scanner| fields.take_value(row, scanner))?
+                }
+            });
+        }
+        *object = scanner;
+        Ok(())
+    }
+
+    /// Consumes a value and returns its text. If it is an object, its fields are stored as row `row`.
+    #[inline(never)]
+    fn take_value(&mut self, row: usize, scanner: &mut Scanner<'a>) -> Result<&'a str, String> {
+        if scanner.peek() != Some(b'{') {
+            return scanner.value();
+        }
+        let start = scanner.position();
+        self.take_object(row, scanner)?;
+        Ok(scanner.since(start))
+    }
+
+    /// Forgets the fields of `row`.
+    #[cold]
+    pub(super) fn clear(&mut self, row: usize) {
+        for (values, column) in self.values.iter_mut().zip(&mut self.columns) {
+            values[row] = None;
+            column.exact[row] = false;
+            if let Some(fields) = &mut column.fields {
+                fields.clear(row);
+            }
+        }
+    }
+}
+
+/// Advances the `positions` at which `text` has `label`. Returns a bit for each other one that is not absent.
+#[inline(never)]
+fn skip_label(text: &str, positions: &mut Positions, label: &str) -> u64 {
+    let head = Head::of(label.as_bytes());
+    let mut others = 0;
+    for (index, at) in positions.iter_mut().enumerate() {
+        if head.matches(label.as_bytes(), text.as_bytes(), *at as usize) {
+            *at += label.len() as u32;
+        } else {
+            others |= u64::from(*at != ABSENT) << index;
+        }
+    }
+    others
+}
+
+#[inline(never)]
+fn skip_values(text: &str, positions: &mut Positions) -> Result<(), String> {
+    for at in positions.iter_mut().filter(|at| **at != ABSENT) {
+        let mut scanner = Scanner::at(text, *at as usize);
+        scanner.skip_value()?;
+        *at = scanner.position() as u32;
+    }
+    Ok(())
 }
 
 impl Target {
@@ -117,17 +306,16 @@ impl Target {
         columns.find(&name).map(Target::Exact).or_else(ignoring_case).unwrap_or_default()
     }
 
+    /// The column that takes the field's value in `row`. None if there is none, or a field with its exact name came before.
     #[inline(always)]
-    fn store<'a>(self, values: &mut [Values<'a>], exact: &mut [usize], row: usize, value: &'a str) {
+    fn claim(self, columns: &mut [Column], row: usize) -> Option<usize> {
         match self {
             Target::Exact(column) => {
-                exact[column as usize] = row + 1;
-                values[column as usize][row] = non_null(value);
+                columns[column as usize].exact[row] = true;
+                Some(column as usize)
             }
-            Target::CaseInsensitive(column) if exact[column as usize] != row + 1 => {
-                values[column as usize][row] = non_null(value);
-            }
-            _ => {}
+            Target::CaseInsensitive(column) if !columns[column as usize].exact[row] => Some(column as usize),
+            _ => None,
         }
     }
 }

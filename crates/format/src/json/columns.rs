@@ -6,14 +6,16 @@
 mod wrapped;
 
 use super::by_name::{Values, ValuesByName, non_null};
+use super::padding::Padding;
 use super::scan::{Scanner, compact, unquoted};
 use crate::declared::{DeclaredField, is_inferred, takes_any_case};
 use crate::scalars::{self, Zone};
+use crate::swar::{SPARE_BYTES, append_prefix};
 use crate::time_types::Meaning;
 use crate::warn_once;
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, MapArray, NullArray, PrimitiveBuilder,
-    StringArray, StructArray,
+    Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, BooleanBufferBuilder, ListArray, MapArray,
+    NullArray, PrimitiveArray, StringArray, StructArray,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::*;
@@ -44,6 +46,16 @@ impl Mismatch {
     fn at(row: usize, reason: impl Into<String>) -> Self {
         Mismatch { row, path: Vec::new(), reason: reason.into() }
     }
+}
+
+/// How the values of a column are read, and what the scan of their records has found.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Context<'a> {
+    /// True if a value that does not fit is NULL.
+    pub lenient: bool,
+    pub padding: Padding<'a>,
+    /// The fields of the values, if they are of a ROW and need no scan of their own.
+    pub fields: Option<&'a ValuesByName<'a, 'a>>,
 }
 
 /// Reads one column, or one nested part of a column.
@@ -135,25 +147,30 @@ impl ColumnReader {
         &mut self.parts
     }
 
-    /// Builds the column of `values`. A value that does not fit is NULL if `lenient`.
+    /// Makes room for the fields of `rows` values; None if the column is not a ROW.
+    pub fn values_for_fields<'a>(&self, rows: usize) -> Option<ValuesByName<'a, '_>> {
+        matches!(self.field.data_type(), DataType::Struct(_)).then(|| values_for(&self.parts, rows))
+    }
+
+    /// Builds the column of `values`.
     ///
     /// # Errors
     /// The first value that does not fit, or is missing in a NOT NULL column.
-    pub fn column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
-        let mut first = match self.checked_column(values, lenient) {
+    pub fn column(&self, values: &[Option<&str>], context: Context) -> Result<ArrayRef, Mismatch> {
+        let mut first = match self.checked_column(values, context) {
             Ok(column) => return Ok(column),
             Err(mismatch) => mismatch,
         };
         // types, NULLs and nested parts are checked one after the other, so an earlier value may fail a later check
-        while let Err(earlier) = self.checked_column(&values[..first.row], lenient) {
+        while let Err(earlier) = self.checked_column(&values[..first.row], context) {
             first = earlier;
         }
         Err(first)
     }
 
     /// As [`ColumnReader::column`], but the error is any of the values that do not fit.
-    fn checked_column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
-        let column = self.nullable_column(values, lenient)?;
+    fn checked_column(&self, values: &[Option<&str>], context: Context) -> Result<ArrayRef, Mismatch> {
+        let column = self.nullable_column(values, context)?;
         match column.nulls().filter(|nulls| !self.field.is_nullable() && nulls.null_count() > 0) {
             Some(nulls) => {
                 let row = nulls.iter().position(|valid| !valid).unwrap_or_default();
@@ -163,26 +180,29 @@ impl ColumnReader {
         }
     }
 
-    fn nullable_column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+    fn nullable_column(&self, values: &[Option<&str>], context: Context) -> Result<ArrayRef, Mismatch> {
         use DataType as T;
         let kind = self.field.data_type();
+        let Context { lenient, padding, .. } = context;
         let kept = self.check_inferred(values, lenient)?;
         let values = kept.as_deref().unwrap_or(values);
         let given = (values, lenient);
         match kind {
             T::Null => Ok(Arc::new(NullArray::new(values.len()))),
-            T::Int8 => self.numbers::<Int8Type>(given, scalars::whole),
-            T::Int16 => self.numbers::<Int16Type>(given, scalars::whole),
-            T::Int32 => self.numbers::<Int32Type>(given, scalars::whole),
-            T::Int64 => self.numbers::<Int64Type>(given, scalars::whole),
-            T::UInt8 => self.numbers::<UInt8Type>(given, scalars::whole),
-            T::UInt16 => self.numbers::<UInt16Type>(given, scalars::whole),
-            T::UInt32 => self.numbers::<UInt32Type>(given, scalars::whole),
-            T::UInt64 => self.numbers::<UInt64Type>(given, scalars::whole),
-            T::Float32 => self.numbers::<Float32Type>(given, scalars::real),
-            T::Float64 => self.numbers::<Float64Type>(given, scalars::real),
+            T::Int8 => self.integers::<Int8Type>(given, padding),
+            T::Int16 => self.integers::<Int16Type>(given, padding),
+            T::Int32 => self.integers::<Int32Type>(given, padding),
+            T::Int64 => self.integers::<Int64Type>(given, padding),
+            T::UInt8 => self.integers::<UInt8Type>(given, padding),
+            T::UInt16 => self.integers::<UInt16Type>(given, padding),
+            T::UInt32 => self.integers::<UInt32Type>(given, padding),
+            T::UInt64 => self.integers::<UInt64Type>(given, padding),
+            T::Float32 => self.numbers::<Float32Type>(given, |_| None, scalars::real),
+            T::Float64 => self.numbers::<Float64Type>(given, |_| None, scalars::real),
             T::Decimal128(precision, scale) => {
-                self.numbers::<Decimal128Type>(given, |text| scalars::decimal(text, *precision, *scale))
+                let fits = |number: &i128| scalars::fits_precision(*number, *precision);
+                let short = |value: &str| padding.decimal(value, *scale).filter(fits);
+                self.numbers::<Decimal128Type>(given, short, |text| scalars::decimal(text, *precision, *scale))
             }
             T::Date32 => self.times::<Date32Type>(given, scalars::date, |text, _| scalars::date_of_number(text)),
             T::Time64(_) => self.times::<Time64MicrosecondType>(given, scalars::time, scalars::time_of_number),
@@ -218,7 +238,7 @@ impl ColumnReader {
                 let read = |value| self.decimal_text(value);
                 Ok(Arc::new(each(values, lenient, read).collect::<Result<StringArray, _>>()?))
             }
-            T::Utf8 => match plain_strings(values) {
+            T::Utf8 => match plain_strings(values, padding) {
                 Some(strings) => Ok(Arc::new(strings)),
                 None => Ok(Arc::new(each(values, lenient, text).collect::<Result<StringArray, _>>()?)),
             },
@@ -230,13 +250,13 @@ impl ColumnReader {
             T::List(item) => {
                 let (inner, lengths, nulls) = self.elements(values, lenient)?;
                 let inner =
-                    self.parts[0].checked_column(&inner, lenient).map_err(|mismatch| mismatch.of_element(&lengths))?;
+                    self.parts[0].checked_column(&inner, context).map_err(|mismatch| mismatch.of_element(&lengths))?;
                 let list =
                     ListArray::try_new(Arc::clone(item), OffsetBuffer::from_lengths(lengths), inner, Some(nulls));
                 list.map(|list| Arc::new(list) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
             }
-            T::Map(entries, ordered) => self.map(entries, *ordered, values, lenient),
-            T::Struct(fields) => self.rows(fields, values, lenient),
+            T::Map(entries, ordered) => self.map(entries, *ordered, values, context),
+            T::Struct(fields) => self.rows(fields, values, context),
             other => Err(Mismatch::at(0, format!("JSON cannot be read as {}", type_name(other)))),
         }
     }
@@ -256,30 +276,46 @@ impl ColumnReader {
         Ok(None)
     }
 
-    /// Builds a column of numbers, each of which `read` gets as text.
+    fn integers<T: ArrowPrimitiveType<Native: TryFrom<i128>>>(
+        &self,
+        given: (&[Option<&str>], bool),
+        padding: Padding,
+    ) -> Result<ArrayRef, Mismatch> {
+        self.numbers::<T>(given, |value| i128::from(padding.integer(value)?).try_into().ok(), scalars::whole)
+    }
+
+    /// Builds a column of numbers. `read` gets the text of each value that `short` does not know.
     fn numbers<T: ArrowPrimitiveType>(
         &self,
         given: (&[Option<&str>], bool),
+        short: impl Fn(&str) -> Option<T::Native>,
         read: impl Fn(&str) -> Option<T::Native>,
     ) -> Result<ArrayRef, Mismatch> {
         let kind = self.field.data_type();
         let truncates = self.flink && matches!(kind, DataType::Int32 | DataType::Int64);
         let unquoted_number = |value: &str| matches!(value.as_bytes()[0], b'0'..=b'9' | b'-').then(|| read(value))?;
-        primitive::<T>(given, kind, unquoted_number, |value| {
-            let text = match self.encoding {
-                Encoding::Unscaled(scale) if is_string(value) => wrapped::unscaled(value, scale.into()).map(Cow::Owned),
-                _ if value.starts_with('{') => wrapped::number(value),
-                _ => scalar(value),
-            };
-            // of `value`, because Flink does not truncate a number in quotes
-            let truncated = || truncates.then(|| read(&scalars::truncate(value)?.to_string()))?;
-            text.and_then(|text| read(&text)).or_else(truncated).ok_or_else(|| match kind {
-                DataType::Decimal128(..) if wrapped::unscaled(value, 0).is_some() => {
-                    format!("{}; {DECIMAL_BYTES}", unreadable(value, kind))
-                }
-                _ => unreadable(value, kind),
-            })
-        })
+        primitive::<T>(
+            given,
+            kind,
+            |value| short(value).or_else(|| unquoted_number(value)),
+            |value| {
+                let text = match self.encoding {
+                    Encoding::Unscaled(scale) if is_string(value) => {
+                        wrapped::unscaled(value, scale.into()).map(Cow::Owned)
+                    }
+                    _ if value.starts_with('{') => wrapped::number(value),
+                    _ => scalar(value),
+                };
+                // of `value`, because Flink does not truncate a number in quotes
+                let truncated = || truncates.then(|| read(&scalars::truncate(value)?.to_string()))?;
+                text.and_then(|text| read(&text)).or_else(truncated).ok_or_else(|| match kind {
+                    DataType::Decimal128(..) if wrapped::unscaled(value, 0).is_some() => {
+                        format!("{}; {DECIMAL_BYTES}", unreadable(value, kind))
+                    }
+                    _ => unreadable(value, kind),
+                })
+            },
+        )
     }
 
     /// The digits of a `value` that is a decimal by its schema.
@@ -367,10 +403,10 @@ impl ColumnReader {
         entries: &FieldRef,
         ordered: bool,
         values: &[Option<&str>],
-        lenient: bool,
+        context: Context,
     ) -> Result<ArrayRef, Mismatch> {
         let (mut keys, mut inner, mut lengths) = (Vec::new(), Vec::new(), Vec::with_capacity(values.len()));
-        let objects: Vec<Option<&str>> = objects(values, lenient)?;
+        let objects: Vec<Option<&str>> = objects(values, context.lenient)?;
         let mut places = HashMap::new();
         for object in &objects {
             let before = keys.len();
@@ -382,8 +418,8 @@ impl ColumnReader {
             lengths.push(keys.len() - before);
         }
         let of_entry = |mismatch: Mismatch| mismatch.of_element(&lengths);
-        let keys = self.parts[0].checked_column(&keys, false).map_err(of_entry)?;
-        let inner = self.parts[1].checked_column(&inner, lenient).map_err(of_entry)?;
+        let keys = self.parts[0].checked_column(&keys, Context { lenient: false, ..context }).map_err(of_entry)?;
+        let inner = self.parts[1].checked_column(&inner, context).map_err(of_entry)?;
         let DataType::Struct(pair) = entries.data_type() else { return Err(Mismatch::at(0, "a map without entries")) };
         let nulls: NullBuffer = objects.iter().map(Option::is_some).collect();
         let made = StructArray::try_new(pair.clone(), vec![keys, inner], None).and_then(|pairs| {
@@ -392,17 +428,17 @@ impl ColumnReader {
         made.map(|map| Arc::new(map) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
     }
 
-    fn rows(&self, fields: &Fields, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
-        let objects = objects(values, lenient)?;
-        let mut found = values_for(&self.parts, values.len());
-        for (row, object) in objects.iter().enumerate() {
-            let read = object.map_or(Ok(()), |object| found.take_object(row, &mut Scanner::new(object)));
-            read.expect("its form was checked when the record was split into values");
-        }
+    fn rows(&self, fields: &Fields, values: &[Option<&str>], context: Context) -> Result<ArrayRef, Mismatch> {
+        let objects = objects(values, context.lenient)?;
+        let found = match context.fields {
+            Some(found) => found,
+            None => &self.scan_fields(&objects, context.padding),
+        };
         let mut columns = Vec::with_capacity(fields.len());
         let mut first: Option<Mismatch> = None;
-        for (part, values) in self.parts.iter().zip(&found.values) {
-            match part.column_of_rows(values, &objects, lenient) {
+        for (column, (part, values)) in self.parts.iter().zip(&found.values).enumerate() {
+            let context = Context { fields: found.fields(column), ..context };
+            match part.column_of_rows(&values[..objects.len()], &objects, context) {
                 Ok(column) => columns.push(column),
                 Err(mut mismatch) => {
                     mismatch.path.insert(0, part.name.clone());
@@ -413,9 +449,17 @@ impl ColumnReader {
         if let Some(mismatch) = first {
             return Err(mismatch);
         }
-        let nulls: NullBuffer = objects.iter().map(Option::is_some).collect();
-        let rows = StructArray::try_new_with_length(fields.clone(), columns, Some(nulls), values.len());
+        let rows = StructArray::try_new_with_length(fields.clone(), columns, nulls_of(&objects), values.len());
         rows.map(|rows| Arc::new(rows) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
+    }
+
+    fn scan_fields<'a>(&self, objects: &[Option<&'a str>], padding: Padding<'a>) -> ValuesByName<'a, '_> {
+        let mut found = values_for(&self.parts, objects.len());
+        for (row, object) in objects.iter().enumerate() {
+            let read = object.map_or(Ok(()), |object| found.take_object(row, &mut Scanner::new(padding.text(object))));
+            read.expect("its form was checked when the record was split into values");
+        }
+        found
     }
 
     /// Builds the column of a field of `rows`. Only where the row itself is not NULL must a NOT NULL field have a value.
@@ -423,11 +467,14 @@ impl ColumnReader {
         &self,
         values: &[Option<&str>],
         rows: &[Option<&str>],
-        lenient: bool,
+        context: Context,
     ) -> Result<ArrayRef, Mismatch> {
-        let column = self.nullable_column(values, lenient)?;
+        let column = self.nullable_column(values, context)?;
+        if self.field.is_nullable() {
+            return Ok(column);
+        }
         let lacks = |row: &usize| rows[*row].is_some() && column.is_null(*row);
-        match (0..values.len()).find(lacks).filter(|_| !self.field.is_nullable()) {
+        match (0..values.len()).find(lacks) {
             Some(row) => Err(Mismatch::at(row, "NULL, but it is NOT NULL")),
             None => Ok(column),
         }
@@ -451,6 +498,9 @@ impl Mismatch {
 pub(crate) fn values_for<'a>(readers: &[ColumnReader], rows: usize) -> ValuesByName<'a, '_> {
     let mut values = ValuesByName::new(readers.iter().map(|reader| reader.name.as_str()), rows);
     values.case_sensitive.extend((0..readers.len()).filter(|column| !readers[*column].takes_any_case));
+    for (column, reader) in readers.iter().enumerate() {
+        values.nest(column, reader.values_for_fields(rows));
+    }
     values
 }
 
@@ -521,39 +571,45 @@ fn primitive<T: ArrowPrimitiveType>(
     quick: impl Fn(&str) -> Option<T::Native>,
     read: impl Fn(&str) -> Result<T::Native, String>,
 ) -> Result<ArrayRef, Mismatch> {
-    let mut column = PrimitiveBuilder::<T>::with_capacity(values.len()).with_data_type(kind.clone());
-    for (row, value) in values.iter().enumerate() {
+    let mut column = vec![T::Native::default(); values.len()];
+    let mut valid = BooleanBufferBuilder::new(values.len());
+    valid.append_n(values.len(), true);
+    for (row, (value, slot)) in values.iter().zip(&mut column).enumerate() {
         match value.and_then(&quick) {
-            Some(value) => column.append_value(value),
-            None => match value.map(&read).transpose() {
-                Err(reason) if !lenient => return Err(Mismatch::at(row, reason)),
-                read => column.append_option(read.ok().flatten()),
+            Some(value) => *slot = value,
+            None => match value.map(&read) {
+                Some(Ok(value)) => *slot = value,
+                Some(Err(reason)) if !lenient => return Err(Mismatch::at(row, reason)),
+                _ => valid.set_bit(row, false),
             },
         }
     }
-    Ok(Arc::new(column.finish()))
+    let nulls = Some(NullBuffer::new(valid.finish())).filter(|nulls| nulls.null_count() > 0);
+    Ok(Arc::new(PrimitiveArray::<T>::new(column.into(), nulls).with_data_type(kind.clone())))
+}
+
+fn nulls_of(values: &[Option<&str>]) -> Option<NullBuffer> {
+    let has_nulls = values.iter().any(Option::is_none);
+    has_nulls.then(|| NullBuffer::new(BooleanBuffer::collect_bool(values.len(), |row| values[row].is_some())))
 }
 
 /// A fast path for strings without escapes. None if a value is anything else; the finished column is searched for backslashes once.
-fn plain_strings(values: &[Option<&str>]) -> Option<StringArray> {
+fn plain_strings(values: &[Option<&str>], padding: Padding) -> Option<StringArray> {
     let size: usize = values.iter().flatten().map(|value| value.len()).sum();
     i32::try_from(size).ok()?;
-    let (mut bytes, mut ends) = (Vec::with_capacity(size), Vec::with_capacity(values.len() + 1));
-    ends.push(0);
-    for value in values {
-        match value.map(str::as_bytes) {
-            Some([b'"', content @ .., _]) => bytes.extend_from_slice(content),
-            Some(_) => return None,
-            None => {}
+    let mut bytes = Vec::with_capacity(size + SPARE_BYTES);
+    let mut ends = vec![0; values.len() + 1];
+    for (value, end) in values.iter().zip(&mut ends[1..]) {
+        if let Some(value) = value {
+            let [b'"', content @ ..] = padding.bytes(value) else { return None };
+            append_prefix(&mut bytes, content, value.len() - 2);
         }
-        ends.push(bytes.len() as i32);
+        *end = bytes.len() as i32;
     }
     if memchr::memchr(b'\\', &bytes).is_some() {
         return None;
     }
-    let nulls = NullBuffer::new(BooleanBuffer::collect_bool(values.len(), |row| values[row].is_some()));
-    let nulls = Some(nulls).filter(|nulls| nulls.null_count() > 0);
-    StringArray::try_new(OffsetBuffer::new(ends.into()), bytes.into(), nulls).ok()
+    StringArray::try_new(OffsetBuffer::new(ends.into()), bytes.into(), nulls_of(values)).ok()
 }
 
 /// A value as text: the content of a string, the JSON of anything else.

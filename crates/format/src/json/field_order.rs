@@ -3,77 +3,106 @@
 //! One program writes all records of a topic, with their fields in one order. So a name need not be scanned, decoded and looked up: one
 //! comparison confirms that it is the name that followed its predecessor the last time.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
+use wide::u8x16;
 
-/// Number of names that are remembered at most. Objects that serve as maps have ever new ones.
+/// Number of labels that are remembered at most. Objects that serve as maps have ever new ones.
 const NAMES_MAX: usize = 4096;
 
-/// A cache of field names that predicts the next one. Each name has the `T` that it resolves to, such as a column, and the name that
-/// followed it last time.
+/// A cache of labels that predicts the next one. A label is all text before a value, from the end of the previous value or the start of
+/// the object: `, "name": `. Each has the `T` that its name resolves to, such as a column, and the label that followed it last time.
 pub struct FieldOrder<T> {
-    /// Index 0 is a sentinel for the start of an object.
     fields: Vec<Field<T>>,
-    places: HashMap<Box<str>, usize>,
+    places: HashMap<Box<[u8]>, usize>,
+}
+
+/// The field of an object that was read last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct LastField(usize);
+
+impl LastField {
+    /// Nothing of the object has been read.
+    pub const NONE: Self = LastField(0);
+    /// A field for which the cache had no room.
+    const UNKNOWN: Self = LastField(1);
 }
 
 struct Field<T> {
-    /// The name in quotes, and a colon.
     label: Box<[u8]>,
-    /// The first 16 bytes of `label`, zero-padded, and the mask that excludes the padding.
-    head: u128,
-    mask: u128,
+    head: Head,
     resolved: T,
     successor: usize,
 }
 
 impl<T> Field<T> {
-    fn new(label: Vec<u8>, resolved: T) -> Self {
-        let (mut head, mut mask, length) = ([0; 16], [0; 16], label.len().min(16));
-        head[..length].copy_from_slice(&label[..length]);
-        mask[..length].fill(u8::MAX);
-        let (head, mask) = (u128::from_ne_bytes(head), u128::from_ne_bytes(mask));
-        Field { label: label.into(), head, mask, resolved, successor: 0 }
+    fn new(label: &[u8], resolved: T) -> Self {
+        Field { label: label.into(), head: Head::of(label), resolved, successor: 0 }
+    }
+}
+
+/// The first 16 bytes of a label, which one instruction compares.
+#[derive(Clone, Copy)]
+pub(super) struct Head {
+    bytes: u8x16,
+    /// A bit for each byte that is not padding.
+    mask: u32,
+}
+
+impl Head {
+    pub fn of(label: &[u8]) -> Self {
+        let length = label.len().min(16);
+        let mut bytes = [0; 16];
+        bytes[..length].copy_from_slice(&label[..length]);
+        Head { bytes: u8x16::from_array(bytes), mask: (1 << length) - 1 }
+    }
+
+    /// True if `text` has `label`, whose head this is, at position `at`.
+    #[inline(always)]
+    pub fn matches(self, label: &[u8], text: &[u8], at: usize) -> bool {
+        match text.get(at..at + 16).and_then(<[u8]>::first_chunk) {
+            Some(chunk) if label.len() <= 16 => {
+                !u8x16::from_array(*chunk).simd_eq(self.bytes).to_bitmask() & self.mask == 0
+            }
+            _ => text.get(at..at + label.len()) == Some(label),
+        }
     }
 }
 
 impl<T: Default> Default for FieldOrder<T> {
     fn default() -> Self {
         // UTF-8 has no such byte, so a field without a successor predicts nothing
-        FieldOrder { fields: vec![Field::new(vec![0xff], T::default())], places: HashMap::new() }
+        let sentinels = [LastField::NONE, LastField::UNKNOWN].map(|_| Field::new(&[0xff], T::default()));
+        FieldOrder { fields: sentinels.into(), places: HashMap::default() }
     }
 }
 
 impl<T: Copy> FieldOrder<T> {
-    /// The fast path: if `rest` begins with the field that is predicted after `last`, advances `last` and returns what the field resolves
+    /// The fast path: if `rest` begins with the label that is predicted after `last`, advances `last` and returns what the field resolves
     /// to and the length of its label.
     #[inline(always)]
-    pub(super) fn confirm(&self, last: &mut usize, rest: &[u8]) -> Option<(T, usize)> {
-        let next = self.fields[*last].successor;
+    pub(super) fn confirm(&self, last: &mut LastField, rest: &[u8]) -> Option<(T, usize)> {
+        let next = self.fields[last.0].successor;
         let field = &self.fields[next];
-        let is_next = match rest.first_chunk() {
-            Some(head) if field.label.len() <= head.len() => u128::from_ne_bytes(*head) & field.mask == field.head,
-            _ => rest.starts_with(&field.label),
-        };
-        is_next.then(|| {
-            *last = next;
+        field.head.matches(&field.label, rest, 0).then(|| {
+            *last = LastField(next);
             (field.resolved, field.label.len())
         })
     }
 
-    /// The slow path: records that `name` (in quotes) follows field `last`, advances `last` and returns what the name resolves to.
+    /// The slow path: records that `label` follows `last`. Returns its field and what that resolves to.
     #[inline(never)]
-    pub(super) fn learn(&mut self, last: &mut usize, name: &str, resolve: impl FnOnce(&str) -> T) -> T {
-        let next = match self.places.get(name) {
+    pub(super) fn learn(&mut self, last: LastField, label: &[u8], resolve: impl FnOnce() -> T) -> (LastField, T) {
+        let next = match self.places.get(label) {
             Some(place) => *place,
-            None if self.fields.len() > NAMES_MAX => return resolve(name),
+            None if self.places.len() == NAMES_MAX => return (LastField::UNKNOWN, resolve()),
             None => {
-                self.places.insert(name.into(), self.fields.len());
-                self.fields.push(Field::new([name.as_bytes(), b":"].concat(), resolve(name)));
+                self.places.insert(label.into(), self.fields.len());
+                self.fields.push(Field::new(label, resolve()));
                 self.fields.len() - 1
             }
         };
-        self.fields[std::mem::replace(last, next)].successor = next;
-        self.fields[next].resolved
+        self.fields[last.0].successor = next;
+        (LastField(next), self.fields[next].resolved)
     }
 }
 

@@ -4,12 +4,16 @@
 //! The scanner checks the structure of objects, arrays and strings. Whether `1-2` is a number is checked by the column that reads it.
 
 use super::DEPTH_MAX;
-use super::field_order::FieldOrder;
+use super::field_order::{FieldOrder, LastField};
 use memchr::memchr;
 use std::borrow::Cow;
 use wide::u8x16;
 
+/// Values that end within this many bytes are scanned with a single bounds check.
+const WINDOW_BYTES: usize = 1 + 6 * 16;
+
 /// A position in a JSON text.
+#[derive(Clone)]
 pub struct Scanner<'a> {
     text: &'a str,
     at: usize,
@@ -22,6 +26,7 @@ struct Open {
 }
 
 impl Open {
+    #[inline(always)]
     fn push(&mut self, object: bool) -> Result<(), String> {
         if self.depth == DEPTH_MAX {
             return Err(format!("arrays and objects are nested more than {DEPTH_MAX} deep"));
@@ -41,6 +46,38 @@ impl<'a> Scanner<'a> {
     /// Begins at the start of `text`.
     pub fn new(text: &'a str) -> Self {
         Scanner { text, at: 0 }
+    }
+
+    /// Begins at position `at` of `text`.
+    pub(super) fn at(text: &'a str, at: usize) -> Self {
+        Scanner { text, at }
+    }
+
+    /// The number of bytes that were consumed.
+    pub(super) fn position(&self) -> usize {
+        self.at
+    }
+
+    /// True if only white space is left before position `end`, and nothing after it was consumed. Scanning is faster if the text goes on
+    /// after a value, so callers scan a value among others and check its end afterwards.
+    #[inline]
+    pub fn ends_at(&self, end: usize) -> bool {
+        self.at == end || self.text.get(self.at..end).is_some_and(|rest| Scanner::new(rest).peek().is_none())
+    }
+
+    /// The text that was consumed since position `start`.
+    #[inline(always)]
+    pub(super) fn since(&self, start: usize) -> &'a str {
+        &self.text[start..self.at]
+    }
+
+    /// Lets `consume` advance a copy of the scanner. A scanner stays in registers only if no function that is not inlined gets its address.
+    #[inline(always)]
+    pub(super) fn with_copy<R>(&mut self, consume: impl FnOnce(&mut Self) -> R) -> R {
+        let mut copy = self.clone();
+        let result = consume(&mut copy);
+        self.at = copy.at;
+        result
     }
 
     /// Skips white space and peeks at the next byte; `None` at the end.
@@ -64,8 +101,14 @@ impl<'a> Scanner<'a> {
     }
 
     /// The error message if something other than `wanted` comes next.
-    #[cold]
+    #[inline(always)]
     fn unexpected(&mut self, wanted: &str) -> String {
+        self.with_copy(|scanner| scanner.describe_unexpected(wanted))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn describe_unexpected(&mut self, wanted: &str) -> String {
         match self.peek() {
             None => "the record ends in the middle of its object".into(),
             Some(_) => {
@@ -81,13 +124,21 @@ impl<'a> Scanner<'a> {
         if self.peek() != Some(b'"') {
             return Err(self.unexpected(wanted));
         }
-        let (start, bytes) = (self.at, self.text.as_bytes());
-        let mut end = start + 1;
+        let start = self.at;
+        self.skip_string()?;
+        Ok(self.since(start))
+    }
+
+    /// Consumes the string whose quote comes next.
+    #[inline(always)]
+    fn skip_string(&mut self) -> Result<(), String> {
+        let bytes = self.text.as_bytes();
+        let mut end = self.at + 1;
         loop {
             match quote_or_backslash(&bytes[end..]) {
                 Some(found) if bytes[end + found] == b'"' => {
                     self.at = end + found + 1;
-                    return Ok(&self.text[start..self.at]);
+                    return Ok(());
                 }
                 // whatever is escaped, its first byte does not end the string
                 Some(found) if end + found + 1 < bytes.len() => end += found + 2,
@@ -102,16 +153,43 @@ impl<'a> Scanner<'a> {
     /// Consumes a value and returns its text.
     #[inline(always)]
     pub fn value(&mut self) -> Result<&'a str, String> {
+        let start = self.skip_value()?;
+        Ok(self.since(start))
+    }
+
+    /// Consumes a value and returns the position of its start.
+    #[inline(always)]
+    pub(super) fn skip_value(&mut self) -> Result<usize, String> {
+        let start = self.at;
+        match self.text.as_bytes().get(start..start + WINDOW_BYTES).and_then(<[u8]>::first_chunk).and_then(short_value)
+        {
+            Some(length) => self.at += length,
+            None => return self.with_copy(Scanner::skip_other_value),
+        }
+        Ok(start)
+    }
+
+    #[inline(never)]
+    fn skip_other_value(&mut self) -> Result<usize, String> {
         let (first, start) = (self.peek(), self.at);
         match first {
-            Some(b'"') => return self.string("\""),
-            Some(b'{' | b'[') => self.nested()?,
+            Some(b'"') => self.skip_string()?,
+            Some(b'{' | b'[') => self.at = Scanner::end_of_nested(self.text, start)?,
             _ => self.word()?,
         }
-        Ok(&self.text[start..self.at])
+        Ok(start)
+    }
+
+    /// The position after the object or array that begins `at`.
+    #[inline(never)]
+    fn end_of_nested(text: &str, at: usize) -> Result<usize, String> {
+        let mut scanner = Scanner { text, at };
+        scanner.nested()?;
+        Ok(scanner.at)
     }
 
     /// Consumes an object or an array.
+    #[inline(always)]
     fn nested(&mut self) -> Result<(), String> {
         let mut open = Open { objects: [0; DEPTH_MAX / 64], depth: 0 };
         loop {
@@ -128,9 +206,7 @@ impl<'a> Scanner<'a> {
                     }
                     open.depth -= 1;
                 }
-                Some(b'"') => {
-                    self.string("\"")?;
-                }
+                Some(b'"') => self.skip_string()?,
                 _ => self.word()?,
             }
             loop {
@@ -162,9 +238,9 @@ impl<'a> Scanner<'a> {
     /// Consumes a number, `true`, `false` or `null`, or one of the numbers that JSON does not have but Python writes.
     #[inline(always)]
     fn word(&mut self) -> Result<(), String> {
-        match short_number(&self.text.as_bytes()[self.at..]) {
+        match short_word(&self.text.as_bytes()[self.at..]) {
             Some(length) => self.at += length,
-            None => self.other_word()?,
+            None => self.with_copy(Scanner::other_word)?,
         }
         Ok(())
     }
@@ -211,27 +287,50 @@ impl<'a> Scanner<'a> {
         mut resolve: impl FnMut(&str) -> T,
         mut each: impl FnMut(T, &'a str),
     ) -> Result<(), String> {
-        if !self.take(b'{') {
+        let mut last = LastField::NONE;
+        while let Some(resolved) = self.next_field(order, &mut last, &mut resolve)? {
+            each(resolved, self.value()?);
+        }
+        Ok(())
+    }
+
+    /// Consumes the text up to the value of the field after `last`, and returns what its name resolves to. If there is no such field, it
+    /// consumes the end of the object.
+    #[inline(always)]
+    pub(super) fn next_field<T: Copy>(
+        &mut self,
+        order: &mut FieldOrder<T>,
+        last: &mut LastField,
+        resolve: impl FnOnce(&str) -> T,
+    ) -> Result<Option<T>, String> {
+        let start = self.at;
+        if let Some((resolved, length)) = order.confirm(last, &self.text.as_bytes()[start..]) {
+            self.at += length;
+            return Ok(Some(resolved));
+        }
+        let is_first = *last == LastField::NONE;
+        if is_first && !self.take(b'{') {
             return Err(self.unexpected("'{'"));
         }
         if self.take(b'}') {
-            return Ok(());
+            return Ok(None);
         }
-        let mut last = 0;
-        loop {
-            self.peek();
-            let resolved = match order.confirm(&mut last, &self.text.as_bytes()[self.at..]) {
-                Some((resolved, length)) => {
-                    self.at += length;
-                    resolved
-                }
-                None => order.learn(&mut last, self.name()?, &mut resolve),
-            };
-            each(resolved, self.value()?);
-            if !self.take(b',') {
-                return if self.take(b'}') { Ok(()) } else { Err(self.unexpected("',' or '}'")) };
-            }
+        let name = self.with_copy(|scanner| scanner.label(is_first))?;
+        let (field, resolved) = order.learn(*last, self.since(start).as_bytes(), || resolve(name));
+        *last = field;
+        Ok(Some(resolved))
+    }
+
+    /// Consumes the comma before a field, its name, and the text up to its value. Returns the name with its quotes.
+    #[cold]
+    #[inline(never)]
+    fn label(&mut self, is_first: bool) -> Result<&'a str, String> {
+        if !is_first && !self.take(b',') {
+            return Err(self.unexpected("',' or '}'"));
         }
+        let name = self.name()?;
+        self.peek();
+        Ok(name)
     }
 
     /// Consumes an array; calls `each` with every element.
@@ -257,28 +356,51 @@ impl<'a> Scanner<'a> {
 /// The position of the first quote or backslash. Most strings are short, and end before a call of `memchr2` would pay.
 #[inline(always)]
 fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
-    let mut at = 0;
-    while let Some(chunk) = bytes[at..].first_chunk() {
-        let chunk = u8x16::from_array(*chunk);
-        match (chunk.simd_eq(u8x16::splat(b'"')) | chunk.simd_eq(u8x16::splat(b'\\'))).to_bitmask() {
-            0 => at += 16,
-            found => return Some(at + found.trailing_zeros() as usize),
+    let (chunks, rest) = bytes.as_chunks();
+    for (index, chunk) in chunks.iter().enumerate() {
+        if let found @ 1.. = quotes_and_backslashes(chunk) {
+            return Some(index * chunk.len() + found.trailing_zeros() as usize);
         }
     }
-    bytes[at..].iter().position(|byte| matches!(byte, b'"' | b'\\')).map(|found| at + found)
+    rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).map(|found| bytes.len() - rest.len() + found)
 }
 
-/// The length of the number that `bytes` begin with, if it has at most 15 bytes and neither sign nor exponent. A loop over its digits
-/// would mispredict where it ends.
+/// A bit for each quote and backslash.
 #[inline(always)]
-fn short_number(bytes: &[u8]) -> Option<usize> {
+fn quotes_and_backslashes(chunk: &[u8; 16]) -> u64 {
+    let lanes = u8x16::from_array(*chunk);
+    (lanes.simd_eq(u8x16::splat(b'"')) | lanes.simd_eq(u8x16::splat(b'\\'))).to_bitmask().into()
+}
+
+/// The length of the value that `window` begins with, if it is a [`short_word`] or a string without escapes that ends in it.
+#[inline(always)]
+fn short_value(window: &[u8; WINDOW_BYTES]) -> Option<usize> {
+    let [b'"', content @ ..] = window else { return short_word(window) };
+    let search = |index: usize| quotes_and_backslashes(&content.as_chunks().0[index]);
+    // the fewer the branches on a string's length, the fewer are mispredicted
+    let end = if let found @ 1.. = search(0) {
+        found.trailing_zeros()
+    } else if let found @ 1.. = search(1) | (search(2) << 16) | (search(3) << 32) {
+        16 + found.trailing_zeros()
+    } else {
+        64 + (search(4) | (search(5) << 16)).trailing_zeros()
+    };
+    (*content.get(end as usize)? == b'"').then_some(end as usize + 2)
+}
+
+/// The length of the word that `bytes` begin with, if it is `null`, `true`, `false`, or a number of at most 15 bytes without an
+/// exponent. A loop over its digits would mispredict where it ends.
+#[inline(always)]
+fn short_word(bytes: &[u8]) -> Option<usize> {
     let chunk: &[u8; 16] = bytes.first_chunk()?;
+    if !matches!(chunk[0], b'0'..=b'9' | b'-') {
+        return ["null", "true", "false"].iter().find(|word| chunk.starts_with(word.as_bytes())).map(|word| word.len());
+    }
     let lanes = u8x16::from_array(*chunk);
     let digits = lanes - u8x16::splat(b'0');
     let inside = digits.min(u8x16::splat(9)).simd_eq(digits) | lanes.simd_eq(u8x16::splat(b'.'));
-    let length = inside.to_bitmask().trailing_ones() as usize;
-    let ends = !matches!(chunk.get(length)?, b'e' | b'E' | b'+' | b'-');
-    (chunk[0].is_ascii_digit() && ends && chunk[length - 1].is_ascii_digit()).then_some(length)
+    let last = (inside.to_bitmask() >> 1).trailing_ones() as usize;
+    (matches!(chunk.get(last + 1)?, b',' | b'}' | b']') && chunk[last].is_ascii_digit()).then_some(last + 1)
 }
 
 /// Decodes a string given with its quotes.

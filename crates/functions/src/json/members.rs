@@ -37,8 +37,13 @@ impl Members {
 
     fn scan(documents: &ArrayRef) -> Members {
         let (mut index, mut order) = (Members::default(), FieldOrder::default());
-        for document in documents.as_string::<i32>() {
+        let documents = documents.as_string::<i32>();
+        let offsets = documents.value_offsets();
+        let all = &documents.value_data()[offsets[0] as usize..offsets[documents.len()] as usize];
+        let all = str::from_utf8(all).expect("a column of texts is UTF-8");
+        for (document, start) in documents.iter().zip(offsets) {
             let (document, first) = (document.unwrap_or_default(), index.members.len());
+            let padded = if document.ends_with('}') { &all[(start - offsets[0]) as usize..] } else { document };
             let number_of = |name: &str| {
                 let next = index.numbers.len() as u32;
                 Some(*index.numbers.entry(unquoted(name).ok()?.into_owned()).or_insert(next))
@@ -47,9 +52,9 @@ impl Members {
                 let start = (value.as_ptr().addr() - document.as_ptr().addr()) as u32;
                 index.members.push((number, start..start + value.len() as u32));
             };
-            let mut scanner = Scanner::new(document);
+            let mut scanner = Scanner::new(padded);
             let is_object = scanner.peek() == Some(b'{') && scanner.object_in(&mut order, number_of, add).is_ok();
-            index.documents.push((is_object && scanner.peek().is_none()).then_some(first..index.members.len()));
+            index.documents.push((is_object && scanner.ends_at(document.len())).then_some(first..index.members.len()));
         }
         index
     }

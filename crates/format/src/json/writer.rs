@@ -1,0 +1,176 @@
+//! Writes columns as JSON values.
+//!
+//! Whatever a column's values have in common is prepared once for a batch: its name with the punctuation around it, the form of its
+//! values, and whether any text needs escapes. Arrow writes lists, maps, floating-point numbers and rare types, and asks [`Encoders`] for
+//! their parts.
+//!
+//! The bytes must not change between releases, because a key's bytes decide its partition.
+
+use super::Settings;
+use super::non_finite::NonFiniteEncoders;
+use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
+use crate::swar::{SPARE_BYTES, append_prefix};
+use arrow::array::{Array, AsArray, BinaryArray, StringArray, StructArray};
+use arrow::buffer::NullBuffer;
+use arrow::datatypes::{DataType, FieldRef};
+use arrow::error::ArrowError;
+use arrow::json::writer::{NullableEncoder, make_encoder};
+use arrow::json::{Encoder, EncoderFactory, EncoderOptions};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use std::sync::Arc;
+
+/// The options with which [`make_encoder`] writes by `settings`.
+pub(super) fn encoder_options(settings: &Settings) -> EncoderOptions {
+    let encoders = Encoders(TimeStyle { iso: settings.iso_timestamps, flink: settings.flink });
+    let options =
+        EncoderOptions::default().with_explicit_nulls(settings.nulls).with_encoder_factory(Arc::new(encoders));
+    if settings.iso_timestamps {
+        return options;
+    }
+    options.with_timestamp_format(SQL_TIMESTAMP.into()).with_timestamp_tz_format(SQL_TIMESTAMP_WITH_ZONE.into())
+}
+
+/// Makes the encoders that replace Arrow's.
+#[derive(Debug)]
+struct Encoders(TimeStyle);
+
+impl EncoderFactory for Encoders {
+    fn make_default_encoder<'a>(
+        &self,
+        field: &'a FieldRef,
+        array: &'a dyn Array,
+        options: &'a EncoderOptions,
+    ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        match Values::new(array, self.0, options)? {
+            Some(values) => Ok(Some(NullableEncoder::new(Box::new(values), array.nulls().cloned()))),
+            None => NonFiniteEncoders.make_default_encoder(field, array, options),
+        }
+    }
+}
+
+/// Writes the values of one column that are not NULL.
+enum Values<'a> {
+    Numbers(Printer<'a>),
+    Times(Printer<'a>),
+    PlainTexts {
+        offsets: &'a [i32],
+        bytes: &'a [u8],
+    },
+    /// Some of the texts need escapes.
+    Texts(&'a StringArray),
+    Base64(&'a BinaryArray),
+    Objects(Objects<'a>),
+    Arrow(NullableEncoder<'a>),
+}
+
+impl<'a> Values<'a> {
+    /// None if `array` is left to Arrow.
+    fn new(array: &'a dyn Array, style: TimeStyle, options: &'a EncoderOptions) -> Result<Option<Self>, ArrowError> {
+        Ok(match array.data_type() {
+            DataType::Utf8 => {
+                let texts: &StringArray = array.as_string();
+                let (offsets, bytes) = (texts.value_offsets(), texts.value_data());
+                let used = &bytes[offsets[0] as usize..offsets[texts.len()] as usize];
+                Some(if needs_escapes(used) { Values::Texts(texts) } else { Values::PlainTexts { offsets, bytes } })
+            }
+            DataType::Binary if style.flink => Some(Values::Base64(array.as_binary())),
+            DataType::Struct(_) => Some(Values::Objects(Objects::new(array.as_struct(), style, options)?)),
+            kind if kind.is_numeric() => Printer::new(array, style).map(Values::Numbers),
+            _ => Printer::new(array, style).map(Values::Times),
+        })
+    }
+}
+
+impl Encoder for Values<'_> {
+    #[inline(always)]
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        match self {
+            Values::Numbers(printer) => printer.print(row, out),
+            Values::Times(printer) => write_quoted(out, |out| printer.print(row, out)),
+            Values::PlainTexts { offsets, bytes } => {
+                let (start, end) = (offsets[row] as usize, offsets[row + 1] as usize);
+                out.push(b'"');
+                append_prefix(out, &bytes[start..], end - start);
+                out.push(b'"');
+            }
+            Values::Texts(texts) => write_string(texts.value(row), out),
+            Values::Base64(values) => {
+                write_quoted(out, |out| out.extend_from_slice(BASE64_STANDARD.encode(values.value(row)).as_bytes()));
+            }
+            Values::Objects(objects) => objects.write(row, out),
+            Values::Arrow(encoder) => encoder.encode(row, out),
+        }
+    }
+}
+
+/// Writes rows, or the values of a ROW.
+struct Objects<'a> {
+    members: Vec<Member<'a>>,
+    writes_nulls: bool,
+}
+
+struct Member<'a> {
+    /// `,"name":`, followed by [`SPARE_BYTES`] of padding.
+    label: Vec<u8>,
+    nulls: Option<NullBuffer>,
+    values: Values<'a>,
+}
+
+impl<'a> Objects<'a> {
+    fn new(rows: &'a StructArray, style: TimeStyle, options: &'a EncoderOptions) -> Result<Self, ArrowError> {
+        let mut members = Vec::with_capacity(rows.num_columns());
+        for (field, column) in rows.fields().iter().zip(rows.columns()) {
+            let mut label = Vec::with_capacity(2 * SPARE_BYTES);
+            label.push(b',');
+            write_string(field.name(), &mut label);
+            label.push(b':');
+            label.extend([0; SPARE_BYTES]);
+            let values = match Values::new(column.as_ref(), style, options)? {
+                Some(values) => values,
+                None => Values::Arrow(make_encoder(field, column.as_ref(), options)?),
+            };
+            members.push(Member {
+                label,
+                nulls: column.logical_nulls().filter(|nulls| nulls.null_count() > 0),
+                values,
+            });
+        }
+        Ok(Objects { members, writes_nulls: options.explicit_nulls() })
+    }
+
+    #[inline(never)]
+    fn write(&mut self, row: usize, out: &mut Vec<u8>) {
+        let start = out.len();
+        for Member { label, nulls, values } in &mut self.members {
+            if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
+                append_prefix(out, label, label.len() - SPARE_BYTES);
+                values.encode(row, out);
+            } else if self.writes_nulls {
+                append_prefix(out, label, label.len() - SPARE_BYTES);
+                out.extend_from_slice(b"null");
+            }
+        }
+        match out.get_mut(start) {
+            Some(first_comma) => *first_comma = b'{',
+            None => out.push(b'{'),
+        }
+        out.push(b'}');
+    }
+}
+
+/// The search does not stop early, so that it compiles to vector instructions.
+fn needs_escapes(text: &[u8]) -> bool {
+    text.iter().fold(0, |found, byte| found | u8::from((*byte < b' ') | (*byte == b'"') | (*byte == b'\\'))) != 0
+}
+
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, text).expect("a vector takes every text");
+}
+
+#[inline(always)]
+fn write_quoted(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    out.push(b'"');
+    write(out);
+    out.push(b'"');
+}
