@@ -1,5 +1,6 @@
 //! Definitions with their plans, results and error messages. `make quick` runs these.
 
+mod function_kernels;
 mod golden_plans;
 mod graph;
 mod lowering;

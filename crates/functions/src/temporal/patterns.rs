@@ -199,6 +199,11 @@ impl Pattern {
         Ok(Pattern(parts))
     }
 
+    /// The length in microseconds of the periods of local time within which all times have the same text.
+    pub fn resolution_micros(&self) -> i64 {
+        self.0.iter().map(Part::resolution_micros).min().unwrap_or(1)
+    }
+
     /// Writes the instant `utc` as local time at the given offset from UTC.
     pub fn write(&self, out: &mut impl Write, utc: NaiveDateTime, offset: Option<FixedOffset>) {
         let seconds = offset.map_or(0, |offset| offset.local_minus_utc());
@@ -313,16 +318,36 @@ fn template(rest: &str, first: char) -> (Part, usize) {
     }
 }
 
+/// Writes `value`, padded with zeros to `digits`. The usual widths avoid the cost of `write!`.
+fn write_padded(out: &mut impl Write, value: i64, digits: usize) -> std::fmt::Result {
+    if !(1..=4).contains(&digits) || !(0..10_i64.pow(digits as u32)).contains(&value) {
+        return write!(out, "{value:0digits$}");
+    }
+    let all = [value / 1000, value / 100 % 10, value / 10 % 10, value % 10];
+    all[all.len() - digits..].iter().try_for_each(|digit| out.write_char(char::from(b'0' + *digit as u8)))
+}
+
 impl Part {
+    /// As [`Pattern::resolution_micros`], and at most an hour.
+    fn resolution_micros(&self) -> i64 {
+        let number = match self {
+            Part::Number(number, _) | Part::Ordinal(number, ..) => *number,
+            Part::Fraction(_) => Number::Nano,
+            _ => Number::Hour,
+        };
+        match number {
+            Number::MilliOfDay | Number::Nano | Number::NanoOfDay => 1,
+            Number::Second | Number::SecondOfDay => 1_000_000,
+            Number::Minute => 60_000_000,
+            _ => 3_600_000_000,
+        }
+    }
+
     fn write(&self, out: &mut impl Write, time: NaiveDateTime, offset: i32) -> std::fmt::Result {
         match self {
             Part::Text(text) => out.write_str(text),
             Part::Optional(_) => Ok(()),
-            Part::Number(number, digits) => {
-                let value = number.of(time);
-                let digits = *digits;
-                write!(out, "{value:0digits$}")
-            }
+            Part::Number(number, digits) => write_padded(out, number.of(time), *digits),
             Part::Ordinal(number, digits, case) => {
                 let (value, digits) = (number.of(time), *digits);
                 let ending = match (value % 10, value % 100 / 10) {
@@ -334,9 +359,10 @@ impl Part {
                 write!(out, "{value:0digits$}{}", case.written(ending))
             }
             Part::Fraction(digits) => {
-                let nanos = format!("{:09}", time.nanosecond() % 1_000_000_000);
-                let digits = *digits;
-                write!(out, "{:0<digits$}", &nanos[..digits.min(9)])
+                let known = (*digits).min(9);
+                let value = time.nanosecond() % 1_000_000_000 / 10_u32.pow(9 - known as u32);
+                write_padded(out, value.into(), known)?;
+                (known..*digits).try_for_each(|_| out.write_char('0'))
             }
             Part::Name(name) => {
                 let Name { day, letters, case, width } = *name;
@@ -395,15 +421,15 @@ impl Number {
         let of_12 = time.hour() % 12;
         let nanos = i64::from(time.num_seconds_from_midnight()) * 1_000_000_000 + i64::from(time.nanosecond());
         // a Sunday-based week belongs to the year of its Saturday
-        let saturday = time + Duration::days(6 - i64::from(time.weekday().num_days_from_sunday()));
+        let saturday = || time + Duration::days(6 - i64::from(time.weekday().num_days_from_sunday()));
         match self {
             Number::Year => time.year().into(),
             Number::YearEnd(divisor) => time.year().rem_euclid(divisor).into(),
             Number::WeekYear => time.iso_week().year().into(),
             Number::WeekYearEnd(divisor) => time.iso_week().year().rem_euclid(divisor).into(),
             Number::Century => ((time.year() - 1).div_euclid(100) + 1).into(),
-            Number::SundayWeekYear => saturday.year().into(),
-            Number::SundayWeek => (saturday.ordinal0() / 7 + 1).into(),
+            Number::SundayWeekYear => saturday().year().into(),
+            Number::SundayWeek => (saturday().ordinal0() / 7 + 1).into(),
             Number::SundayWeekOfMonth => {
                 let first = (time.weekday().num_days_from_sunday() + 35 - time.day0()) % 7;
                 ((time.day0() + first) / 7 + 1).into()

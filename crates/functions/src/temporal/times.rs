@@ -294,24 +294,44 @@ pub(crate) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
     let timestamps = timestamps.as_primitive::<TimestampMicrosecondType>();
     let patterns = patterns.as_string::<i32>();
     let mut texts = StringBuilder::with_capacity(timestamps.len(), timestamps.len() * 16);
-    let mut known: Option<(&str, Pattern)> = None;
+    let mut known: Option<(&str, Pattern, i64)> = None;
+    // neighbouring rows of a stream often have the same text: it holds for this range of times, at this offset
+    let mut last_text = String::new();
+    let mut last_period = 0..0;
+    let mut last_offset = None;
     for row in 0..timestamps.len() {
         if timestamps.is_null(row) || patterns.is_null(row) {
             texts.append_null();
             continue;
         }
         let text = patterns.value(row);
-        let pattern = match &known {
-            Some((last, pattern)) if *last == text => pattern,
-            _ => &known.insert((text, Pattern::read(text, style)?)).1,
+        let (_, pattern, resolution) = match &known {
+            Some(known) if known.0 == text => known,
+            _ => {
+                let pattern = Pattern::read(text, style)?;
+                let resolution = pattern.resolution_micros();
+                last_period = 0..0;
+                &*known.insert((text, pattern, resolution))
+            }
         };
-        let Some(time) = DateTime::from_timestamp_micros(timestamps.value(row)) else {
-            return exec_err!("a time is out of range");
+        let micros = timestamps.value(row);
+        let utc = || match DateTime::from_timestamp_micros(micros) {
+            Some(time) => Ok(time.naive_utc()),
+            None => exec_err!("a time is out of range"),
         };
-        let utc = time.naive_utc();
-        let offset = zone.map(|zone| zone.offset_from_utc_datetime(&utc).fix());
-        pattern.write(&mut texts, utc, offset);
-        texts.append_value("");
+        let offset = match zone {
+            Some(zone) => Some(zone.offset_from_utc_datetime(&utc()?).fix()),
+            None => None,
+        };
+        if !last_period.contains(&micros) || offset != last_offset {
+            last_text.clear();
+            pattern.write(&mut last_text, utc()?, offset);
+            let local = micros + offset.map_or(0, |offset| i64::from(offset.local_minus_utc()) * 1_000_000);
+            let start = micros - local.rem_euclid(*resolution);
+            last_period = start..start + resolution;
+            last_offset = offset;
+        }
+        texts.append_value(&last_text);
     }
     Ok(Arc::new(texts.finish()))
 }

@@ -10,7 +10,7 @@ use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImp
 use highwater_format::swar::equal_bytes;
 use memchr::memmem;
 use regex::{CaptureLocations, Regex};
-use regex_syntax::hir::{HirKind, Literal};
+use regex_syntax::hir::{Hir, HirKind, Literal};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -130,10 +130,14 @@ impl ScalarUDFImpl for RegexpExtract {
         let Some(group) = usize::try_from(group).ok().filter(|group| *group < pattern.regex.captures_len()) else {
             return exec_err!("regexp_extract: '{}' has no group {group}", pattern.regex);
         };
-        let mut places = pattern.regex.capture_locations();
+        let mut anywhere = Search::new(&pattern.regex, &pattern.parts, group);
+        let mut anchored = pattern.anchored.as_ref().map(|regex| Search::new(regex, &pattern.parts, group));
         each_text(&call, |text, _| {
-            pattern.read(&mut places, text)?;
-            places.get(group).map(|(start, end)| start..end)
+            let start = pattern.earliest_start(text)?;
+            match anchored.as_mut().and_then(|anchored| anchored.find(&text[start..], 0)) {
+                Some(found) => Some(start + found.start..start + found.end),
+                None => anywhere.find(text, start),
+            }
         })
     }
 }
@@ -141,6 +145,10 @@ impl ScalarUDFImpl for RegexpExtract {
 /// A regular expression, with a literal that is searched first.
 struct Pattern {
     regex: Regex,
+    /// The expressions that it concatenates.
+    parts: Vec<Hir>,
+    /// The expression tied to the start of a text, if it begins with the needle. It needs no backward search for the start of a match.
+    anchored: Option<Regex>,
     /// A literal that every match contains, and the most bytes that a match can have before it.
     needle: Option<(memmem::Finder<'static>, usize)>,
 }
@@ -161,8 +169,14 @@ impl Pattern {
                 Ok(regex) => regex,
                 Err(error) => return exec_err!("regexp_extract: {error}"),
             };
-            let needle = needle(pattern).map(|(needle, before)| (memmem::Finder::new(&needle).into_owned(), before));
-            let new = Rc::new(Pattern { regex, needle });
+            let parts = regex_syntax::parse(pattern).map_or(Vec::new(), |hir| match hir.kind() {
+                HirKind::Concat(parts) => parts.clone(),
+                _ => vec![hir],
+            });
+            let needle = needle(&parts).map(|(needle, before)| (memmem::Finder::new(&needle).into_owned(), before));
+            let begins_with_needle = matches!(needle, Some((_, 0))) && matches!(parts[0].kind(), HirKind::Literal(_));
+            let anchored = begins_with_needle.then(|| Regex::new(&format!("^(?:{pattern})")).ok()).flatten();
+            let new = Rc::new(Pattern { regex, parts, anchored, needle });
             if compiled.len() == KEPT {
                 compiled.clear();
             }
@@ -171,24 +185,50 @@ impl Pattern {
         })
     }
 
-    /// Finds the first match in `text`. The search starts where a match with the first needle could begin, as none can begin before that.
-    fn read(&self, places: &mut CaptureLocations, text: &str) -> Option<()> {
-        let start = match &self.needle {
-            Some((needle, before)) => text.floor_char_boundary(needle.find(text.as_bytes())?.saturating_sub(*before)),
-            None => 0,
-        };
-        self.regex.captures_read_at(places, text, start).map(drop)
+    /// The first position in `text` at which a match with the first needle could begin. None if there can be no match.
+    fn earliest_start(&self, text: &str) -> Option<usize> {
+        let Some((needle, before)) = &self.needle else { return Some(0) };
+        Some(text.floor_char_boundary(needle.find(text.as_bytes())?.saturating_sub(*before)))
     }
 }
 
-/// The longest literal that every match of `pattern` contains, and the maximal length of what is before it. Literals after a part of
-/// unlimited length do not count.
-fn needle(pattern: &str) -> Option<(Vec<u8>, usize)> {
-    let hir = regex_syntax::parse(pattern).ok()?;
-    let parts = match hir.kind() {
-        HirKind::Concat(parts) => parts.as_slice(),
-        _ => std::slice::from_ref(&hir),
-    };
+/// A search for one group of a regular expression.
+struct Search<'a> {
+    regex: &'a Regex,
+    group: usize,
+    /// The numbers of bytes before and after the group, if they are the same in every match. Finding a match is several times as fast as
+    /// finding its groups.
+    margins: Option<(usize, usize)>,
+    places: CaptureLocations,
+}
+
+impl<'a> Search<'a> {
+    fn new(regex: &'a Regex, parts: &[Hir], group: usize) -> Self {
+        let fixed_length = |parts: &[Hir]| -> Option<usize> {
+            let properties = parts.iter().map(Hir::properties);
+            properties.map(|part| part.minimum_len().filter(|_| part.minimum_len() == part.maximum_len())).sum()
+        };
+        let is_group = |part: &Hir| matches!(part.kind(), HirKind::Capture(capture) if capture.index as usize == group);
+        let margins = match parts.iter().position(is_group) {
+            Some(at) => fixed_length(&parts[..at]).zip(fixed_length(&parts[at + 1..])),
+            None => (group == 0).then_some((0, 0)),
+        };
+        Search { regex, group, margins, places: regex.capture_locations() }
+    }
+
+    /// The group in the first match from `start` on.
+    fn find(&mut self, text: &str, start: usize) -> Option<Range<usize>> {
+        if let Some((before, after)) = self.margins {
+            return self.regex.find_at(text, start).map(|found| found.start() + before..found.end() - after);
+        }
+        self.regex.captures_read_at(&mut self.places, text, start)?;
+        self.places.get(self.group).map(|(start, end)| start..end)
+    }
+}
+
+/// The longest literal among the concatenated `parts`, and the maximal length of what is before it. Literals after a part of unlimited
+/// length do not count.
+fn needle(parts: &[Hir]) -> Option<(Vec<u8>, usize)> {
     let mut before = 0;
     let mut found: Option<(Vec<u8>, usize)> = None;
     for part in parts {
@@ -230,7 +270,8 @@ fn each_text(
         ColumnarValue::Array(texts) => {
             let texts: &StringArray = texts.as_string();
             let (bytes, starts) = (texts.value_data(), texts.value_offsets());
-            let mut pieces = StringBuilder::with_capacity(call.number_rows, bytes.len() / 4);
+            let size = offset(starts[starts.len() - 1] - starts[0]);
+            let mut pieces = StringBuilder::with_capacity(call.number_rows, size / 4);
             for (text, start) in texts.iter().zip(starts) {
                 let substring =
                     text.and_then(|text| of(text, &bytes[offset(*start)..]).map(|substring| &text[substring]));

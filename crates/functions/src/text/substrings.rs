@@ -4,6 +4,7 @@ use crate::Rowwise;
 use crate::arguments::{by_row, coerce_arguments, numbers, texts};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, StringArray, new_null_array};
 use arrow::compute::interleave;
+use arrow::compute::kernels::concat_elements::concat_elements_utf8_many;
 use arrow::datatypes::DataType::{self, Binary, Boolean, Int32, Int64, Utf8};
 use arrow::datatypes::Int64Type;
 use datafusion_common::Result;
@@ -157,9 +158,11 @@ pub(crate) fn of_flink() -> Vec<Arc<ScalarUDF>> {
             "concat",
             |a| Ok((vec![Utf8; a.len()], Utf8)),
             |columns, _| {
-                let joined =
-                    |row| Some(columns.iter().map(|column| column.as_string::<i32>().value(row)).collect::<String>());
-                Ok(Arc::new(by_row(columns, joined).collect::<StringArray>()))
+                if columns.is_empty() {
+                    return Ok(Arc::new(StringArray::from(vec![""])));
+                }
+                let parts: Vec<&StringArray> = columns.iter().map(AsArray::as_string).collect();
+                Ok(Arc::new(concat_elements_utf8_many(&parts)?))
             },
         )
         .documented(
@@ -178,7 +181,11 @@ fn length(number: i64) -> usize {
 
 /// At most `length` characters of `text`, after the first `before`.
 fn characters(text: &str, before: usize, length: usize) -> &str {
-    let at = |text: &str, count: usize| text.char_indices().nth(count).map_or(text.len(), |(at, _)| at);
+    let at = |text: &str, count: usize| match text.as_bytes().get(..count) {
+        None => text.len(),
+        Some(start) if start.is_ascii() => count,
+        Some(_) => text.char_indices().nth(count).map_or(text.len(), |(at, _)| at),
+    };
     let rest = &text[at(text, before)..];
     &rest[..at(rest, length)]
 }
