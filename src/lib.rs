@@ -116,7 +116,7 @@ pub mod expr {
 /// Operators: their contract, and the built-in ones.
 pub mod operator {
     pub use highwater_operator::aggregate::{
-        cumulate, distinct, grouped_accumulators, hop, late, panes, pre_aggregate, session, updating, window_state,
+        cumulate, distinct, grouped_accumulators, hop, late, panes, pre_aggregate, session, updating,
         windowed as aggregate,
     };
     pub use highwater_operator::changes::*;

@@ -4,7 +4,9 @@
 //! given all deltas in order has the same state again. Given only the rows whose key groups a worker owns, it has that worker's share. No
 //! table records which worker wrote it.
 
+pub mod dirty;
 pub mod records;
+pub mod segments;
 
 use crate::batch::keys::{KEY_GROUPS, hash_rows};
 use crate::batch::{Batch, batch_of, from_arrow, take_rows};

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The aggregate that `query` is planned to, and its step.
-fn aggregate(columns: &str, query: &str) -> (Arc<Aggregation>, Step) {
+pub fn aggregate(columns: &str, query: &str) -> (Arc<Aggregation>, Step) {
     let table = Table { splits: vec![Vec::new()], tick: 1, delay: 0 };
     let connectors = Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(MemorySink::new()));
     let text =
@@ -36,7 +36,7 @@ fn aggregate(columns: &str, query: &str) -> (Arc<Aggregation>, Step) {
 }
 
 /// The rows with the columns that `spec` reads.
-fn input(spec: &Aggregation, rows: &[Row]) -> RecordBatch {
+pub fn input(spec: &Aggregation, rows: &[Row]) -> RecordBatch {
     let rows = batch(rows);
     let columns =
         spec.input.fields().iter().map(|field| rows.schema().index_of(field.name()).expect("a column of the table"));

@@ -6,10 +6,11 @@
 //! came since the last delta, each under its first window.
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
+use super::open_panes::{OpenPanes, Partials, drain};
 use super::panes::Span;
 use super::windowed::{
-    self, Bounds, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
-    push_sliced, rows_in_partials,
+    self, Bounds, Feed, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
+    push_sliced,
 };
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
@@ -18,31 +19,26 @@ use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::expr::{Groups, RunningAccumulators};
+use highwater_plan::expr::{Accumulators, Groups};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{Aggregation, Windows};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Name of the table in a delta.
 pub(super) const TABLE: &str = "panes";
 
-/// Partial results by window.
-pub(super) type Partials = BTreeMap<Span, GroupedAccumulators>;
-
-/// The half after the exchange. It reads partial results by pane.
+/// The half after the exchange. It reads partial results by pane, or rows.
 pub struct CumulateAggregate {
     spec: Arc<Aggregation>,
+    feed: Feed,
     windows: Windows,
     schema: SchemaRef,
     /// Partial results that are not in the totals yet, by their first window.
-    panes: Partials,
+    panes: OpenPanes,
     /// The totals of the period that has both closed and open windows, and the first open one.
     totals: Option<(Span, Totals)>,
     /// Partial results that count for one window only. Earlier releases stored a copy for each window.
     copies: Partials,
-    /// Partial results since the last delta, by their first window; None if the pipeline takes no deltas.
-    unsaved: Option<Partials>,
     mark: Watermark,
     late_rows: u64,
 }
@@ -50,7 +46,7 @@ pub struct CumulateAggregate {
 /// The aggregates of a period up to its last closed window.
 struct Totals {
     groups: Groups,
-    accumulators: RunningAccumulators,
+    accumulators: Accumulators,
     /// The results, until more is added.
     results: Option<Drained>,
 }
@@ -60,15 +56,20 @@ impl CumulateAggregate {
     pub fn new(spec: Arc<Aggregation>, windows: Windows, schema: SchemaRef) -> Self {
         CumulateAggregate {
             spec,
+            feed: Feed::Partials,
             windows,
             schema,
-            panes: Partials::new(),
+            panes: OpenPanes::default(),
             totals: None,
             copies: Partials::new(),
-            unsaved: None,
             mark: Watermark::NONE,
             late_rows: 0,
         }
+    }
+
+    /// Sets whether it reads rows or, as by default, partial results.
+    pub fn with_feed(self, feed: Feed) -> Self {
+        CumulateAggregate { feed, ..self }
     }
 
     /// The first open window of the period of `span` that does not end before it. None if the period has closed.
@@ -82,7 +83,7 @@ impl CumulateAggregate {
     /// The next window with rows, if the watermark has reached its end.
     fn next_closed(&self) -> Option<Span> {
         let of_totals = self.totals.as_ref().map(|(window, _)| window);
-        let firsts = [of_totals, self.panes.keys().next(), self.copies.keys().next()];
+        let firsts = [of_totals, self.panes.first(), self.copies.keys().next()];
         firsts.into_iter().flatten().min().copied().filter(|window| window.end <= self.mark.micros())
     }
 
@@ -92,15 +93,14 @@ impl CumulateAggregate {
             Some((_, totals)) => totals,
             None => Totals::new(&self.spec)?,
         };
-        if let Some(mut pane) = self.panes.remove(&window) {
-            totals.add(&pane.drain_states()?)?;
+        if let Some((_, pane)) = self.panes.pop(window.end)? {
+            totals.add(&pane)?;
         }
         let results = match self.copies.remove(&window) {
             None => totals.results()?,
             Some(mut copy) if totals.groups.is_empty() => return copy.drain_results(),
             Some(mut copy) => {
-                let states = std::mem::replace(&mut totals, Totals::new(&self.spec)?).into_states()?;
-                totals.add(&states)?;
+                let states = totals.read(Accumulators::states_of)?;
                 copy.merge(&states.keys, &states.values, states.rows)?;
                 copy.drain_results()?
             }
@@ -123,24 +123,18 @@ impl CumulateAggregate {
 
 impl MultiInputOperator for CumulateAggregate {
     fn on_batch(&mut self, _: usize, batch: Batch, _: &mut Output) -> Result<()> {
-        for (pane, rows) in cut_partials(&self.spec, batch)? {
+        for (pane, rows) in self.feed.cut(&self.spec, batch)? {
             let Some(window) = self.first_open(pane) else {
-                self.late_rows += rows_in_partials(&self.spec, &rows)?;
+                self.late_rows += self.feed.input_rows(&self.spec, &rows)?;
                 continue;
             };
-            let (keys, states) = keys_and_states(&self.spec, &rows);
-            for partials in [Some(&mut self.panes), self.unsaved.as_mut()].into_iter().flatten() {
-                accumulators_of(partials, window, &self.spec)?.merge(keys, states, rows.num_rows())?;
-            }
+            self.feed.add(&self.spec, &rows, self.panes.for_new_rows(window, &self.spec)?)?;
         }
         Ok(())
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
         self.mark = mark;
-        if let Some(unsaved) = &mut self.unsaved {
-            unsaved.retain(|window, _| self.windows.last_of(window.start).end > mark.micros());
-        }
         Ok(())
     }
 
@@ -153,6 +147,7 @@ impl MultiInputOperator for CumulateAggregate {
             let columns = output_columns(&self.spec, Bounds::One(window), results);
             batches.push(batch_of(Arc::clone(&self.schema), columns, count)?);
             rows += count;
+            self.panes.remove_closed(self.windows, Watermark::at(window.end));
         }
         push_sliced(concat_batches(&self.schema, &batches).map_err(from_arrow)?, out);
         Ok(self.next_closed().is_some())
@@ -163,12 +158,12 @@ impl MultiInputOperator for CumulateAggregate {
     }
 
     fn track(&mut self) {
-        self.unsaved.get_or_insert_default();
+        self.panes.track();
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
-        Ok(self.table(TABLE, drain(unsaved)?)?.into_iter().collect())
+        let unsaved = self.panes.take_delta()?;
+        Ok(self.table(TABLE, unsaved)?.into_iter().collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
@@ -176,7 +171,7 @@ impl MultiInputOperator for CumulateAggregate {
         for table in saved {
             let (name, partials) = match table.name.as_str() {
                 windowed::TABLE => (windowed::TABLE, &mut self.copies),
-                _ => (TABLE, &mut self.panes),
+                _ => (TABLE, &mut self.panes.partials),
             };
             for (window, rows) in cut_partials(&self.spec, restored_partials(table, name, &schema)?)? {
                 let last = window.end.saturating_sub(1);
@@ -193,34 +188,33 @@ impl MultiInputOperator for CumulateAggregate {
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
         self.copies.retain(|window, _| window.end > mark.micros());
-        let closed: Vec<_> = self.panes.extract_if(.., |window, _| window.end <= mark.micros()).collect();
+        let closed: Vec<_> = self.panes.partials.extract_if(.., |window, _| window.end <= mark.micros()).collect();
         for (window, mut pane) in closed {
             let Some(window) = self.first_open(window) else { continue };
             let Drained { rows, keys, values } = pane.drain_states()?;
-            accumulators_of(&mut self.panes, window, &self.spec)?.merge(&keys, &values, rows)?;
+            accumulators_of(&mut self.panes.partials, window, &self.spec)?.merge(&keys, &values, rows)?;
         }
         Ok(())
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let mut panes = drain(std::mem::take(&mut self.panes))?;
-        if let Some((window, totals)) = self.totals.take() {
-            panes.push((window, totals.into_states()?));
+        let mut panes = drain(&mut self.panes.partials)?;
+        if let Some((window, mut totals)) = self.totals.take() {
+            panes.push((window, totals.read(Accumulators::states_of)?));
         }
-        let copies = drain(std::mem::take(&mut self.copies))?;
+        let copies = drain(&mut self.copies)?;
         Ok(self.table(TABLE, panes)?.into_iter().chain(self.table(windowed::TABLE, copies)?).collect())
     }
 
     fn state_bytes(&self) -> usize {
-        let partials = [&self.panes, &self.copies].into_iter().chain(&self.unsaved).flat_map(Partials::values);
         let totals = self.totals.iter().map(|(_, totals)| totals.groups.bytes() + totals.accumulators.bytes());
-        partials.map(GroupedAccumulators::bytes).chain(totals).sum()
+        self.panes.bytes() + self.copies.values().map(GroupedAccumulators::bytes).chain(totals).sum::<usize>()
     }
 }
 
 impl Totals {
     fn new(spec: &Aggregation) -> Result<Self> {
-        let accumulators = RunningAccumulators::new(&spec.calls)?;
+        let accumulators = Accumulators::new(&spec.calls)?;
         Ok(Totals { groups: Groups::new(spec.key_schema())?, accumulators, results: None })
     }
 
@@ -235,24 +229,17 @@ impl Totals {
         if let Some(results) = &self.results {
             return Ok(results.clone());
         }
-        let results = Drained { rows: self.groups.len(), keys: self.keys()?, values: self.accumulators.results()? };
+        let results = self.read(Accumulators::results_of)?;
         Ok(self.results.insert(results).clone())
     }
 
-    /// The keys in the order of their groups, which stay as they are.
-    fn keys(&mut self) -> Result<Vec<ArrayRef>> {
-        let rows = self.groups.len();
-        let keys = self.groups.drain()?;
-        self.groups.intern(&keys, rows, &mut Vec::new())?;
-        Ok(keys)
+    /// The keys of all groups, and the columns that `values_of` reads for them.
+    fn read(&mut self, values_of: fn(&mut Accumulators, &[usize]) -> Result<Vec<ArrayRef>>) -> Result<Drained> {
+        let all = Vec::from_iter(0..self.groups.len());
+        Ok(Drained {
+            rows: all.len(),
+            keys: self.groups.keys_of(&all)?,
+            values: values_of(&mut self.accumulators, &all)?,
+        })
     }
-
-    fn into_states(mut self) -> Result<Drained> {
-        Ok(Drained { rows: self.groups.len(), keys: self.groups.drain()?, values: self.accumulators.into_states()? })
-    }
-}
-
-/// The states of each span of `partials`.
-pub(super) fn drain(partials: Partials) -> Result<Vec<(Span, Drained)>> {
-    partials.into_iter().map(|(window, mut states)| Ok((window, states.drain_states()?))).collect()
 }

@@ -6,16 +6,17 @@
 
 mod two_stacks;
 
-use super::cumulate::{Partials, TABLE, drain};
+use super::cumulate::TABLE;
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
+use super::open_panes::{OpenPanes, Partials, drain};
 use super::panes::Span;
 use super::windowed::{
-    self, Bounds, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
-    push_sliced, rows_in_partials,
+    self, Bounds, Feed, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
+    push_sliced,
 };
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::{Batch, batch_of, column_bytes, from_arrow};
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
@@ -25,13 +26,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use two_stacks::TwoStacks;
 
-/// The half after the exchange. It reads partial results by pane.
+/// The half after the exchange. It reads partial results by pane, or rows.
 pub struct HopAggregate {
     spec: Arc<Aggregation>,
+    feed: Feed,
     windows: Windows,
     schema: SchemaRef,
     /// Partial results by pane that are not in the stacks yet.
-    arrived: Partials,
+    arrived: OpenPanes,
     /// Those that are, sorted by pane. A pane with late rows is here more than once.
     stacked: VecDeque<(Span, Drained)>,
     stacked_bytes: usize,
@@ -39,8 +41,6 @@ pub struct HopAggregate {
     /// Partial results that count for one window only: of late rows whose pane the older stack already has, and from stores that have a
     /// copy for each window.
     copies: Partials,
-    /// Partial results since the last delta, by pane; None if the pipeline takes no deltas.
-    unsaved: Option<Partials>,
     /// Windows that end at or before this time have been emitted. Between epochs it is the watermark.
     closed: Micros,
     mark: Watermark,
@@ -52,18 +52,23 @@ impl HopAggregate {
     pub fn new(spec: Arc<Aggregation>, windows: Windows, schema: SchemaRef) -> Self {
         HopAggregate {
             spec,
+            feed: Feed::Partials,
             windows,
             schema,
-            arrived: Partials::new(),
+            arrived: OpenPanes::default(),
             stacked: VecDeque::new(),
             stacked_bytes: 0,
             stacks: None,
             copies: Partials::new(),
-            unsaved: None,
             closed: Micros::MIN,
             mark: Watermark::NONE,
             late_rows: 0,
         }
+    }
+
+    /// Sets whether it reads rows or, as by default, partial results.
+    pub fn with_feed(self, feed: Feed) -> Self {
+        HopAggregate { feed, ..self }
     }
 
     /// The first open window that covers `pane`. None if all have closed.
@@ -78,17 +83,15 @@ impl HopAggregate {
 
     /// The next window with rows, if the watermark has reached its end.
     fn next_closed(&self) -> Option<Span> {
-        let panes = [self.stacked.front().map(|(pane, _)| pane), self.arrived.keys().next()];
+        let panes = [self.stacked.front().map(|(pane, _)| pane), self.arrived.first()];
         let of_panes = panes.into_iter().flatten().filter_map(|pane| self.first_open(*pane));
         of_panes.chain(self.copies.keys().next().copied()).min().filter(|window| window.end <= self.mark.micros())
     }
 
     /// Moves the first arrived pane to `stacked`, if it ends at or before `until`, and returns its partial results.
     fn stack_next(&mut self, until: Micros) -> Result<Option<Drained>> {
-        let Some(entry) = self.arrived.first_entry().filter(|entry| entry.key().end <= until) else { return Ok(None) };
-        let (pane, mut states) = entry.remove_entry();
-        let states = states.drain_states()?;
-        self.stacked_bytes += bytes_of(&states);
+        let Some((pane, states)) = self.arrived.pop(until)? else { return Ok(None) };
+        self.stacked_bytes += states.bytes();
         self.stacked.insert(self.stacked.partition_point(|(other, _)| *other <= pane), (pane, states.clone()));
         Ok(Some(states))
     }
@@ -105,9 +108,7 @@ impl HopAggregate {
                 TwoStacks::new(&self.spec, boundary, self.stacked.iter())?
             }
         };
-        while let Some(entry) = self.arrived.first_entry().filter(|entry| entry.key().end <= boundary) {
-            let (pane, mut states) = entry.remove_entry();
-            let Drained { rows, keys, values } = states.drain_states()?;
+        while let Some((pane, Drained { rows, keys, values })) = self.arrived.pop(boundary)? {
             for open in self.windows.covering(pane).filter(|covering| covering.end >= window.end) {
                 accumulators_of(&mut self.copies, open, &self.spec)?.merge(&keys, &values, rows)?;
             }
@@ -132,7 +133,7 @@ impl HopAggregate {
         };
         self.closed = window.end;
         while let Some((_, states)) = self.stacked.front().filter(|(pane, _)| self.first_open(*pane).is_none()) {
-            self.stacked_bytes -= bytes_of(states);
+            self.stacked_bytes -= states.bytes();
             self.stacked.pop_front();
         }
         self.stacks = (!self.stacked.is_empty()).then_some(stacks);
@@ -157,24 +158,18 @@ impl HopAggregate {
 
 impl MultiInputOperator for HopAggregate {
     fn on_batch(&mut self, _: usize, batch: Batch, _: &mut Output) -> Result<()> {
-        for (pane, rows) in cut_partials(&self.spec, batch)? {
+        for (pane, rows) in self.feed.cut(&self.spec, batch)? {
             if self.first_open(pane).is_none() {
-                self.late_rows += rows_in_partials(&self.spec, &rows)?;
+                self.late_rows += self.feed.input_rows(&self.spec, &rows)?;
                 continue;
             }
-            let (keys, states) = keys_and_states(&self.spec, &rows);
-            for partials in [Some(&mut self.arrived), self.unsaved.as_mut()].into_iter().flatten() {
-                accumulators_of(partials, pane, &self.spec)?.merge(keys, states, rows.num_rows())?;
-            }
+            self.feed.add(&self.spec, &rows, self.arrived.for_new_rows(pane, &self.spec)?)?;
         }
         Ok(())
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
         self.mark = mark;
-        if let Some(unsaved) = &mut self.unsaved {
-            remove_closed(unsaved, self.windows, mark);
-        }
         Ok(())
     }
 
@@ -187,6 +182,7 @@ impl MultiInputOperator for HopAggregate {
             let columns = output_columns(&self.spec, Bounds::One(window), results);
             batches.push(batch_of(Arc::clone(&self.schema), columns, count)?);
             rows += count;
+            self.arrived.remove_closed(self.windows, Watermark::at(window.end));
         }
         push_sliced(concat_batches(&self.schema, &batches).map_err(from_arrow)?, out);
         let has_more = self.next_closed().is_some();
@@ -201,12 +197,12 @@ impl MultiInputOperator for HopAggregate {
     }
 
     fn track(&mut self) {
-        self.unsaved.get_or_insert_default();
+        self.arrived.track();
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
-        Ok(self.table_of_panes(drain(unsaved)?)?.into_iter().collect())
+        let unsaved = self.arrived.take_delta()?;
+        Ok(self.table_of_panes(unsaved)?.into_iter().collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
@@ -218,7 +214,7 @@ impl MultiInputOperator for HopAggregate {
                 let accumulators = if has_copies {
                     accumulators_of(&mut self.copies, span, &self.spec)?
                 } else {
-                    accumulators_of(&mut self.arrived, self.windows.pane_of(span.start), &self.spec)?
+                    accumulators_of(&mut self.arrived.partials, self.windows.pane_of(span.start), &self.spec)?
                 };
                 let (keys, states) = keys_and_states(&self.spec, &rows);
                 accumulators.merge(keys, states, rows.num_rows())?;
@@ -231,34 +227,23 @@ impl MultiInputOperator for HopAggregate {
         self.mark = mark;
         self.closed = mark.micros();
         self.copies.retain(|window, _| window.end > mark.micros());
-        remove_closed(&mut self.arrived, self.windows, mark);
+        self.arrived.remove_closed(self.windows, mark);
         Ok(())
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let mut panes = drain(std::mem::take(&mut self.arrived))?;
+        let mut panes = drain(&mut self.arrived.partials)?;
         panes.extend(self.stacked.drain(..));
         self.stacked_bytes = 0;
         self.stacks = None;
-        let copies = drain(std::mem::take(&mut self.copies))?;
+        let copies = drain(&mut self.copies)?;
         Ok(self.table_of_panes(panes)?.into_iter().chain(self.table(windowed::TABLE, copies)?).collect())
     }
 
     fn state_bytes(&self) -> usize {
-        let partials = [&self.arrived, &self.copies].into_iter().chain(&self.unsaved).flat_map(Partials::values);
         let stacks = self.stacks.iter().map(TwoStacks::bytes);
-        self.stacked_bytes + partials.map(GroupedAccumulators::bytes).chain(stacks).sum::<usize>()
+        self.stacked_bytes
+            + self.arrived.bytes()
+            + self.copies.values().map(GroupedAccumulators::bytes).chain(stacks).sum::<usize>()
     }
-}
-
-/// Removes the `panes` whose last window ends at or before `mark`.
-fn remove_closed(panes: &mut Partials, windows: Windows, mark: Watermark) {
-    while let Some(entry) = panes.first_entry().filter(|entry| windows.last_of(entry.key().start).end <= mark.micros())
-    {
-        entry.remove();
-    }
-}
-
-fn bytes_of(partials: &Drained) -> usize {
-    partials.keys.iter().chain(&partials.values).map(column_bytes).sum()
 }

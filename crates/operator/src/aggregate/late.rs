@@ -5,16 +5,14 @@
 //! sessions this step keeps their spans a second time, without results. So it and the aggregate always agree on what is late. State: these
 //! sessions, saved and restored like those of the aggregate.
 
+use super::grouped_accumulators::restored_partials;
 use super::panes::{Span, event_times};
-use super::session::open::{Item, MergedSessions, OpenSessions};
-use super::session::{delta_of, drop_closed, restore_sessions, span_of};
+use super::session::open::{Item, OpenSessions};
+use super::session::{TABLE, delta_of, restore_sessions, span_of};
 use super::windowed::Bounds;
-use crate::rows::segments::Segments;
-use arrow::array::Array;
-use arrow::compute::interleave;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use highwater_core::batch::event_time_type;
-use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::batch::{Batch, batch_of, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
@@ -79,9 +77,6 @@ pub struct LateSessions {
     batches: Vec<Batch>,
     numbers: Vec<usize>,
     mark: Watermark,
-    /// The key of each open session, by session number; empty if the pipeline takes no deltas. A delta needs the keys of its sessions.
-    key_of: Segments,
-    tracked: bool,
     /// The columns in a delta: start, end and key.
     saved: SchemaRef,
 }
@@ -104,33 +99,8 @@ impl LateSessions {
             batches: Vec::new(),
             numbers: Vec::new(),
             mark: Watermark::NONE,
-            key_of: Segments::default(),
-            tracked: false,
             saved,
         })
-    }
-
-    /// Records the keys of the sessions that had rows in the epoch.
-    fn note_keys(&mut self, joined: &MergedSessions) -> Result<()> {
-        let mut first_rows: Vec<Option<(usize, usize)>> = vec![None; joined.parts.len()];
-        let mut part_of = joined.part_of.iter();
-        for (number, batch) in self.batches.iter().enumerate() {
-            for (row, part) in part_of.by_ref().take(batch.num_rows()).enumerate() {
-                first_rows[*part as usize].get_or_insert((number, row));
-            }
-        }
-        let open = joined.parts.iter().zip(first_rows).filter_map(|(part, witness)| part.session.zip(witness));
-        let (sessions, rows): (Vec<u32>, Vec<(usize, usize)>) = open.unzip();
-        if sessions.is_empty() {
-            return Ok(());
-        }
-        let column = |key: &usize| {
-            let columns: Vec<&dyn Array> = self.batches.iter().map(|batch| batch.column(*key).as_ref()).collect();
-            interleave(&columns, &rows).map_err(from_arrow)
-        };
-        let keys = self.keys.iter().map(column).collect::<Result<_>>()?;
-        self.key_of.remove(joined.before.iter().map(|number| *number as usize))?;
-        self.key_of.put(sessions, keys)
     }
 }
 
@@ -151,9 +121,6 @@ impl Operator for LateSessions {
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
         let joined = self.open.merge(std::mem::take(&mut self.items));
-        if self.tracked {
-            self.note_keys(&joined)?;
-        }
         let mut part_of = joined.part_of.as_slice();
         for batch in self.batches.drain(..) {
             let (own, rest) = part_of.split_at(batch.num_rows());
@@ -164,41 +131,35 @@ impl Operator for LateSessions {
             give(&batch, late, &spans, self.mark, &self.schema, out)?;
         }
         self.mark = mark;
-        let closed = self.open.close(mark)?;
-        if self.tracked {
-            self.key_of.remove(closed.iter().map(|(number, _)| *number as usize))?;
+        self.open.close(mark).map(drop)
+    }
+
+    fn track(&mut self) {
+        self.open.track();
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        delta_of(&self.open.take_changed(), &self.open, Vec::new(), &self.saved)
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        for table in saved {
+            restore_sessions(&restored_partials(table, TABLE, &self.saved)?, self.keys.len(), &mut self.open)?;
         }
         Ok(())
     }
 
-    fn track(&mut self) {
-        self.tracked = true;
-        self.key_of.track();
-    }
-
-    fn delta(&mut self) -> Result<Delta> {
-        let changed = self.key_of.take_changes();
-        let keys = self.key_of.get(changed.iter().map(|number| *number as usize))?;
-        delta_of(&changed, &self.open, keys, &self.saved, self.keys.len())
-    }
-
-    fn restore(&mut self, saved: Delta) -> Result<()> {
-        restore_sessions(saved, &mut self.open, &mut self.key_of, &self.saved, self.keys.len())
-    }
-
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
-        drop_closed(mark, &mut self.open, &mut self.key_of)
+        self.open.close(mark).map(drop)
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let all = self.key_of.all();
-        let keys = self.key_of.get(all.iter().map(|number| *number as usize))?;
-        delta_of(&all, &self.open, keys, &self.saved, self.keys.len())
+        delta_of(&self.open.all(), &self.open, Vec::new(), &self.saved)
     }
 
     fn state_bytes(&self) -> usize {
-        self.open.bytes() + self.key_of.bytes()
+        self.open.bytes()
     }
 }
 

@@ -14,8 +14,8 @@ use highwater_plan::Aggregation;
 use highwater_plan::expr::AggregateCall;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Number of groups above which a worker sends its partial results before the epoch ends, so that memory stays bounded.
 const GROUPS_MAX: usize = 1 << 20;
@@ -31,6 +31,8 @@ const GROUPS_CACHED: usize = 1 << 13;
 pub struct PreAggregation {
     /// The number of epochs until the next sample.
     epochs_to_skip: AtomicU32,
+    /// The columns of partial results, whose names would take long to format for each epoch.
+    schema: OnceLock<SchemaRef>,
 }
 
 /// Number of epochs from one sample to the next.
@@ -80,12 +82,20 @@ impl PreAggregate {
     /// Makes the operator of `spec`.
     pub fn new(spec: Arc<Aggregation>) -> Result<Self> {
         let schema = spec.partial_schema()?;
-        Ok(PreAggregate { schema, spec, blocks: BTreeMap::new(), groups: 0, sample: None, of_rows: None })
+        Ok(PreAggregate::with_schema(spec, schema))
+    }
+
+    fn with_schema(spec: Arc<Aggregation>, schema: SchemaRef) -> Self {
+        PreAggregate { schema, spec, blocks: BTreeMap::new(), groups: 0, sample: None, of_rows: None }
     }
 
     /// Makes the operator of an epoch, which aggregates if `decision` says that it pays.
     pub fn of_an_epoch(spec: &Arc<Aggregation>, decision: &Arc<PreAggregation>) -> Result<Self> {
-        let mut operator = PreAggregate::new(Arc::clone(spec))?;
+        let schema = match decision.schema.get() {
+            Some(schema) => schema,
+            None => spec.partial_schema().map(|schema| decision.schema.get_or_init(|| schema))?,
+        };
+        let mut operator = PreAggregate::with_schema(Arc::clone(spec), Arc::clone(schema));
         // where windows overlap, each partial result is merged into several
         if spec.overlapping() || spec.keys.is_empty() || !spec.calls.iter().all(AggregateCall::has_states_of_rows) {
             return Ok(operator);

@@ -1,31 +1,34 @@
-//! GROUP BY without windows: the results that changed leave at the end of each epoch, as a changelog.
+//! GROUP BY without windows: the results that changed are emitted at the end of each epoch, as a changelog.
 //!
-//! A key whose result changed leaves as its old result with weight -1 and its new one with weight +1; if the result is the same, nothing
-//! leaves. Where rows can be retracted, aggregates are weighted sums, one of them counts the rows of a key, and a key without rows has no
-//! result. The output does not depend on the order of the epoch's rows. State: the partial results of every key, in [`Segments`]; each
-//! epoch writes those of the keys that changed in it. A delta has the newest partial results of each key that changed since the last delta;
-//! they replace earlier ones. Keys that have lost all their rows are left out of snapshots, and of memory once they are half of all keys.
+//! A key whose result changed emits its old result with weight -1 and its new one with weight +1; if the result is the same, it emits
+//! nothing. Where rows can be retracted, aggregates are weighted sums, one of them counts the rows of a key, and a key without rows has no
+//! result. The output does not depend on the order of the epoch's rows.
+//!
+//! State: the accumulators of every key, which rows update in place. A key's old result is read just before its first row of an epoch is
+//! added, so an epoch needs memory for its keys and not for its rows. A delta has the newest partial results of each key that changed since
+//! the last delta; they replace earlier ones. Keys that have lost all their rows are left out of snapshots, and of memory once they are half
+//! of all keys.
 
-use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
-use super::windowed::{Bounds, Feed, output_columns, push_sliced};
+use super::grouped_accumulators::{Drained, restored_partials};
+use super::windowed::{Bounds, Feed, RESULT_ROWS, output_columns};
 use crate::forgetting::{ChangeOrder, with_sign};
 use crate::rows::FastMap;
-use crate::rows::segments::Segments;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, Scalar, UInt32Array};
-use arrow::compute::kernels::zip::zip;
-use arrow::compute::{concat, concat_batches, take};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, UInt32Array, make_comparator};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::kernels::cmp::distinct;
+use arrow::compute::{SortOptions, concat, concat_batches, take};
 use arrow::datatypes::{Decimal128Type, Int64Type, SchemaRef};
-use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::changes::{consolidated, negated, weights, with_unit_weights};
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows, with_types};
-use highwater_core::batch::{WEIGHT, with_weight};
+use highwater_core::batch::{
+    Batch, WEIGHT, batch_of, column_bytes, from_arrow, select_rows, take_rows, with_types, with_weight,
+};
 use highwater_core::error::Result;
+use highwater_core::state::dirty::DirtySet;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::expr::{Accumulators, Groups};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Aggregation, OutputColumn};
-use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Name of the table in a delta.
@@ -34,24 +37,35 @@ const TABLE: &str = "results";
 /// Number of keys without rows that is always allowed, so that small states are not rewritten all the time.
 const GONE_KEYS_MIN: usize = 1024;
 
+/// Number of keys whose changes make one batch.
+const BATCH_KEYS: usize = RESULT_ROWS / 2;
+
 /// The operator for GROUP BY without windows.
 pub struct UpdatingAggregate {
     spec: Arc<Aggregation>,
     feed: Feed,
     /// The output's columns and the weight.
     schema: SchemaRef,
-    /// Partial results of the open epoch.
-    changes: GroupedAccumulators,
+    /// The columns of a delta.
+    partials: SchemaRef,
     keys: Groups,
-    /// Partial results, by key number.
-    states: Segments,
-    /// Keys that changed since the last delta, in the order in which `states` notes their numbers; None if the pipeline takes no deltas.
-    changed: Option<Vec<Batch>>,
+    /// By key number.
+    accumulators: Accumulators,
+    /// The key number of each row of the last batch.
+    numbers: Vec<usize>,
+    /// The number of keys when the open epoch began. Keys with higher numbers have no old result.
+    old_keys: usize,
+    /// The keys that have changed in the open epoch.
+    unemitted: DirtySet,
+    /// The old results of those that have one, in the same order and in pieces, each with a column for each call.
+    old_results: Vec<Vec<ArrayRef>>,
+    /// The keys that changed between the last delta and the open epoch; None if the pipeline takes no deltas.
+    unsaved: Option<DirtySet>,
     /// How often a key was left without rows since such keys were last removed.
     gone: usize,
     /// Set if keys may be forgotten, so that retractions may come for rows that a key does not have.
     forgets: Option<ChangeOrder>,
-    /// The changes of the open epoch, if they may be such retractions.
+    /// The changes of the open epoch, if they may be such retractions. They are applied at its end.
     arrived: Vec<Batch>,
     /// The watermark from which it emits the result of no rows, if it has had none.
     empty_result_from: Option<Watermark>,
@@ -64,10 +78,14 @@ impl UpdatingAggregate {
         Ok(UpdatingAggregate {
             feed,
             schema: with_weight(schema),
-            changes: GroupedAccumulators::new(&spec)?,
+            partials: spec.partial_schema()?,
             keys: Groups::new(spec.key_schema())?,
-            states: Segments::default(),
-            changed: None,
+            accumulators: Accumulators::new(&spec.calls)?,
+            numbers: Vec::new(),
+            old_keys: 0,
+            unemitted: DirtySet::default(),
+            old_results: Vec::new(),
+            unsaved: None,
             gone: 0,
             forgets: None,
             arrived: Vec::new(),
@@ -94,63 +112,130 @@ impl UpdatingAggregate {
         self.spec.input.index_of(WEIGHT).is_ok()
     }
 
+    /// Writes the number of each of `rows` keys into `numbers`, and records the old results of those that change for the first time.
+    fn touch(&mut self, keys: &[ArrayRef], rows: usize) -> Result<()> {
+        let known = self.keys.len();
+        self.keys.intern(keys, rows, &mut self.numbers)?;
+        let touched = self.unemitted.numbers().len();
+        self.unemitted.extend_interned(&self.numbers, known, self.keys.len());
+        let mut first_touched = self.unemitted.numbers()[touched..].to_vec();
+        first_touched.retain(|number| *number < self.old_keys);
+        if !first_touched.is_empty() {
+            self.old_results.push(self.accumulators.results_of(&first_touched)?);
+        }
+        Ok(())
+    }
+
+    fn add_rows(&mut self, rows: &Batch) -> Result<()> {
+        self.touch(&self.spec.evaluate_keys(rows)?, rows.num_rows())?;
+        self.accumulators.update(rows, &self.numbers, self.keys.len())
+    }
+
     /// Gives the open epoch the one group of an aggregate without keys, with no rows.
     fn add_empty_group(&mut self) -> Result<()> {
+        self.touch(&[], 1)?;
         if !self.reads_changes() {
-            self.changes = GroupedAccumulators::of_nothing(&self.spec)?;
-            return Ok(());
+            return self.accumulators.add_empty_group(&self.spec.input);
         }
         // all its calls are weighted sums
-        let schema = self.spec.partial_schema()?;
-        let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; schema.fields().len()];
-        self.changes.merge(&[], &with_types(&zeros, &schema)?, 1)
+        let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; self.partials.fields().len()];
+        self.accumulators.merge(&with_types(&zeros, &self.partials)?, &[0], 1)
     }
 
-    /// For each of `groups` groups with these `results`: true if it has rows.
-    fn have_rows(&self, results: &[ArrayRef], groups: usize) -> Vec<bool> {
-        match self.spec.present {
-            Some(call) if groups > 0 => results[call].as_primitive::<Int64Type>().iter().map(|n| n > Some(0)).collect(),
-            _ => vec![true; groups],
-        }
-    }
-
-    /// Cancels the open epoch's retractions for each key that they leave without rows, and returns the numbers of these keys. They
-    /// begin anew, as some of the retracted rows may have been forgotten.
-    fn cancel_retractions_of_emptied(&mut self) -> Result<HashSet<usize>> {
+    /// Applies the changes that have waited for the end of the epoch.
+    fn add_arrived(&mut self) -> Result<()> {
         let arrived = std::mem::take(&mut self.arrived);
+        let mut numbers = Vec::new();
+        for changes in &arrived {
+            self.touch(&self.spec.evaluate_keys(changes)?, changes.num_rows())?;
+            numbers.push(std::mem::take(&mut self.numbers));
+        }
+        self.cancel_retractions_of_emptied(&arrived)?;
+        arrived
+            .iter()
+            .zip(numbers)
+            .try_for_each(|(changes, numbers)| self.accumulators.update(changes, &numbers, self.keys.len()))
+    }
+
+    /// Resets each key that the retractions in `arrived` would leave without rows, and cancels these retractions in advance. Some of the
+    /// retracted rows may have been forgotten, so subtracting them would leave wrong sums.
+    fn cancel_retractions_of_emptied(&mut self, arrived: &[Batch]) -> Result<()> {
         let retracts = arrived.iter().any(|changes| weights(changes).iter().any(|weight| *weight < 0));
-        let (Some(order), Some(count), true) = (self.forgets, self.spec.present, retracts) else {
-            return Ok(HashSet::new());
-        };
+        let (Some(order), Some(count), true) = (self.forgets, self.spec.present, retracts) else { return Ok(()) };
         let changes = match order {
-            ChangeOrder::Net => consolidated(&arrived, &self.spec.input)?,
-            ChangeOrder::RetractionsFirst => concat_batches(&self.spec.input, &arrived).map_err(from_arrow)?,
+            ChangeOrder::Net => consolidated(arrived, &self.spec.input)?,
+            ChangeOrder::RetractionsFirst => concat_batches(&self.spec.input, arrived).map_err(from_arrow)?,
         };
-        let (retractions, mut numbers) = (with_sign(&changes, -1)?, Vec::new());
-        self.keys.intern(&self.spec.evaluate_keys(&retractions)?, retractions.num_rows(), &mut numbers)?;
+        let retractions = with_sign(&changes, -1)?;
+        self.touch(&self.spec.evaluate_keys(&retractions)?, retractions.num_rows())?;
         let mut remaining = FastMap::<usize, i64>::default();
-        for (number, weight) in numbers.iter().zip(weights(&retractions)) {
+        for (number, weight) in self.numbers.iter().zip(weights(&retractions)) {
             *remaining.entry(*number).or_default() += weight;
         }
-        let known = Vec::from_iter(remaining.keys().copied().filter(|number| *number < self.states.numbers()));
-        if !known.is_empty() {
-            let results = self.results_of(&self.states.get(known.iter().copied())?, known.len())?;
-            for (number, rows) in known.iter().zip(results[count].as_primitive::<Int64Type>()) {
-                *remaining.entry(*number).or_default() += rows.unwrap_or(0);
-            }
+        let mut known = Vec::from_iter(remaining.keys().copied().filter(|number| *number < self.old_keys));
+        let results = self.accumulators.results_of(&known)?;
+        for (number, rows) in known.iter().zip(results[count].as_primitive::<Int64Type>()) {
+            *remaining.entry(*number).or_default() += rows.unwrap_or(0);
         }
-        let (rows, emptied): (Vec<u32>, _) = (0..).zip(numbers).filter(|(_, number)| remaining[number] <= 0).unzip();
-        self.changes.update(&with_unit_weights(negated(&take_rows(&retractions, rows)?)?)?)?;
-        Ok(emptied)
+        known.retain(|number| remaining[number] <= 0);
+        self.accumulators.clear(&known)?;
+        let cancelled =
+            (0..).zip(&self.numbers).filter(|(_, number)| remaining[*number] <= 0).map(|(row, _)| row).collect();
+        self.add_rows(&with_unit_weights(negated(&take_rows(&retractions, cancelled)?)?)?)
     }
 
-    /// `states`, but those of no rows where a key is not `present`.
-    fn reset_absent(&self, states: &[ArrayRef], present: &[bool]) -> Result<Vec<ArrayRef>> {
-        let mut nothing = Accumulators::new(&self.spec.calls)?;
-        nothing.add_empty_group(&self.spec.input)?;
-        let present = BooleanArray::from(present.to_vec());
-        let reset = |(state, nothing): (&ArrayRef, ArrayRef)| zip(&present, state, &Scalar::new(nothing));
-        states.iter().zip(nothing.states()?).map(|pair| reset(pair).map_err(from_arrow)).collect()
+    /// For each of `keys` keys with these `results`: true if it has rows.
+    fn have_rows(&self, results: &[ArrayRef], keys: usize) -> BooleanBuffer {
+        let Some(call) = self.spec.present else { return BooleanBuffer::new_set(keys) };
+        let rows = results[call].as_primitive::<Int64Type>();
+        BooleanBuffer::collect_bool(keys, |key| rows.is_valid(key) && rows.value(key) > 0)
+    }
+
+    /// For each of `keys` keys: true if its `new` result has to replace its `old` one.
+    fn have_changed(&self, old: &[ArrayRef], new: &[ArrayRef], keys: usize) -> Result<BooleanBuffer> {
+        if self.forgets.is_some() {
+            return Ok(BooleanBuffer::new_set(keys));
+        }
+        let mut changed = BooleanBuffer::new_unset(keys);
+        // aggregates that are not in the output do not count as a change
+        for column in &self.spec.output {
+            if let OutputColumn::Call(call) = *column {
+                changed = &changed | &differences(&old[call], &new[call].slice(0, keys))?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Emits the changes of the keys `numbers`, the first `known` of which have the results `old`. Returns the keys that have no rows.
+    fn emit(&mut self, numbers: &[usize], known: usize, old: &[ArrayRef], out: &mut Output) -> Result<Vec<usize>> {
+        let mut results = self.accumulators.results_of(numbers)?;
+        let has_rows = self.have_rows(&results, numbers.len());
+        let mut changes = Changes::with_capacity(known + numbers.len());
+        if known > 0 {
+            let had_rows = self.have_rows(old, known);
+            let has_changed = self.have_changed(old, &results, known)?;
+            for key in (&has_changed | &(&had_rows ^ &has_rows.slice(0, known))).set_indices() {
+                if had_rows.value(key) {
+                    changes.push(numbers[key], key, -1);
+                }
+                if has_rows.value(key) {
+                    changes.push(numbers[key], known + key, 1);
+                }
+            }
+            results = concat_pieces(&[old.to_vec(), results])?;
+        }
+        for key in (known..numbers.len()).filter(|key| has_rows.value(*key)) {
+            changes.push(numbers[key], known + key, 1);
+        }
+        let rows = changes.numbers.len();
+        let versions = UInt32Array::from(changes.versions);
+        let values =
+            results.iter().map(|column| take(column, &versions, None).map_err(from_arrow)).collect::<Result<_>>()?;
+        let keys = self.keys.keys_of(&changes.numbers)?;
+        let mut columns = output_columns(&self.spec, Bounds::None, Drained { rows, keys, values });
+        columns.push(Arc::new(Int64Array::from(changes.weights)));
+        out.push(batch_of(Arc::clone(&self.schema), columns, rows)?);
+        Ok((!&has_rows).set_indices().map(|key| numbers[key]).collect())
     }
 
     /// Removes the keys without rows, if they may be half of all. Renumbers the others, so no change may be waiting for a delta.
@@ -158,181 +243,109 @@ impl UpdatingAggregate {
         if self.gone < self.keys.len() / 2 + GONE_KEYS_MIN {
             return Ok(());
         }
-        self.rebuild().map(drop)
-    }
-
-    /// Makes the state again from its snapshot, and returns that.
-    fn rebuild(&mut self) -> Result<Delta> {
         let live = self.snapshot()?;
-        self.states = Segments::default();
-        self.gone = 0;
-        if self.changed.is_some() {
-            self.states.track();
-        }
-        self.restore(live.clone())?;
-        Ok(live)
+        self.restore(live)
     }
 
-    /// Notes the keys that change for the first time since the last delta. `order` has the row in `keys` and `numbers` the key number of
-    /// each changed key.
-    fn note_keys(&mut self, keys: &[ArrayRef], order: &[u32], numbers: &[usize]) -> Result<()> {
-        let Some(changed) = &mut self.changed else { return Ok(()) };
-        let fresh = order.iter().zip(numbers).filter(|(_, number)| !self.states.is_changed(**number as u32));
-        let rows: UInt32Array = fresh.map(|(row, _)| *row).collect();
-        if !rows.is_empty() {
-            let keys = keys.iter().map(|key| take(key, &rows, None).map_err(from_arrow)).collect::<Result<_>>()?;
-            changed.push(batch_of(Arc::clone(self.keys.schema()), keys, rows.len())?);
-        }
-        Ok(())
-    }
-
-    /// Makes a delta of `keys` and the partial results of their `numbers`.
-    fn table(&self, keys: &[ArrayRef], numbers: impl ExactSizeIterator<Item = usize>) -> Result<Delta> {
-        let rows = numbers.len();
-        if rows == 0 {
-            return Ok(Delta::default());
-        }
-        let columns = keys.iter().cloned().chain(self.states.get(numbers)?).collect();
-        let schema = self.spec.partial_schema()?;
-        let states = batch_of(Arc::clone(&schema), columns, rows)?;
-        Ok(Table::of_batches(TABLE, &schema, &[states], self.spec.partial_keys())?.into_iter().collect())
-    }
-
-    fn results_of(&self, states: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
-        let mut accumulators = Accumulators::new(&self.spec.calls)?;
-        accumulators.merge(states, &(0..rows).collect::<Vec<_>>(), rows)?;
-        accumulators.results()
+    fn delta_of(&self, partials: Drained) -> Result<Delta> {
+        let rows = batch_of(Arc::clone(&self.partials), [partials.keys, partials.values].concat(), partials.rows)?;
+        Ok(Vec::from_iter((partials.rows > 0).then(|| Table::new(TABLE, rows, self.spec.partial_keys()))))
     }
 }
 
 impl Operator for UpdatingAggregate {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         match self.feed {
-            Feed::Rows => {
-                self.arrived.extend((self.forgets.is_some() && self.spec.present.is_some()).then(|| batch.clone()));
-                self.changes.update(&batch)
+            Feed::Rows if self.forgets.is_some() && self.spec.present.is_some() => {
+                self.arrived.push(batch);
+                Ok(())
             }
+            Feed::Rows => self.add_rows(&batch),
             Feed::Partials => {
                 let (keys, states) = batch.columns().split_at(self.spec.keys.len());
-                self.changes.merge(keys, states, batch.num_rows())
+                self.touch(keys, batch.num_rows())?;
+                self.accumulators.merge(states, &self.numbers, self.keys.len())
             }
         }
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
-        if self.empty_result_from.is_some_and(|from| mark >= from) && self.keys.is_empty() && self.changes.is_empty() {
+        self.add_arrived()?;
+        if self.empty_result_from.is_some_and(|from| mark >= from) && self.keys.is_empty() {
             self.add_empty_group()?;
         }
-        if self.changes.is_empty() {
-            return Ok(());
+        // The keys with old results come first, so that both have the same positions.
+        let mut changed = self.unemitted.take();
+        changed.retain(|number| *number < self.old_keys);
+        let known = changed.len();
+        changed.extend(self.old_keys..self.keys.len());
+        self.old_keys = self.keys.len();
+        let old_results = concat_pieces(&std::mem::take(&mut self.old_results))?;
+        for (first, numbers) in (0..).step_by(BATCH_KEYS).zip(changed.chunks(BATCH_KEYS)) {
+            let old = known.min(first)..known.min(first + numbers.len());
+            let results = Vec::from_iter(old_results.iter().map(|column| column.slice(old.start, old.len())));
+            let gone = self.emit(numbers, old.len(), &results, out)?;
+            self.gone += gone.len();
+            if self.forgets.is_some() {
+                self.accumulators.clear(&gone)?;
+            }
         }
-        let emptied = self.cancel_retractions_of_emptied()?;
-        let Drained { rows, keys, values: fresh } = self.changes.drain_states()?;
-        let mut numbers = Vec::new();
-        self.keys.intern(&keys, rows, &mut numbers)?;
-        // Keys that already have results come first: accumulators assume that a group that is new in a call has a row in that call.
-        let (mut order, new): (Vec<u32>, Vec<u32>) =
-            (0..rows as u32).partition(|&row| numbers[row as usize] < self.states.numbers());
-        let known = order.len();
-        order.extend(new);
-        let mut groups = vec![0; rows];
-        order.iter().enumerate().for_each(|(group, &row)| groups[row as usize] = group);
-        let numbers: Vec<usize> = order.iter().map(|&row| numbers[row as usize]).collect();
-        let before = self.states.get(numbers[..known].iter().copied())?;
-
-        let mut accumulators = Accumulators::new(&self.spec.calls)?;
-        if known > 0 {
-            let continues = numbers[..known].iter().map(|number| !emptied.contains(number));
-            let kept =
-                if emptied.is_empty() { &before } else { &self.reset_absent(&before, &Vec::from_iter(continues))? };
-            accumulators.merge(kept, &(0..known).collect::<Vec<_>>(), known)?;
+        match &mut self.unsaved {
+            Some(unsaved) => unsaved.extend(&changed, self.keys.len()),
+            None => self.remove_gone_keys()?,
         }
-        accumulators.merge(&fresh, &groups, rows)?;
-        let after = accumulators.states()?;
-        let results = self.results_of(&after, rows)?;
-        let old_results = if known == 0 { Vec::new() } else { self.results_of(&before, known)? };
-        self.note_keys(&keys, &order, &numbers)?;
-
-        let (was, is) = (self.have_rows(&old_results, known), self.have_rows(&results, rows));
-        let gone = is.iter().filter(|is| !**is).count();
-        let after = if self.forgets.is_some() && gone > 0 { self.reset_absent(&after, &is)? } else { after };
-        self.states.put(numbers.iter().map(|&number| number as u32).collect(), after)?;
-        self.gone += gone;
-        // aggregates that are not in the output do not count as a change
-        let visible = |results: &[ArrayRef]| {
-            let calls = results.iter().enumerate();
-            let calls = calls.filter(|(call, _)| self.spec.output.contains(&OutputColumn::Call(*call)));
-            calls.map(|(_, result)| Arc::clone(result)).collect::<Vec<_>>()
-        };
-        let changes =
-            Changes::between((&visible(&old_results), &was), (&visible(&results), &is), self.forgets.is_some())?;
-        let emitted = changes.groups.len();
-        let pick = |column: &ArrayRef, rows: Vec<u32>| take(column, &UInt32Array::from(rows), None).map_err(from_arrow);
-        let changed: Vec<u32> = changes.groups.iter().map(|&group| order[group as usize]).collect();
-        let keys = keys.iter().map(|key| pick(key, changed.clone())).collect::<Result<Vec<_>>>()?;
-        let values = results.iter().enumerate().map(|(n, now)| match old_results.get(n) {
-            Some(then) => pick(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, changes.versions.clone()),
-            None => pick(now, changes.groups.clone()),
-        });
-        let drained = Drained { rows: emitted, keys, values: values.collect::<Result<_>>()? };
-        let mut columns = output_columns(&self.spec, Bounds::None, drained);
-        columns.push(Arc::new(Int64Array::from(changes.weights)));
-        push_sliced(batch_of(Arc::clone(&self.schema), columns, emitted)?, out);
-        if self.changed.is_none() { self.remove_gone_keys() } else { Ok(()) }
+        Ok(())
     }
 
     fn track(&mut self) {
-        self.states.track();
-        self.changed.get_or_insert_default();
+        self.unsaved.get_or_insert_default();
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let keys = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
-        let numbers = self.states.take_changes();
-        let keys = concat_batches(self.keys.schema(), &keys).map_err(from_arrow)?;
-        let delta = self.table(keys.columns(), numbers.into_iter().map(|number| number as usize))?;
+        debug_assert!(self.unemitted.numbers().is_empty(), "a delta is taken between two epochs");
+        let numbers = self.unsaved.as_mut().map(DirtySet::take).unwrap_or_default();
+        let values = self.accumulators.states_of(&numbers)?;
+        let delta = self.delta_of(Drained { rows: numbers.len(), keys: self.keys.keys_of(&numbers)?, values })?;
         self.remove_gone_keys()?;
         Ok(delta)
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
-        let schema = self.spec.partial_schema()?;
+        let mut numbers = Vec::new();
         for table in saved {
-            let rows = restored_partials(table, TABLE, &schema)?;
+            let rows = restored_partials(table, TABLE, &self.partials)?;
             let (keys, states) = rows.columns().split_at(self.spec.keys.len());
-            let mut numbers = Vec::new();
             self.keys.intern(keys, rows.num_rows(), &mut numbers)?;
-            self.states.restore(numbers.into_iter().map(|number| number as u32).collect(), states.to_vec())?;
+            self.accumulators.replace(states, &numbers, self.keys.len())?;
         }
+        self.old_keys = self.keys.len();
         Ok(())
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
+        debug_assert!(self.unemitted.numbers().is_empty(), "a snapshot is taken between two epochs");
+        self.unemitted = DirtySet::default();
+        self.unsaved = self.unsaved.take().map(|_| DirtySet::default());
+        self.gone = 0;
         let rows = self.keys.len();
-        let keys = self.keys.drain()?;
-        let mut snapshot = self.table(&keys, 0..rows)?;
-        for table in snapshot.iter_mut().filter(|_| self.spec.present.is_some()) {
-            let is_empty = are_empty(&self.spec, &table.rows.columns()[keys.len()..], rows)?;
-            table.rows = take_rows(&table.rows, (0..rows as u32).filter(|row| !is_empty[*row as usize]).collect())?;
+        let all = Drained { rows, keys: self.keys.drain()?, values: self.accumulators.states()? };
+        let is_empty = are_empty(&self.spec, &all.values, rows)?;
+        let mut snapshot = self.delta_of(all)?;
+        for table in &mut snapshot {
+            table.rows = select_rows(&table.rows, (0..rows as u32).filter(|row| !is_empty[*row as usize]).collect())?;
         }
         Ok(snapshot)
     }
 
     fn emit_results(&mut self, out: &mut Output) -> Result<()> {
-        for Table { rows: partials, .. } in self.rebuild()?.into_iter().filter(|table| table.rows.num_rows() > 0) {
-            let (rows, (keys, states)) = (partials.num_rows(), partials.columns().split_at(self.spec.keys.len()));
-            let values = self.results_of(states, rows)?;
-            let present =
-                (0..).zip(self.have_rows(&values, rows)).filter(|(_, has_rows)| *has_rows).map(|(row, _)| row);
-            let mut columns = output_columns(&self.spec, Bounds::None, Drained { rows, keys: keys.to_vec(), values });
-            columns.push(Arc::new(Int64Array::from_value(1, rows)));
-            push_sliced(take_rows(&batch_of(Arc::clone(&self.schema), columns, rows)?, present.collect())?, out);
-        }
-        Ok(())
+        let all = Vec::from_iter(0..self.keys.len());
+        all.chunks(RESULT_ROWS).try_for_each(|numbers| self.emit(numbers, 0, &[], out).map(drop))
     }
 
     fn state_bytes(&self) -> usize {
-        self.keys.bytes() + self.states.bytes() + self.changes.bytes() + bytes_of(self.changed.iter().flatten())
+        let dirty: usize = self.unsaved.iter().chain([&self.unemitted]).map(DirtySet::bytes).sum();
+        let old_results: usize = self.old_results.iter().flatten().map(column_bytes).sum();
+        self.keys.bytes() + self.accumulators.bytes() + dirty + old_results
     }
 }
 
@@ -353,47 +366,42 @@ pub(super) fn are_empty(spec: &Aggregation, states: &[ArrayRef], rows: usize) ->
     Ok((0..rows).map(|row| sums.iter().all(|sums| is_zero(sums, row))).collect())
 }
 
-/// The changelog of an epoch. For each row: the key's group, the place of its result among the old results followed by the new ones, and
-/// the weight.
+/// For each row: true if `old` and `new` differ.
+fn differences(old: &ArrayRef, new: &ArrayRef) -> Result<BooleanBuffer> {
+    if !old.data_type().is_nested() {
+        return Ok(distinct(old, new).map_err(from_arrow)?.values().clone());
+    }
+    let compare = make_comparator(old, new, SortOptions::default()).map_err(from_arrow)?;
+    Ok(BooleanBuffer::collect_bool(old.len(), |row| compare(row, row).is_ne()))
+}
+
+/// Concatenates `pieces` column by column.
+fn concat_pieces(pieces: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
+    let column =
+        |column: usize| concat(&Vec::from_iter(pieces.iter().map(|piece| piece[column].as_ref()))).map_err(from_arrow);
+    (0..pieces.first().map_or(0, Vec::len)).map(column).collect()
+}
+
+/// The rows of a changelog. Each has a key number, the position of its result among the old results followed by the new ones, and a weight.
 struct Changes {
-    groups: Vec<u32>,
+    numbers: Vec<usize>,
     versions: Vec<u32>,
     weights: Vec<i64>,
 }
 
 impl Changes {
-    /// Compares the old results with the new ones. Each side has the results by group, and whether each group has any rows. Groups with old
-    /// results come first. Equal results are a change, too, if the step `repeats` them.
-    fn between(
-        (old, was): (&[ArrayRef], &[bool]),
-        (new, is): (&[ArrayRef], &[bool]),
-        repeats: bool,
-    ) -> Result<Changes> {
-        let known = was.len();
-        let fields = new.iter().map(|column| SortField::new(column.data_type().clone())).collect();
-        let converter = RowConverter::new(fields).map_err(from_arrow)?;
-        let comparable = known > 0 && !new.is_empty();
-        let encode = |columns: &[ArrayRef]| converter.convert_columns(columns).map_err(from_arrow);
-        let encoded = if comparable { Some((encode(old)?, encode(new)?)) } else { None };
-        let mut changes = Changes { groups: Vec::new(), versions: Vec::new(), weights: Vec::new() };
-        let mut push = |group: usize, version: usize, weight: i64| {
-            changes.groups.push(group as u32);
-            changes.versions.push(version as u32);
-            changes.weights.push(weight);
-        };
-        for (group, now) in is.iter().enumerate() {
-            let before = was.get(group).copied().unwrap_or(false);
-            let same = || encoded.as_ref().is_none_or(|(old, new)| old.row(group) == new.row(group));
-            if before && *now && !repeats && same() {
-                continue;
-            }
-            if before {
-                push(group, group, -1);
-            }
-            if *now {
-                push(group, known + group, 1);
-            }
+    fn with_capacity(rows: usize) -> Self {
+        Changes {
+            numbers: Vec::with_capacity(rows),
+            versions: Vec::with_capacity(rows),
+            weights: Vec::with_capacity(rows),
         }
-        Ok(changes)
+    }
+
+    #[inline]
+    fn push(&mut self, number: usize, version: usize, weight: i64) {
+        self.numbers.push(number);
+        self.versions.push(version as u32);
+        self.weights.push(weight);
     }
 }

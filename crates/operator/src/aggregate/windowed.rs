@@ -3,17 +3,16 @@
 //! The aggregation has two halves, around the exchange. [`PreAggregate`] makes the partial results of one epoch. [`Aggregate`] merges them
 //! by key and emits a window's results in the epoch whose watermark reaches its end, windows in the order of their ends. A row is late when
 //! every window that it belongs to closed in an *earlier* epoch, so an epoch's output does not depend on the order of its rows. State: keys
-//! and accumulators of each open window, in [`WindowState`]. A delta has the partial results, by window, of the rows that came since the
+//! and accumulators of each open window. A delta has the partial results, by window, of the rows that came since the
 //! last delta. A GROUP BY without windows over a bounded input is one window that never ends.
 //!
 //! [`PreAggregate`]: super::pre_aggregate::PreAggregate
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::panes::{Span, cut_by_pane, cut_by_span, event_times};
-use super::window_state::WindowState;
 use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
@@ -69,6 +68,35 @@ pub enum Feed {
     Partials,
 }
 
+impl Feed {
+    /// Splits `batch` by pane or window.
+    pub(super) fn cut(self, spec: &Aggregation, batch: Batch) -> Result<Vec<(Span, Batch)>> {
+        match self {
+            Feed::Rows => cut_rows(spec, &batch),
+            Feed::Partials => cut_partials(spec, batch),
+        }
+    }
+
+    /// Adds `batch` to `accumulators`.
+    pub(super) fn add(self, spec: &Aggregation, batch: &Batch, accumulators: &mut GroupedAccumulators) -> Result<()> {
+        match self {
+            Feed::Rows => accumulators.update(batch),
+            Feed::Partials => {
+                let (keys, states) = keys_and_states(spec, batch);
+                accumulators.merge(keys, states, batch.num_rows())
+            }
+        }
+    }
+
+    /// The number of input rows that `batch` stands for.
+    pub(super) fn input_rows(self, spec: &Aggregation, batch: &Batch) -> Result<u64> {
+        match self {
+            Feed::Rows => Ok(batch.num_rows() as u64),
+            Feed::Partials => rows_in_partials(spec, batch),
+        }
+    }
+}
+
 /// The half after the exchange: merges partial results, and emits those of the windows that the watermark closes.
 pub struct Aggregate {
     spec: Arc<Aggregation>,
@@ -76,7 +104,9 @@ pub struct Aggregate {
     schema: SchemaRef,
     /// True until the operator has emitted the one result of an input without rows, if it is to emit one.
     emits_empty_result: bool,
-    open: BTreeMap<Span, WindowState>,
+    open: BTreeMap<Span, GroupedAccumulators>,
+    /// Restored partial results, oldest first. They are merged when the watermark tells which of their windows are still open.
+    restored: Vec<(Span, Batch)>,
     /// Partial results of the open epoch by pane, with their number. Merged in order at its end, a window that begins and ends within the
     /// epoch is filled and closed while it is in the processor's cache, and the next one reuses its memory.
     deferred: BTreeMap<Span, (usize, Vec<Batch>)>,
@@ -98,6 +128,7 @@ impl Aggregate {
             schema,
             emits_empty_result: false,
             open: BTreeMap::new(),
+            restored: Vec::new(),
             deferred: BTreeMap::new(),
             held: BTreeMap::new(),
             mark: Watermark::NONE,
@@ -124,20 +155,14 @@ impl Aggregate {
                 continue;
             }
             taken = true;
-            let window_state = window_state(&mut self.open, span, &self.spec, self.tracked)?;
-            match self.feed {
-                Feed::Rows => window_state.update(rows)?,
-                Feed::Partials => {
-                    let (keys, states) = keys_and_states(&self.spec, rows);
-                    window_state.merge(keys, states, rows.num_rows())?;
-                }
+            let window = accumulators_of(&mut self.open, span, &self.spec)?;
+            if self.tracked {
+                window.track()?;
             }
+            self.feed.add(&self.spec, rows, window)?;
         }
         if !taken {
-            self.late_rows += match self.feed {
-                Feed::Rows => rows.num_rows() as u64,
-                Feed::Partials => rows_in_partials(&self.spec, rows)?,
-            };
+            self.late_rows += self.feed.input_rows(&self.spec, rows)?;
         }
         Ok(())
     }
@@ -163,10 +188,7 @@ impl Aggregate {
             return batches.iter().try_for_each(|partials| self.add(pane, partials));
         }
         let held = accumulators_of(&mut self.held, pane, &self.spec)?;
-        batches.iter().try_for_each(|partials| {
-            let (keys, states) = keys_and_states(&self.spec, partials);
-            held.merge(keys, states, partials.num_rows())
-        })
+        batches.iter().try_for_each(|partials| Feed::Partials.add(&self.spec, partials, held))
     }
 
     /// Merges the held panes that end at or before `until` into their windows.
@@ -185,8 +207,8 @@ impl Aggregate {
             if entry.key().end > until {
                 break;
             }
-            let (span, window_state) = entry.remove_entry();
-            let drained = window_state.into_results()?;
+            let (span, mut window) = entry.remove_entry();
+            let drained = window.drain_results()?;
             let rows = drained.rows;
             push_sliced(
                 batch_of(Arc::clone(&self.schema), output_columns(&self.spec, Bounds::One(span), drained), rows)?,
@@ -196,13 +218,20 @@ impl Aggregate {
         Ok(())
     }
 
+    fn merge_restored(&mut self) -> Result<()> {
+        for (span, partials) in std::mem::take(&mut self.restored) {
+            Feed::Partials.add(&self.spec, &partials, accumulators_of(&mut self.open, span, &self.spec)?)?;
+        }
+        Ok(())
+    }
+
     /// Makes a delta of the partial results that `of_window` returns for each open window.
-    fn delta_of(&mut self, of_window: impl Fn(&mut WindowState) -> Result<Option<Drained>>) -> Result<Delta> {
+    fn delta_of(&mut self, of_window: impl Fn(&mut GroupedAccumulators) -> Result<Option<Drained>>) -> Result<Delta> {
         self.release_held(Micros::MAX)?;
         let (schema, windowed) = (self.spec.partial_schema()?, self.spec.windowed());
         let (mut delta, mut small, mut until) = (Vec::new(), Vec::new(), None);
-        for (span, window_state) in &mut self.open {
-            let Some(partials) = of_window(window_state)? else { continue };
+        for (span, window) in &mut self.open {
+            let Some(partials) = of_window(window)? else { continue };
             let rows = partials_of(*span, partials, windowed, &schema)?;
             let end = windowed.then_some(span.end);
             if rows.num_rows() < LARGE {
@@ -240,7 +269,7 @@ impl Operator for Aggregate {
         if self.emits_empty_result && mark == Watermark::END {
             self.emits_empty_result = false;
             if self.open.is_empty() {
-                self.open.insert(Span::ALL, WindowState::of(&self.spec, GroupedAccumulators::of_nothing(&self.spec)?));
+                self.open.insert(Span::ALL, GroupedAccumulators::of_nothing(&self.spec)?);
             }
         }
         self.close(mark.micros(), out)
@@ -255,18 +284,13 @@ impl Operator for Aggregate {
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        if self.tracked { self.delta_of(WindowState::take_delta) } else { Ok(Delta::default()) }
+        if self.tracked { self.delta_of(GroupedAccumulators::take_delta) } else { Ok(Delta::default()) }
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         let schema = self.spec.partial_schema()?;
-        let first = if self.spec.windowed() { 2 } else { 0 };
-        let places: Vec<usize> = (first..schema.fields().len()).collect();
         for table in saved {
-            for (span, partials) in cut_partials(&self.spec, restored_partials(table, TABLE, &schema)?)? {
-                let partials = partials.project(&places).map_err(from_arrow)?;
-                window_state(&mut self.open, span, &self.spec, self.tracked)?.queue_restored(&partials);
-            }
+            self.restored.extend(cut_partials(&self.spec, restored_partials(table, TABLE, &schema)?)?);
         }
         Ok(())
     }
@@ -274,35 +298,21 @@ impl Operator for Aggregate {
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
         self.open.retain(|span, _| span.end > mark.micros());
+        self.restored.retain(|(span, _)| span.end > mark.micros());
         // after the end of the input all results have left, that of an input without rows included
         self.emits_empty_result &= mark != Watermark::END;
-        self.open.values_mut().try_for_each(WindowState::merge_restored)
+        self.merge_restored()
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        self.delta_of(WindowState::drain)
+        self.merge_restored()?;
+        self.delta_of(|window| (!window.is_empty()).then(|| window.drain_states()).transpose())
     }
 
     fn state_bytes(&self) -> usize {
-        self.open.values().map(WindowState::bytes).chain(self.held.values().map(GroupedAccumulators::bytes)).sum()
+        let merged: usize = self.open.values().chain(self.held.values()).map(GroupedAccumulators::bytes).sum();
+        merged + bytes_of(self.restored.iter().map(|(_, partials)| partials))
     }
-}
-
-/// The state of the window `span`, which is opened if it is not open yet.
-fn window_state<'a>(
-    open: &'a mut BTreeMap<Span, WindowState>,
-    span: Span,
-    spec: &Arc<Aggregation>,
-    tracked: bool,
-) -> Result<&'a mut WindowState> {
-    let window_state = match open.entry(span) {
-        Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(entry) => entry.insert(WindowState::new(spec, tracked)?),
-    };
-    if tracked {
-        window_state.track()?;
-    }
-    Ok(window_state)
 }
 
 /// The accumulators of `span` in `spans`, which are created on first use.

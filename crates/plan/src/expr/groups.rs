@@ -2,18 +2,19 @@
 
 mod byte_keys;
 mod index;
+mod packed_keys;
 mod view_keys;
 
-use arrow::array::{Array, ArrayData, ArrayRef, AsArray, make_array};
+use arrow::array::{Array, ArrayData, ArrayRef, AsArray, LargeBinaryArray, make_array};
 use arrow::buffer::Buffer;
-use arrow::datatypes::{DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
+use arrow::datatypes::{DataType, LargeUtf8Type, SchemaRef, Utf8Type};
 use byte_keys::ByteKeys;
 use datafusion_common::utils::normalize_float_zero;
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{BATCH_ROWS, bits_of, from_arrow, is_64_bit, with_types};
 use highwater_core::error::{Error, Result};
-use index::{Index, KEYS_MAX};
-use std::mem::take;
+use index::{Index, KEYS_MAX, Missing};
+use packed_keys::PackedKeys;
 use std::sync::Arc;
 use view_keys::ViewKeys;
 
@@ -28,21 +29,16 @@ pub struct Groups {
 enum Keys {
     /// No key columns. Holds the number of groups: 0 before the first row, then 1.
     None(usize),
-    /// One 64-bit integer or timestamp. The first NULL converts the table to [`Keys::Rows`].
+    /// One 64-bit integer or timestamp. The first NULL converts the table to [`Keys::Packed`].
     Integer(Vec<u64>),
-    /// Two 64-bit integers or timestamps. The first NULL converts the table to [`Keys::Rows`].
+    /// Two 64-bit integers or timestamps. The first NULL converts the table to [`Keys::Packed`].
     TwoIntegers(Vec<(u64, u64)>),
     String(ByteKeys),
     LargeString(ByteKeys),
     StringView(ViewKeys),
+    Packed(PackedKeys),
     /// Any columns, in Arrow's row format.
     Rows(ByteKeys, Coder),
-}
-
-impl Keys {
-    fn rows(schema: &Schema) -> Result<Keys> {
-        Ok(Keys::Rows(ByteKeys::default(), Coder::new(schema, (0..schema.fields().len()).collect())?))
-    }
 }
 
 impl Groups {
@@ -55,7 +51,8 @@ impl Groups {
             [DataType::Utf8] => Keys::String(ByteKeys::default()),
             [DataType::LargeUtf8] => Keys::LargeString(ByteKeys::default()),
             [DataType::Utf8View] => Keys::StringView(ViewKeys::default()),
-            _ => Keys::rows(&schema)?,
+            _ if PackedKeys::suits(&schema) => Keys::Packed(PackedKeys::new(&schema)?),
+            _ => Keys::Rows(ByteKeys::default(), Coder::new(&schema, (0..schema.fields().len()).collect())?),
         };
         Ok(Groups { schema, index: Index::default(), keys })
     }
@@ -66,38 +63,49 @@ impl Groups {
             return Err(Error::invalid(format!("it holds more than {KEYS_MAX} keys on one worker"))
                 .help("run it on more workers, or lower 'state_memory' so that they go to disk"));
         }
+        numbers.resize(rows, 0);
+        self.look_up(columns, numbers, Missing::Insert)
+    }
+
+    /// As [`Groups::intern`], but a key that is unknown is not added, and gets the number `usize::MAX`.
+    pub fn find(&mut self, columns: &[ArrayRef], rows: usize, numbers: &mut Vec<usize>) -> Result<()> {
+        numbers.resize(rows, 0);
+        self.look_up(columns, numbers, Missing::Skip)
+    }
+
+    fn look_up(&mut self, columns: &[ArrayRef], numbers: &mut [usize], missing: Missing) -> Result<()> {
         if matches!(self.keys, Keys::Integer(_) | Keys::TwoIntegers(_))
             && columns.iter().any(|column| column.null_count() > 0)
         {
             let (count, known) = (self.len(), self.drain()?);
-            self.keys = Keys::rows(&self.schema)?;
-            self.intern(&known, count, numbers)?;
+            self.keys = Keys::Packed(PackedKeys::new(&self.schema)?);
+            self.intern(&known, count, &mut Vec::new())?;
         }
-        numbers.resize(rows, 0);
         let Groups { schema, index, keys } = self;
         match keys {
+            Keys::None(0) if missing == Missing::Skip => numbers.fill(usize::MAX),
             Keys::None(groups) => {
                 numbers.fill(0);
-                *groups = rows.min(1).max(*groups);
+                *groups = numbers.len().min(1).max(*groups);
             }
-            Keys::Integer(keys) => index.intern(bits_of(&columns[0]).iter().copied(), keys, numbers),
+            Keys::Integer(keys) => index.look_up(bits_of(&columns[0]).iter().copied(), keys, numbers, missing),
             Keys::TwoIntegers(keys) => {
-                index.intern(
-                    bits_of(&columns[0]).iter().copied().zip(bits_of(&columns[1]).iter().copied()),
-                    keys,
-                    numbers,
-                );
+                let (first, second) = (bits_of(&columns[0]), bits_of(&columns[1]));
+                index.look_up(first.iter().copied().zip(second.iter().copied()), keys, numbers, missing);
             }
-            Keys::String(keys) => keys.intern(columns[0].as_string::<i32>(), index, numbers),
-            Keys::LargeString(keys) => keys.intern(columns[0].as_string::<i64>(), index, numbers),
-            Keys::StringView(keys) => keys.intern(columns[0].as_string_view(), index, numbers),
+            Keys::String(keys) => keys.look_up(columns[0].as_string::<i32>(), index, numbers, missing),
+            Keys::LargeString(keys) => keys.look_up(columns[0].as_string::<i64>(), index, numbers, missing),
+            Keys::StringView(keys) => keys.look_up(columns[0].as_string_view(), index, numbers, missing),
+            Keys::Packed(keys) => {
+                for (slices, numbers) in in_batches(&with_types(columns, schema)?, numbers) {
+                    keys.look_up(&slices, index, numbers, missing)?;
+                }
+            }
             Keys::Rows(keys, coder) => {
                 // SQL groups -0.0 with 0.0
                 let columns: Vec<ArrayRef> = with_types(columns, schema)?.iter().map(normalize_float_zero).collect();
-                for (from, numbers) in (0..).step_by(BATCH_ROWS).zip(numbers.chunks_mut(BATCH_ROWS)) {
-                    let slices: Vec<ArrayRef> =
-                        columns.iter().map(|column| column.slice(from, numbers.len())).collect();
-                    keys.intern(&coder.encode_to_column(&slices)?, index, numbers);
+                for (slices, numbers) in in_batches(&columns, numbers) {
+                    keys.look_up(&coder.encode_to_column(&slices)?, index, numbers, missing);
                 }
             }
         }
@@ -112,6 +120,7 @@ impl Groups {
             Keys::TwoIntegers(keys) => keys.len(),
             Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.len(),
             Keys::StringView(keys) => keys.len(),
+            Keys::Packed(keys) => keys.len(),
         }
     }
 
@@ -128,41 +137,69 @@ impl Groups {
             Keys::TwoIntegers(keys) => size_of_val(keys.as_slice()),
             Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.bytes(),
             Keys::StringView(keys) => keys.bytes(),
+            Keys::Packed(keys) => keys.bytes(),
         };
         keys + self.index.bytes()
     }
 
+    /// The keys of the groups `numbers`, in that order.
+    pub fn keys_of(&self, numbers: &[usize]) -> Result<Vec<ArrayRef>> {
+        Ok(match &self.keys {
+            Keys::None(_) => Vec::new(),
+            Keys::Integer(keys) => vec![self.column_of_bits(0, numbers.iter().map(|number| keys[*number]).collect())?],
+            Keys::TwoIntegers(keys) => {
+                let (first, second) = numbers.iter().map(|number| keys[*number]).unzip();
+                vec![self.column_of_bits(0, first)?, self.column_of_bits(1, second)?]
+            }
+            Keys::String(keys) => vec![Arc::new(keys.column_of::<Utf8Type>(numbers)?)],
+            Keys::LargeString(keys) => vec![Arc::new(keys.column_of::<LargeUtf8Type>(numbers)?)],
+            Keys::StringView(keys) => vec![Arc::new(keys.column_of(numbers))],
+            Keys::Packed(keys) => keys.keys_of(numbers)?,
+            Keys::Rows(keys, coder) => self.decode(&keys.column_of(numbers)?, coder)?,
+        })
+    }
+
     /// Takes all keys, in the order of their groups. There are no groups afterwards.
     pub fn drain(&mut self) -> Result<Vec<ArrayRef>> {
-        self.index = Index::default();
-        let column = |n: usize, bits: Vec<u64>| {
-            let data = ArrayData::builder(self.schema.field(n).data_type().clone()).len(bits.len());
-            data.add_buffer(Buffer::from_vec(bits)).build().map(make_array).map_err(from_arrow)
-        };
-        Ok(match &mut self.keys {
-            Keys::None(groups) => {
-                *groups = 0;
-                Vec::new()
-            }
-            Keys::Integer(keys) => vec![column(0, take(keys))?],
+        let empty = Groups::new(Arc::clone(&self.schema))?;
+        let keys = std::mem::replace(self, empty).keys;
+        Ok(match keys {
+            Keys::None(_) => Vec::new(),
+            Keys::Integer(keys) => vec![self.column_of_bits(0, keys)?],
             Keys::TwoIntegers(keys) => {
-                let (first, second) = take(keys).into_iter().unzip();
-                vec![column(0, first)?, column(1, second)?]
+                let (first, second) = keys.into_iter().unzip();
+                vec![self.column_of_bits(0, first)?, self.column_of_bits(1, second)?]
             }
-            Keys::String(keys) => vec![Arc::new(take(keys).into_column::<Utf8Type>()?)],
-            Keys::LargeString(keys) => vec![Arc::new(take(keys).into_column::<LargeUtf8Type>()?)],
-            Keys::StringView(keys) => vec![Arc::new(take(keys).into_column())],
-            Keys::Rows(keys, coder) => {
-                let rows = take(keys).into_column::<LargeBinaryType>()?;
-                with_types(&coder.decode(rows.iter().flatten())?, &self.schema)?
-            }
+            Keys::String(keys) => vec![Arc::new(keys.into_column::<Utf8Type>()?)],
+            Keys::LargeString(keys) => vec![Arc::new(keys.into_column::<LargeUtf8Type>()?)],
+            Keys::StringView(keys) => vec![Arc::new(keys.into_column())],
+            Keys::Packed(keys) => keys.keys_of(&Vec::from_iter(0..keys.len()))?,
+            Keys::Rows(keys, coder) => self.decode(&keys.into_column()?, &coder)?,
         })
+    }
+
+    fn column_of_bits(&self, column: usize, bits: Vec<u64>) -> Result<ArrayRef> {
+        let data = ArrayData::builder(self.schema.field(column).data_type().clone()).len(bits.len());
+        data.add_buffer(Buffer::from_vec(bits)).build().map(make_array).map_err(from_arrow)
+    }
+
+    fn decode(&self, rows: &LargeBinaryArray, coder: &Coder) -> Result<Vec<ArrayRef>> {
+        with_types(&coder.decode(rows.iter().flatten())?, &self.schema)
     }
 
     /// The key columns.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
+}
+
+/// Cuts `columns` and their `numbers` into batches, whose encoded keys fit the processor's cache.
+fn in_batches<'a>(
+    columns: &[ArrayRef],
+    numbers: &'a mut [usize],
+) -> impl Iterator<Item = (Vec<ArrayRef>, &'a mut [usize])> {
+    let batches = (0..).step_by(BATCH_ROWS).zip(numbers.chunks_mut(BATCH_ROWS));
+    batches.map(|(from, numbers)| (columns.iter().map(|column| column.slice(from, numbers.len())).collect(), numbers))
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 
 use crate::aggregate::grouped_accumulators::Drained;
 use crate::aggregate::panes::Span;
-use arrow::array::{ArrayRef, UInt32Array};
-use arrow::compute::{concat, take_arrays};
-use highwater_core::batch::{column_bytes, from_arrow};
+use arrow::array::ArrayRef;
+use highwater_core::batch::column_bytes;
 use highwater_core::error::Result;
+use highwater_core::state::dirty::DirtySet;
 use highwater_core::time::Micros;
 use highwater_plan::Aggregation;
 use highwater_plan::expr::{Accumulators, Groups};
@@ -18,18 +18,15 @@ use highwater_plan::expr::{Accumulators, Groups};
 pub struct TwoStacks {
     boundary: Micros,
     groups: Groups,
-    /// The key of each group.
-    keys: Vec<ArrayRef>,
     /// Without groups between calls.
     accumulators: Accumulators,
     /// The suffixes with the starts of their first panes, the longest last. Groups are numbered from the boundary backwards, so a suffix has
     /// the first groups, in order.
     suffixes: Vec<(Micros, States)>,
     suffix_bytes: usize,
-    prefix: States,
-    /// The group of each row of `prefix`, and the inverse.
-    prefix_groups: Vec<usize>,
-    prefix_rows: Vec<Option<usize>>,
+    prefix: Accumulators,
+    /// The groups that `prefix` has.
+    prefix_groups: DirtySet,
 }
 
 /// Accumulator states in columns.
@@ -63,22 +60,20 @@ impl TwoStacks {
         let mut stacks = TwoStacks {
             boundary,
             groups: Groups::new(spec.key_schema())?,
-            keys: Vec::new(),
             accumulators: Accumulators::new(&spec.calls)?,
             suffixes: Vec::new(),
             suffix_bytes: 0,
-            prefix: States::default(),
-            prefix_groups: Vec::new(),
-            prefix_rows: Vec::new(),
+            prefix: Accumulators::new(&spec.calls)?,
+            prefix_groups: DirtySet::default(),
         };
-        let mut suffix = States::default();
+        let mut total = Accumulators::new(&spec.calls)?;
         for (pane, partials) in panes.rev() {
             let groups = stacks.intern(partials)?;
-            suffix.load(&mut stacks.accumulators)?;
-            stacks.accumulators.merge(&partials.values, &groups, stacks.groups.len())?;
-            suffix = States { rows: stacks.groups.len(), columns: stacks.accumulators.states()? };
+            let rows = stacks.groups.len();
+            total.merge(&partials.values, &groups, rows)?;
+            let suffix = States { rows, columns: total.states_of(&Vec::from_iter(0..rows))? };
             stacks.suffix_bytes += suffix.bytes();
-            stacks.suffixes.push((pane.start, suffix.clone()));
+            stacks.suffixes.push((pane.start, suffix));
         }
         Ok(stacks)
     }
@@ -90,18 +85,9 @@ impl TwoStacks {
 
     /// Adds partial results of a pane after the boundary.
     pub fn push(&mut self, partials: &Drained) -> Result<()> {
-        let mut rows = self.intern(partials)?;
-        self.prefix_rows.resize(self.groups.len(), None);
-        for group in &mut rows {
-            *group = *self.prefix_rows[*group].get_or_insert_with(|| {
-                self.prefix_groups.push(*group);
-                self.prefix_groups.len() - 1
-            });
-        }
-        self.prefix.load(&mut self.accumulators)?;
-        self.accumulators.merge(&partials.values, &rows, self.prefix_groups.len())?;
-        self.prefix = States { rows: self.prefix_groups.len(), columns: self.accumulators.states()? };
-        Ok(())
+        let groups = self.intern(partials)?;
+        self.prefix_groups.extend(&groups, self.groups.len());
+        self.prefix.merge(&partials.values, &groups, self.groups.len())
     }
 
     /// The results over the panes from `start` on, of which there must be one. The panes before it are dropped.
@@ -118,23 +104,13 @@ impl TwoStacks {
 
     /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        let numbers = size_of_val(self.prefix_groups.as_slice()) + size_of_val(self.prefix_rows.as_slice());
-        let keys: usize = self.keys.iter().map(column_bytes).sum();
-        self.groups.bytes() + keys + self.suffix_bytes + self.prefix.bytes() + numbers
+        self.groups.bytes() + self.suffix_bytes + self.prefix.bytes() + self.prefix_groups.bytes()
     }
 
-    /// The group of each row of `partials`, whose keys are distinct.
+    /// The group of each row of `partials`.
     fn intern(&mut self, partials: &Drained) -> Result<Vec<usize>> {
-        let known = self.groups.len();
         let mut groups = Vec::new();
         self.groups.intern(&partials.keys, partials.rows, &mut groups)?;
-        if self.groups.len() > known {
-            let new_rows = (0..).zip(&groups).filter(|(_, group)| **group >= known).map(|(row, _)| row);
-            let new =
-                take_arrays(&partials.keys, &UInt32Array::from_iter_values(new_rows), None).map_err(from_arrow)?;
-            let append = |(old, new): (&ArrayRef, &ArrayRef)| concat(&[old.as_ref(), new.as_ref()]).map_err(from_arrow);
-            self.keys = if known == 0 { new } else { self.keys.iter().zip(&new).map(append).collect::<Result<_>>()? };
-        }
         Ok(groups)
     }
 
@@ -145,19 +121,19 @@ impl TwoStacks {
         }
         let suffix = self.suffixes.last().map(|(_, suffix)| suffix.clone()).unwrap_or_default();
         suffix.load(&mut self.accumulators)?;
-        let mut groups: Vec<u32> = (0..suffix.rows as u32).collect();
+        let mut groups = Vec::from_iter(0..suffix.rows);
         let place = |&group: &usize| {
             if group < suffix.rows {
                 return group;
             }
-            groups.push(group as u32);
+            groups.push(group);
             groups.len() - 1
         };
-        let places: Vec<usize> = self.prefix_groups.iter().map(place).collect();
+        let places: Vec<usize> = self.prefix_groups.numbers().iter().map(place).collect();
         let rows = groups.len();
         if !places.is_empty() {
-            self.accumulators.merge(&self.prefix.columns, &places, rows)?;
+            self.accumulators.merge(&self.prefix.states_of(self.prefix_groups.numbers())?, &places, rows)?;
         }
-        Ok((rows, take_arrays(&self.keys, &UInt32Array::from(groups), None).map_err(from_arrow)?))
+        Ok((rows, self.groups.keys_of(&groups)?))
     }
 }

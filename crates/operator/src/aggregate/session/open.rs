@@ -10,10 +10,10 @@
 //! without a successor ends at or before the watermark.
 
 use crate::aggregate::panes::Span;
-use arrow::array::{ArrayRef, UInt32Array};
-use arrow::compute::take;
+use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, Result};
+use highwater_core::state::dirty::DirtySet;
 use highwater_core::time::{Micros, Watermark};
 use highwater_plan::expr::Groups;
 use std::cmp::Reverse;
@@ -65,6 +65,8 @@ pub struct OpenSessions {
     keys: Groups,
     /// By key number: the key's first open session, or [`NONE`].
     heads: Vec<u32>,
+    /// By key number: the key's last open session, or [`NONE`].
+    tails: Vec<u32>,
     /// The number of keys that have an open session.
     active_keys: usize,
     sessions: Vec<Session>,
@@ -73,6 +75,8 @@ pub struct OpenSessions {
     /// For each session a time at which to check whether it has ended. The session may have grown since the timer was set.
     timers: BinaryHeap<Reverse<(Micros, u32)>>,
     mark: Watermark,
+    /// The sessions that have had rows since the last delta; None if they are not tracked.
+    changed: Option<DirtySet>,
 }
 
 /// The numbers of restored sessions.
@@ -99,22 +103,92 @@ impl OpenSessions {
         Ok(OpenSessions {
             keys: Groups::new(schema)?,
             heads: Vec::new(),
+            tails: Vec::new(),
             active_keys: 0,
             sessions: Vec::new(),
             free: Vec::new(),
             timers: BinaryHeap::new(),
             mark: Watermark::NONE,
+            changed: None,
         })
     }
 
     /// Writes the number of each of `rows` keys into `numbers`. Numbers are valid until the epoch is complete.
     pub fn number(&mut self, keys: &[ArrayRef], rows: usize, numbers: &mut Vec<usize>) -> Result<()> {
-        self.keys.intern(keys, rows, numbers)
+        self.keys.intern(keys, rows, numbers)?;
+        self.heads.resize(self.keys.len(), NONE);
+        self.tails.resize(self.keys.len(), NONE);
+        Ok(())
+    }
+
+    /// Adds a span that extends the last session of its `key` or begins the next one, and returns that session. Returns None for a span
+    /// that may overlap an earlier session or be late, which is left to [`OpenSessions::merge`].
+    #[inline]
+    pub fn append(&mut self, key: u32, span: Span) -> Option<u32> {
+        let tail = self.tails[key as usize];
+        let number = match self.sessions.get_mut(tail as usize).map(|session| &mut session.span) {
+            Some(last) if span.start < last.end => {
+                if span.start < last.start && (span.end <= last.start || self.heads[key as usize] != tail) {
+                    return None;
+                }
+                *last = Span { start: last.start.min(span.start), end: last.end.max(span.end) };
+                tail
+            }
+            _ if span.end <= self.mark.micros() => return None,
+            _ => self.begin_last(key, span),
+        };
+        self.mark_changed(number);
+        Some(number)
+    }
+
+    fn begin_last(&mut self, key: u32, span: Span) -> u32 {
+        let number = self.begin(key, span);
+        match std::mem::replace(&mut self.tails[key as usize], number) {
+            NONE => {
+                self.heads[key as usize] = number;
+                self.active_keys += 1;
+            }
+            before => self.sessions[before as usize].next = number,
+        }
+        number
+    }
+
+    /// Starts recording which sessions have rows.
+    pub fn track(&mut self) {
+        self.changed.get_or_insert_default();
+    }
+
+    #[inline]
+    fn mark_changed(&mut self, number: u32) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(number as usize);
+        }
+    }
+
+    /// Takes the open sessions that have had rows since the last call.
+    pub fn take_changed(&mut self) -> Vec<usize> {
+        let mut changed = self.changed.as_mut().map(DirtySet::take).unwrap_or_default();
+        changed.retain(|number| self.sessions[*number].key != NONE);
+        changed
+    }
+
+    /// All open sessions.
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.sessions.len()).filter(|number| self.sessions[*number].key != NONE).collect()
+    }
+
+    /// An upper bound: every session's number is below it.
+    pub fn numbers(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// The key columns of the open sessions `numbers`.
+    pub fn keys_of(&self, numbers: &[usize]) -> Result<Vec<ArrayRef>> {
+        self.keys.keys_of(&Vec::from_iter(numbers.iter().map(|number| self.sessions[*number].key as usize)))
     }
 
     /// Merges all spans of an epoch with each other and with the open sessions.
     pub fn merge(&mut self, mut items: Vec<Item>) -> MergedSessions {
-        self.heads.resize(self.keys.len(), NONE);
         let mut joined = MergedSessions { part_of: vec![NONE; items.len()], ..MergedSessions::default() };
         let mut chain = Vec::new();
         items.sort_unstable_by_key(|item| (item.key, item.span.start));
@@ -129,6 +203,7 @@ impl OpenSessions {
     /// Makes the sessions in `chain` the open ones of `key`, in this order, and empties `chain`.
     fn link(&mut self, key: u32, chain: &mut Vec<u32>) {
         self.active_keys += usize::from(self.heads[key as usize] == NONE && !chain.is_empty());
+        self.tails[key as usize] = chain.last().copied().unwrap_or(NONE);
         let first = chain.drain(..).rev().fold(NONE, |next, session| {
             self.sessions[session as usize].next = next;
             session
@@ -141,7 +216,6 @@ impl OpenSessions {
     /// # Errors
     /// `Corrupt` if two sessions of a key overlap, or a span is empty: such sessions cannot have been open together.
     pub fn restore(&mut self, mut items: Vec<Item>) -> Result<Restored> {
-        self.heads.resize(self.keys.len(), NONE);
         let mut restored = Restored { numbers: vec![NONE; items.len()], removed: Vec::new() };
         let mut chain = Vec::new();
         items.sort_unstable_by_key(|item| (item.key, item.span.start));
@@ -231,7 +305,10 @@ impl OpenSessions {
                 None if span.end <= self.mark.micros() => None,
                 None => Some(self.begin(key, span)),
             };
-            chain.extend(session);
+            if let Some(session) = session {
+                chain.push(session);
+                self.mark_changed(session);
+            }
             joined.parts.push(Part { span, session, before });
         }
     }
@@ -255,6 +332,13 @@ impl OpenSessions {
     /// Ends the epoch and returns the sessions that the watermark closes, in the order of their ends. Their numbers may be assigned again
     /// in the next epoch.
     pub fn close(&mut self, mark: Watermark) -> Result<Vec<(u32, Span)>> {
+        let closed = self.advance(mark);
+        self.remove(&closed)?;
+        Ok(closed)
+    }
+
+    /// As [`OpenSessions::close`], but the keys of the sessions can be read until they are passed to [`OpenSessions::remove`].
+    pub fn advance(&mut self, mark: Watermark) -> Vec<(u32, Span)> {
         self.mark = mark;
         let mut closed = Vec::new();
         while let Some(&Reverse((at, number))) = self.timers.peek()
@@ -269,40 +353,42 @@ impl OpenSessions {
             }
         }
         closed.sort_unstable_by_key(|(number, span)| (*span, *number));
-        for &(number, _) in &closed {
+        closed
+    }
+
+    /// Removes the sessions that [`OpenSessions::advance`] has returned.
+    pub fn remove(&mut self, closed: &[(u32, Span)]) -> Result<()> {
+        for &(number, _) in closed {
             let Session { key, next, .. } = self.sessions[number as usize];
             debug_assert_eq!(self.heads[key as usize], number, "a key's sessions close in order");
             self.heads[key as usize] = next;
-            self.active_keys -= usize::from(next == NONE);
+            if next == NONE {
+                self.tails[key as usize] = NONE;
+                self.active_keys -= 1;
+            }
             self.sessions[number as usize].key = NONE;
             self.free.push(number);
         }
         if self.keys.len() > 2 * self.active_keys + IDLE_KEYS_MIN {
             self.forget_idle_keys()?;
         }
-        Ok(closed)
+        Ok(())
     }
 
     /// Removes keys without a session, and numbers the others anew.
     fn forget_idle_keys(&mut self) -> Result<()> {
-        let active: Vec<u32> = (0..self.heads.len() as u32).filter(|key| self.heads[*key as usize] != NONE).collect();
-        let rows = UInt32Array::from(active.clone());
-        let keys = self.keys.drain()?;
-        let keys = keys.iter().map(|column| take(column, &rows, None).map_err(highwater_core::batch::from_arrow));
-        let keys = keys.collect::<Result<Vec<_>>>()?;
+        let active = Vec::from_iter((0..self.heads.len()).filter(|key| self.heads[*key] != NONE));
+        let keys = self.keys.keys_of(&active)?;
         self.keys = Groups::new(Arc::clone(self.keys.schema()))?;
-        let mut numbers = Vec::new();
-        self.keys.intern(&keys, active.len(), &mut numbers)?;
-        let mut heads = vec![NONE; active.len()];
-        for (old, new) in active.into_iter().zip(numbers) {
-            heads[new] = self.heads[old as usize];
-            let mut session = heads[new];
+        self.keys.intern(&keys, active.len(), &mut Vec::new())?;
+        self.heads = active.iter().map(|key| self.heads[*key]).collect();
+        self.tails = active.iter().map(|key| self.tails[*key]).collect();
+        for (key, mut session) in (0..).zip(self.heads.iter().copied()) {
             while session != NONE {
-                self.sessions[session as usize].key = new as u32;
+                self.sessions[session as usize].key = key;
                 session = self.sessions[session as usize].next;
             }
         }
-        self.heads = heads;
         Ok(())
     }
 
@@ -310,6 +396,8 @@ impl OpenSessions {
     pub fn bytes(&self) -> usize {
         self.keys.bytes()
             + size_of_val(self.heads.as_slice())
+            + size_of_val(self.tails.as_slice())
+            + self.changed.as_ref().map_or(0, DirtySet::bytes)
             + size_of_val(self.sessions.as_slice())
             + size_of_val(self.timers.as_slice())
     }

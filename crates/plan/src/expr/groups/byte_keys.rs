@@ -2,7 +2,7 @@
 //!
 //! A key of up to 15 bytes lies inline in a 128-bit view, so it is hashed and compared as a number, without a branch on its length.
 
-use super::index::{Index, KeyStore};
+use super::index::{Index, KeyStore, Missing};
 use arrow::array::{Array, GenericByteArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{ArrowNativeType, ByteArrayType};
@@ -87,29 +87,44 @@ impl ByteKeys {
     }
 
     /// Writes the number of each value of `column` into `numbers`. `index` is that of these keys.
-    pub fn intern<T: ByteArrayType>(&mut self, column: &GenericByteArray<T>, index: &mut Index, numbers: &mut [usize]) {
+    pub fn look_up<T: ByteArrayType>(
+        &mut self,
+        column: &GenericByteArray<T>,
+        index: &mut Index,
+        numbers: &mut [usize],
+        missing: Missing,
+    ) {
         let input = column.value_data();
         let views =
             column.value_offsets().windows(2).map(|ends| View::new(input, ends[0].as_usize()..ends[1].as_usize()));
         let mut store = WithInput { keys: self, input };
         match column.nulls() {
-            None => index.intern(views, &mut store, numbers),
+            None => index.look_up(views, &mut store, numbers, missing),
             Some(nulls) => {
                 let views = views.zip(nulls).map(|(view, valid)| if valid { view } else { View::NULL });
-                index.intern(views, &mut store, numbers);
+                index.look_up(views, &mut store, numbers, missing);
             }
         }
     }
 
     /// The keys as a column, in the order of their numbers.
     pub fn into_column<T: ByteArrayType>(self) -> Result<GenericByteArray<T>> {
-        let bytes: usize = self.views.iter().map(|view| view.len()).sum();
+        self.column(&self.views)
+    }
+
+    /// The keys with these `numbers`, as a column.
+    pub fn column_of<T: ByteArrayType>(&self, numbers: &[usize]) -> Result<GenericByteArray<T>> {
+        self.column(&numbers.iter().map(|number| self.views[*number]).collect::<Vec<_>>())
+    }
+
+    fn column<T: ByteArrayType>(&self, views: &[View]) -> Result<GenericByteArray<T>> {
+        let bytes: usize = views.iter().map(|view| view.len()).sum();
         if T::Offset::from_usize(bytes).is_none() {
             return Err(Error::invalid("its distinct keys take more than 2 GiB on one worker")
                 .help("run it on more workers, or lower 'state_memory' so that they go to disk"));
         }
         let mut values = Vec::with_capacity(bytes + size_of::<View>());
-        for view in &self.views {
+        for view in views {
             let end = values.len() + view.len();
             match view.range() {
                 Some(range) => values.extend_from_slice(&self.buffer[range]),
@@ -117,9 +132,9 @@ impl ByteKeys {
             }
             values.truncate(end);
         }
-        let offsets = OffsetBuffer::from_lengths(self.views.iter().map(|view| view.len()));
-        let null = self.views.iter().position(|view| *view == View::NULL);
-        let nulls = null.map(|null| (0..self.len()).map(|number| number != null).collect::<NullBuffer>());
+        let offsets = OffsetBuffer::from_lengths(views.iter().map(|view| view.len()));
+        let nulls =
+            views.contains(&View::NULL).then(|| views.iter().map(|view| *view != View::NULL).collect::<NullBuffer>());
         GenericByteArray::try_new(offsets, values.into(), nulls).map_err(from_arrow)
     }
 }

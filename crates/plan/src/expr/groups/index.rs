@@ -17,6 +17,15 @@ const CACHED_SLOTS: usize = 1 << 16;
 /// Number of rows that are hashed together, and looked up together.
 const CHUNK_ROWS: usize = 128;
 
+/// The action of a lookup for a key that is not in the table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Missing {
+    /// The key is added, and gets the next number.
+    Insert,
+    /// The row gets the number `usize::MAX`.
+    Skip,
+}
+
 /// Distinct keys by their numbers, and how the keys of input rows compare to them.
 pub trait KeyStore {
     /// The probe key: an input row's key, or a view of it.
@@ -82,21 +91,25 @@ impl Index {
         size_of_val(self.slots.as_slice()) + size_of_val(self.hashes.as_slice())
     }
 
-    /// Writes the number of each of `rows` into `numbers`, and adds the keys that are new to `store`.
-    pub fn intern<S: KeyStore>(
+    /// Writes the number of each of `rows` into `numbers`.
+    pub fn look_up<S: KeyStore>(
         &mut self,
         mut rows: impl Iterator<Item = S::Key>,
         store: &mut S,
         numbers: &mut [usize],
+        missing: Missing,
     ) {
         let (mut keys, mut hashes, mut misses) = ([S::Key::default(); CHUNK_ROWS], [0; CHUNK_ROWS], [0; CHUNK_ROWS]);
+        let inserts = missing == Missing::Insert;
         // a new table skips its smallest sizes
-        self.reserve(numbers.len().min(BATCH_ROWS));
+        self.reserve(if inserts { numbers.len().min(BATCH_ROWS) } else { 1 });
         for numbers in numbers.chunks_mut(CHUNK_ROWS) {
             for ((hash, key), row) in hashes[..numbers.len()].iter_mut().zip(&mut keys).zip(&mut rows) {
                 (*key, *hash) = (row, mixed(store.hash(row, &self.hasher)));
             }
-            self.reserve(store.len() + numbers.len());
+            if inserts {
+                self.reserve(store.len() + numbers.len());
+            }
             let slots = self.slots.as_mut_slice();
             let (bits, mask) = (slots.len().ilog2(), slots.len() - 1);
             // Most known keys are in their home slots. These two short loops do not branch on what they load, so their cache misses overlap.
@@ -114,6 +127,9 @@ impl Index {
                 let (mut at, tag) = home_and_tag(hashes[row], bits);
                 numbers[row] = loop {
                     if slots[at] == 0 {
+                        if !inserts {
+                            break usize::MAX;
+                        }
                         store.push(keys[row]);
                         self.hashes.push(hashes[row]);
                         slots[at] = tag | store.len() as u32;

@@ -2,7 +2,7 @@
 //!
 //! The keys stay views. One of up to 12 bytes is hashed and compared as a number, and is emitted unchanged.
 
-use super::index::{Index, KeyStore};
+use super::index::{Index, KeyStore, Missing};
 use arrow::array::{Array, ByteView, MAX_INLINE_VIEW_LEN, StringViewArray};
 use arrow::buffer::{Buffer, NullBuffer};
 use foldhash::fast::RandomState;
@@ -36,16 +36,29 @@ impl ViewKeys {
     }
 
     /// Writes the number of each value of `column` into `numbers`. `index` is that of these keys.
-    pub fn intern(&mut self, column: &StringViewArray, index: &mut Index, numbers: &mut [usize]) {
-        self.has_null |= column.null_count() > 0;
+    pub fn look_up(&mut self, column: &StringViewArray, index: &mut Index, numbers: &mut [usize], missing: Missing) {
+        self.has_null |= missing == Missing::Insert && column.null_count() > 0;
         let views = column.views().iter().copied();
         let mut store = WithInput { keys: self, input: column.data_buffers() };
         match column.nulls() {
-            None => index.intern(views, &mut store, numbers),
-            Some(nulls) => {
-                index.intern(views.zip(nulls).map(|(view, valid)| if valid { view } else { NULL }), &mut store, numbers)
-            }
+            None => index.look_up(views, &mut store, numbers, missing),
+            Some(nulls) => index.look_up(
+                views.zip(nulls).map(|(view, valid)| if valid { view } else { NULL }),
+                &mut store,
+                numbers,
+                missing,
+            ),
         }
+    }
+
+    /// The keys with these `numbers`, as a column.
+    pub fn column_of(&self, numbers: &[usize]) -> StringViewArray {
+        let views = numbers.iter().map(|number| self.views[*number]).collect();
+        let mut chosen = ViewKeys { views, buffers: Vec::new(), has_null: self.has_null };
+        for view in chosen.views.iter_mut().filter(|view| !is_inline(**view)) {
+            *view = copy(*view, &self.buffers, &mut chosen.buffers);
+        }
+        chosen.into_column()
     }
 
     /// The keys as a column, in the order of their numbers.
@@ -56,7 +69,7 @@ impl ViewKeys {
             self.views.iter_mut().filter(|view| **view == NULL).for_each(|view| *view = 0);
         }
         let buffers: Vec<Buffer> = self.buffers.into_iter().map(Buffer::from_vec).collect();
-        // SAFETY: each view is the empty string's, an inline one of a valid column, or one that `WithInput::copy` has pointed at a copy of
+        // SAFETY: each view is the empty string's, an inline one of a valid column, or one that `copy` has pointed at a copy of
         // its bytes in these buffers. `nulls` has a bit for each.
         let column = unsafe { StringViewArray::new_unchecked(self.views.into(), buffers, nulls) };
         debug_assert!(column.to_data().validate_full().is_ok());
@@ -76,24 +89,21 @@ fn content(view: u128, buffers: &[impl Deref<Target = [u8]>]) -> &[u8] {
     &buffers[buffer_index as usize][offset as usize..][..length as usize]
 }
 
+/// Copies the content of `key`, which is not inline, from `input` to `buffers`, and returns the view of the copy.
+fn copy(key: u128, input: &[impl Deref<Target = [u8]>], buffers: &mut Vec<Vec<u8>>) -> u128 {
+    if buffers.last().is_none_or(|last| last.len() >= BUFFER_BYTES) {
+        buffers.push(Vec::new());
+    }
+    let last = buffers.len() - 1;
+    let view = ByteView::from(key).with_buffer_index(last as u32).with_offset(buffers[last].len() as u32);
+    buffers[last].extend_from_slice(content(key, input));
+    view.as_u128()
+}
+
 /// The distinct keys, and the buffers into which the views of input rows point.
 struct WithInput<'a> {
     keys: &'a mut ViewKeys,
     input: &'a [Buffer],
-}
-
-impl WithInput<'_> {
-    /// Copies the content of `key`, which is not inline, and returns the view of the copy.
-    fn copy(&mut self, key: u128) -> u128 {
-        let buffers = &mut self.keys.buffers;
-        if buffers.last().is_none_or(|last| last.len() >= BUFFER_BYTES) {
-            buffers.push(Vec::new());
-        }
-        let last = buffers.len() - 1;
-        let view = ByteView::from(key).with_buffer_index(last as u32).with_offset(buffers[last].len() as u32);
-        buffers[last].extend_from_slice(content(key, self.input));
-        view.as_u128()
-    }
 }
 
 impl KeyStore for WithInput<'_> {
@@ -121,7 +131,7 @@ impl KeyStore for WithInput<'_> {
 
     #[inline]
     fn push(&mut self, key: u128) {
-        let view = if is_inline(key) { key } else { self.copy(key) };
+        let view = if is_inline(key) { key } else { copy(key, self.input, &mut self.keys.buffers) };
         self.keys.views.push(view);
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Each call of [`Segments::put`] adds a segment. Segments of similar size are merged, so their count grows with the logarithm of the
 //! state. All are rewritten when more than half of their rows are replaced or removed. Any row can be read by its number at any time. After
-//! [`Segments::track`] they also record which numbers got a row since the changes were last taken, as a flag for each number and as a list.
+//! [`Segments::track`] they also record which numbers got a row since the changes were last taken.
 
+use super::dirty::DirtySet;
+use crate::batch::{column_bytes, from_arrow};
+use crate::error::Result;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::interleave;
-use highwater_core::batch::{column_bytes, from_arrow};
-use highwater_core::error::Result;
 
 /// Number of dead rows that is always allowed, so that small states are not rewritten all the time.
 const DEAD_ROWS_MIN: usize = 1024;
@@ -21,14 +22,7 @@ pub struct Segments {
     /// The number of rows in all segments, and of those that are live.
     rows: usize,
     live: usize,
-    changes: Option<Changes>,
-}
-
-/// Distinct numbers that got a row since they were last taken, in the order in which they first did.
-#[derive(Debug, Default)]
-struct Changes {
-    is_changed: Vec<bool>,
-    numbers: Vec<u32>,
+    changes: Option<DirtySet>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +46,17 @@ impl Segments {
         self.places.len()
     }
 
+    /// True if no number has a row.
+    pub fn is_empty(&self) -> bool {
+        self.live == 0
+    }
+
+    /// True if `number` has a row.
+    #[inline]
+    pub fn contains(&self, number: usize) -> bool {
+        self.places.get(number).is_some_and(|place| *place != VACANT)
+    }
+
     /// The columns of the rows of `numbers`, all of which must have one. No columns if there are no numbers.
     pub fn get(&self, numbers: impl Iterator<Item = usize>) -> Result<Vec<ArrayRef>> {
         self.at(&numbers.map(|number| self.places[number]).collect::<Vec<_>>())
@@ -73,24 +78,22 @@ impl Segments {
     }
 
     /// True if `number` got a row since [`Segments::take_changes`] was last called.
+    #[inline]
     pub fn is_changed(&self, number: u32) -> bool {
-        self.changes.as_ref().is_some_and(|changes| changes.is_changed.get(number as usize) == Some(&true))
+        self.changes.as_ref().is_some_and(|changes| changes.contains(number as usize))
     }
 
     /// Takes the numbers that got a row since the last call and still have one, in the order in which they first got it.
     pub fn take_changes(&mut self) -> Vec<u32> {
-        let Some(changes) = &mut self.changes else { return Vec::new() };
-        let mut numbers = std::mem::take(&mut changes.numbers);
-        numbers.iter().for_each(|number| changes.is_changed[*number as usize] = false);
-        numbers.retain(|number| self.places[*number as usize] != VACANT);
-        numbers
+        let changed = self.changes.as_mut().map(DirtySet::take).unwrap_or_default();
+        changed.into_iter().filter(|number| self.contains(*number)).map(|number| number as u32).collect()
     }
 
     /// Stores the rows of `columns` under `numbers`, which must be distinct, in the same order. They replace earlier rows with these
     /// numbers.
     pub fn put(&mut self, numbers: Vec<u32>, columns: Vec<ArrayRef>) -> Result<()> {
         if let Some(changes) = &mut self.changes {
-            changes.note(&numbers);
+            numbers.iter().for_each(|number| changes.insert(*number as usize));
         }
         self.restore(numbers, columns)
     }
@@ -182,23 +185,9 @@ fn indices(places: &[Place]) -> Vec<(usize, usize)> {
     places.iter().map(|place| (place.segment as usize, place.row as usize)).collect()
 }
 
-impl Changes {
-    fn note(&mut self, numbers: &[u32]) {
-        for &number in numbers {
-            let place = number as usize;
-            if place >= self.is_changed.len() {
-                self.is_changed.resize(place + 1, false);
-            }
-            if !std::mem::replace(&mut self.is_changed[place], true) {
-                self.numbers.push(number);
-            }
-        }
-    }
-}
-
 /// True if two neighbouring batches of these lengths should become one. Keeping each batch less than half as long as the one before it
 /// makes their number logarithmic in the number of rows.
-pub(crate) fn should_merge(older_rows: usize, newer_rows: usize) -> bool {
+pub fn should_merge(older_rows: usize, newer_rows: usize) -> bool {
     older_rows <= 2 * newer_rows
 }
 
