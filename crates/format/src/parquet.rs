@@ -20,9 +20,10 @@ use ::parquet::arrow::{ArrowWriter, ProjectionMask, parquet_to_arrow_field_level
 use ::parquet::basic::{Compression as Codec, GzipLevel, LogicalType, Type as PhysicalType, ZstdLevel};
 use ::parquet::errors::ParquetError;
 use ::parquet::file::metadata::{FileMetaData, ParquetMetaData};
-use ::parquet::file::properties::WriterProperties;
+use ::parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use ::parquet::file::reader::{ChunkReader, Length};
 use ::parquet::schema::types::ColumnDescPtr;
+use arrow::array::Array;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, SchemaRef, TimeUnit};
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
@@ -276,20 +277,13 @@ impl ReadRows for ParquetReader {
 pub struct ParquetWriter {
     schema: SchemaRef,
     writer: ArrowWriter<Vec<u8>>,
+    /// The properties, as long as the first rows may still change them.
+    undecided: Option<WriterPropertiesBuilder>,
 }
 
 impl ParquetWriter {
     /// Makes a writer for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<ParquetWriter> {
-        ParquetWriter::with_ascending_column(schema, settings, None)
-    }
-
-    /// As [`ParquetWriter::new`]. The column called `ascending` has distinct integers in order, for which a dictionary would be wasted.
-    pub fn with_ascending_column(
-        schema: &SchemaRef,
-        settings: &Settings,
-        ascending: Option<&str>,
-    ) -> Result<ParquetWriter> {
         refuse_types("parquet", schema, |data_type| {
             matches!(data_type, DataType::Interval(IntervalUnit::MonthDayNano))
                 .then_some("write a number of seconds or days")
@@ -300,27 +294,61 @@ impl ParquetWriter {
             Compression::Gzip => Codec::GZIP(GzipLevel::default()),
             Compression::Zstd => Codec::ZSTD(ZstdLevel::default()),
         };
-        let mut properties = WriterProperties::builder()
+        let properties = WriterProperties::builder()
             .set_created_by(concat!("highwater ", env!("CARGO_PKG_VERSION")).into())
             .set_compression(compression)
             .set_max_row_group_bytes(Some(usize::try_from(settings.group_bytes).unwrap_or(usize::MAX)))
             .set_max_row_group_row_count(Some(GROUP_ROWS_MAX));
-        if let Some(name) = ascending {
-            properties = properties.set_column_dictionary_enabled(name.into(), false);
-        }
-        let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-        let writer = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)
-            .map_err(|error| Error::invalid(format!("format 'parquet': {}", reason(&error))))?;
-        Ok(ParquetWriter { schema: Arc::clone(schema), writer })
+        let writer = new_writer(schema, properties.clone())?;
+        Ok(ParquetWriter { schema: Arc::clone(schema), writer, undecided: Some(properties) })
     }
+
+    /// Makes room for the open row group and a footer. The library writes them in small pieces, and each doubling would copy the buffer.
+    fn reserve_row_group(&mut self) {
+        let bytes = self.writer.in_progress_size();
+        self.writer.inner_mut().reserve(bytes + bytes / 8);
+    }
+}
+
+fn new_writer(schema: &SchemaRef, properties: WriterPropertiesBuilder) -> Result<ArrowWriter<Vec<u8>>> {
+    let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
+    ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)
+        .map_err(|error| Error::invalid(format!("format 'parquet': {}", reason(&error))))
+}
+
+/// True for a column of BIGINT or timestamps whose first values hardly repeat, such as ids and event times. The library would fill a
+/// dictionary of 1 MiB in each row group before it gives up, which takes time and makes the file larger.
+fn is_nearly_distinct(column: &dyn Array) -> bool {
+    const SAMPLE_ROWS_MIN: usize = 100;
+    if !matches!(column.data_type(), DataType::Int64 | DataType::Timestamp(..)) || column.len() < SAMPLE_ROWS_MIN {
+        return false;
+    }
+    let rows = column.len().min(BATCH_ROWS);
+    let mut sample = column.to_data().buffer::<i64>(0)[..rows].to_vec();
+    sample.sort_unstable();
+    sample.dedup();
+    sample.len() * 100 >= rows * 97
 }
 
 impl WriteFile for ParquetWriter {
     fn write(&mut self, rows: &Batch) -> Result<()> {
-        self.writer.write(&renamed(rows, &self.schema)?).map_err(write_error)
+        let rows = renamed(rows, &self.schema)?;
+        if let Some(mut properties) = self.undecided.take() {
+            for (field, column) in self.schema.fields().iter().zip(rows.columns()) {
+                if is_nearly_distinct(column) {
+                    properties = properties.set_column_dictionary_enabled(vec![field.name().clone()].into(), false);
+                }
+            }
+            self.writer = new_writer(&self.schema, properties)?;
+        }
+        if self.writer.in_progress_rows() + rows.num_rows() >= GROUP_ROWS_MAX {
+            self.reserve_row_group();
+        }
+        self.writer.write(&rows).map_err(write_error)
     }
 
     fn take(&mut self) -> Result<Vec<u8>> {
+        self.undecided = None;
         self.writer.sync().map_err(|error| write_error(error.into()))?;
         Ok(std::mem::take(self.writer.inner_mut()))
     }
@@ -329,7 +357,8 @@ impl WriteFile for ParquetWriter {
         (self.writer.bytes_written() + self.writer.in_progress_size()) as u64
     }
 
-    fn finish(self: Box<Self>) -> Result<Vec<u8>> {
+    fn finish(mut self: Box<Self>) -> Result<Vec<u8>> {
+        self.reserve_row_group();
         self.writer.into_inner().map_err(write_error)
     }
 }

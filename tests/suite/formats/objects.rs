@@ -520,3 +520,20 @@ fn a_pipeline_says_the_same_of_files_cut_anywhere_on_any_number_of_workers() {
         }
     }
 }
+
+#[test]
+fn only_parquet_columns_whose_values_repeat_get_a_dictionary() {
+    use ::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+    use highwater_format::WriteFile;
+    use highwater_format::parquet::{Compression, ParquetWriter, Settings};
+    let column = |distinct: i64| Arc::new(Int64Array::from_iter_values((0..500).map(|row| row % distinct))) as ArrayRef;
+    let rows = Batch::try_from_iter([("event.id", column(500)), ("shop", column(400))]).unwrap();
+    let settings = Settings { compression: Compression::Zstd, group_bytes: 1 << 20 };
+    let mut writer = Box::new(ParquetWriter::new(&rows.schema(), &settings).unwrap());
+    writer.write(&rows).unwrap();
+    let file = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(writer.finish().unwrap())).unwrap();
+    let chunks = file.metadata().row_group(0).columns();
+    assert_eq!([0, 1].map(|column| chunks[column].dictionary_page_offset().is_some()), [false, true]);
+    assert!(chunks.iter().all(|chunk| chunk.statistics().is_some()));
+    assert_eq!(file.build().unwrap().next().unwrap().unwrap(), rows);
+}

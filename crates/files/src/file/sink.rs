@@ -600,7 +600,7 @@ impl Part {
 
     fn write(&mut self, rows: &Batch) -> Result<()> {
         self.writer.write(rows).map_err(|error| error.within(place(&self.path)))?;
-        self.buffer.append(&mut self.writer.take()?);
+        append_bytes(&mut self.buffer, self.writer.take()?);
         if self.buffer.len() >= BUFFER_BYTES {
             self.hand_over()?;
         }
@@ -706,4 +706,14 @@ pub(super) fn unwritable(path: &Path, error: io::Error) -> Error {
 
 pub(super) fn place(path: &Path) -> String {
     place_of(&path.to_string_lossy())
+}
+
+/// Appends `bytes` to `buffer`. If they exceed its capacity, as a row group does, their own allocation replaces it.
+fn append_bytes(buffer: &mut Vec<u8>, mut bytes: Vec<u8>) {
+    if bytes.len() > buffer.capacity() {
+        bytes.splice(..0, buffer.drain(..));
+        *buffer = bytes;
+    } else {
+        buffer.append(&mut bytes);
+    }
 }

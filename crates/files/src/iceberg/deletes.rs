@@ -234,8 +234,7 @@ pub(super) fn write_vectors(layout: &IcebergLayout, files: &[Deleted<TableFile>]
 pub(super) fn write_position_deletes(layout: &IcebergLayout, deleted: &Deleted<TableFile>) -> Result<ContentFile> {
     let data_path = &deleted.file.data.path;
     let schema = Arc::new(Schema::new(arrow_fields(&position_fields())?));
-    let mut part =
-        OpenPart::new("", Box::new(ParquetWriter::with_ascending_column(&schema, &layout.parquet, Some("pos"))?));
+    let mut part = OpenPart::new("", Box::new(ParquetWriter::new(&schema, &layout.parquet)?));
     let paths = StringArray::new_repeated(data_path, BATCH_ROWS.min(deleted.positions.len() as usize));
     let mut positions = deleted.positions.iter().map(|position| position as i64).peekable();
     while positions.peek().is_some() {

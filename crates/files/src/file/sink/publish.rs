@@ -22,7 +22,7 @@
 
 use super::append::{log_appending, rename_to_free_name};
 use super::used_numbers::UsedNumbers;
-use super::{FileSink, directory, find_parts, make_durable, place, unwritable};
+use super::{FileSink, append_bytes, directory, find_parts, make_durable, place, unwritable};
 use crate::file::backlog::Backlog;
 use crate::file::handle::Identity;
 use crate::file::partition::Partition;
@@ -370,7 +370,7 @@ impl FilePublisher {
         draft.written = self.writes;
         draft.writer.write(rows).map_err(|error| error.within(place(&self.sink.path)))?;
         self.full |= self.sink.rolling.as_ref().is_some_and(|rolling| draft.writer.size() >= rolling.bytes);
-        draft.buffer.append(&mut draft.writer.take()?);
+        append_bytes(&mut draft.buffer, draft.writer.take()?);
         if draft.buffer.len() >= BUFFER_BYTES {
             draft.file.write_all(&draft.buffer).map_err(|error| unwritable(&self.sink.path, error))?;
             draft.buffer.clear();
