@@ -250,6 +250,9 @@ fn json_value(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     let texts: StringArray = read.iter().map(|read| read.as_ref()?.as_ref().ok()).collect();
     let values = cast(&texts, given)?;
     let [_, _, _, on_empty, on_error, empty_raises, error_raises] = columns else { return Ok(values) };
+    if values.logical_null_count() == 0 {
+        return Ok(values);
+    }
     let mut chosen = Vec::with_capacity(read.len());
     for (row, read) in read.iter().enumerate() {
         let miss = match read {

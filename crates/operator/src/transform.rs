@@ -8,11 +8,12 @@ pub use highwater_core::batch::with_weight;
 
 use crate::aggregate::panes::{event_times, pane_runs};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray, TimestampMicrosecondArray, UInt32Array};
-use arrow::compute::take;
+use arrow::compute::{FilterBuilder, take};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
+use highwater_plan::expr::Expr;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Position, Stage, Transform, Windows};
 use std::cell::OnceCell;
@@ -72,11 +73,11 @@ fn unweighted(stages: &[Stage]) -> Vec<Stage> {
 
 /// The output of `stages`; None if no row gets to the last one.
 fn run_all(stages: &[Stage], mut rows: Batch) -> Result<Option<Batch>> {
-    for stage in stages {
+    for (index, stage) in stages.iter().enumerate() {
         if rows.num_rows() == 0 {
             return Ok(None);
         }
-        rows = run(stage, rows)?;
+        rows = run(stage, stages.get(index + 1), rows)?;
     }
     Ok(Some(rows))
 }
@@ -100,9 +101,9 @@ impl Operator for Transforms {
     }
 }
 
-fn run(stage: &Stage, rows: Batch) -> Result<Batch> {
+fn run(stage: &Stage, next: Option<&Stage>, rows: Batch) -> Result<Batch> {
     match &stage.transform {
-        Transform::Filter(keep) => keep.filter(&rows),
+        Transform::Filter(keep) => filter(keep, next, rows),
         Transform::Project(columns) => {
             let mut values = columns.iter().map(|column| column.evaluate(&rows)).collect::<Result<Vec<_>>>()?;
             if values.len() < stage.schema.fields().len() {
@@ -123,6 +124,25 @@ fn run(stage: &Stage, rows: Batch) -> Result<Batch> {
         Transform::Unnest { column, numbered } => unnest(stage, rows, *column, *numbered),
         Transform::AssignWindows { time, windows } => assign_windows(stage, rows, *time, *windows),
     }
+}
+
+/// Keeps the rows for which `keep` is true. If the `next` stage is a projection, columns that it does not read are only cut to length.
+fn filter(keep: &Expr, next: Option<&Stage>, rows: Batch) -> Result<Batch> {
+    let Some(Stage { transform: Transform::Project(values), schema }) = next else { return keep.filter(&rows) };
+    let mut read = Vec::new();
+    values.iter().for_each(|value| value.collect_columns(&mut read));
+    if values.len() < schema.fields().len() {
+        read.push(rows.num_columns() - 1); // the weight
+    }
+    let mut kept = FilterBuilder::new(&keep.truth(&rows)?);
+    if read.len() > 1 {
+        kept = kept.optimize();
+    }
+    let kept = kept.build();
+    let columns = rows.columns().iter().enumerate().map(|(index, column)| {
+        if read.contains(&index) { kept.filter(column).map_err(from_arrow) } else { Ok(column.slice(0, kept.count())) }
+    });
+    batch_of(rows.schema(), columns.collect::<Result<_>>()?, kept.count())
 }
 
 /// Emits one row for each element of the list; the other columns are repeated.

@@ -9,7 +9,12 @@ use std::ops::Range;
 
 /// True if `text` is one JSON value.
 pub(super) fn is_valid(text: &str) -> bool {
-    serde_json::from_str::<IgnoredAny>(text).is_ok()
+    let is_plain = match text.as_bytes() {
+        [b'"', content @ .., b'"'] => content.iter().all(|byte| !matches!(byte, 0..b' ' | b'"' | b'\\')),
+        [b'1'..=b'9', digits @ ..] => digits.iter().all(u8::is_ascii_digit),
+        _ => false,
+    };
+    is_plain || serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
 /// The text of a string, number or boolean; None for other values, and for a string with half a surrogate pair.
