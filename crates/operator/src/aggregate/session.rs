@@ -70,6 +70,7 @@ impl Sessions {
         };
         let mut numbers = Vec::new();
         self.open.number(&keys, batch.num_rows(), &mut numbers)?;
+        self.open.prefetch(&numbers);
         let session_of = |(key, span): (usize, Span)| {
             let session = self.open.append(key as u32, span);
             if session.is_none() {

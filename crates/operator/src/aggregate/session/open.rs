@@ -74,6 +74,8 @@ pub struct OpenSessions {
     free: Vec<u32>,
     /// For each session a time at which to check whether it has ended. The session may have grown since the timer was set.
     timers: BinaryHeap<Reverse<(Micros, u32)>>,
+    /// The sessions that have begun in the open epoch. Only those that outlast it get a timer, for the end that they have then.
+    begun: Vec<u32>,
     mark: Watermark,
     /// The sessions that have had rows since the last delta; None if they are not tracked.
     changed: Option<DirtySet>,
@@ -108,6 +110,7 @@ impl OpenSessions {
             sessions: Vec::new(),
             free: Vec::new(),
             timers: BinaryHeap::new(),
+            begun: Vec::new(),
             mark: Watermark::NONE,
             changed: None,
         })
@@ -119,6 +122,13 @@ impl OpenSessions {
         self.heads.resize(self.keys.len(), NONE);
         self.tails.resize(self.keys.len(), NONE);
         Ok(())
+    }
+
+    /// Loads the last sessions of `keys` into the processor's cache. Here the misses overlap, which the branches of
+    /// [`OpenSessions::append`] prevent.
+    pub fn prefetch(&self, keys: &[usize]) {
+        let end_of = |key: &usize| self.sessions.get(self.tails[*key] as usize).map_or(0, |last| last.span.end);
+        std::hint::black_box(keys.iter().fold(0, |all, key| all | end_of(key)));
     }
 
     /// Adds a span that extends the last session of its `key` or begins the next one, and returns that session. Returns None for a span
@@ -325,7 +335,7 @@ impl OpenSessions {
                 self.sessions.len() as u32 - 1
             }
         };
-        self.timers.push(Reverse((span.end, number)));
+        self.begun.push(number);
         number
     }
 
@@ -340,11 +350,18 @@ impl OpenSessions {
     /// As [`OpenSessions::close`], but the keys of the sessions can be read until they are passed to [`OpenSessions::remove`].
     pub fn advance(&mut self, mark: Watermark) -> Vec<(u32, Span)> {
         self.mark = mark;
-        let mut closed = Vec::new();
+        let mut due = std::mem::take(&mut self.begun);
+        if mark == Watermark::END {
+            due.extend(self.timers.drain().map(|Reverse((_, number))| number));
+        }
         while let Some(&Reverse((at, number))) = self.timers.peek()
             && at <= mark.micros()
         {
             self.timers.pop();
+            due.push(number);
+        }
+        let mut closed = Vec::new();
+        for number in due {
             let Session { span, key, .. } = self.sessions[number as usize];
             match key {
                 NONE => self.free.push(number),
