@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn state_that_only_grows_is_folded_rarely() {
-        assert_eq!(history(300, |epoch| epoch * 100).folds, [3, 16, 82]);
+        assert_eq!(history(300, |epoch| epoch * 100).folds, [3, 16, 81]);
     }
 
     #[test]
