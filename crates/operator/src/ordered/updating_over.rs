@@ -404,6 +404,7 @@ impl Operator for UpdatingOver {
         prefetch(changed_keys.filter_map(|rows| rows.last()?.bytes.first()).map(|byte| usize::from(*byte)));
         let (mut keys, mut ranges, mut rows) = (Vec::new(), Vec::new(), 0);
         for changes in arrived.chunk_by_mut(|a, b| a.key == b.key) {
+            prefetch(changes.iter().filter_map(|change| change.row.bytes.first()).map(|byte| usize::from(*byte)));
             changes.sort_by(|a, b| a.row.values().cmp(b.row.values()));
             let first = ranges.len();
             let removed = self.apply(changes, &mut ranges);

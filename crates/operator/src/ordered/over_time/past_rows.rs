@@ -2,8 +2,8 @@
 
 use crate::ordered::frames::Run;
 use crate::rows::key_table::KeyTable;
-use crate::rows::new_indices;
 use crate::rows::recent_rows::RecentRows;
+use crate::rows::{new_indices, prefetch};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, select_rows};
 use highwater_core::error::Result;
@@ -92,6 +92,7 @@ impl PastRows {
 
     /// Appends those of the `sorted` rows to their keys that are within `horizon`.
     pub fn push(&mut self, sorted: &SortedRows, times: &[Micros], horizon: Horizon) -> Result<()> {
+        prefetch(sorted.runs.iter().map(|run| self.keys.values[run.key as usize].row as usize));
         let mut kept = Vec::with_capacity(sorted.runs.len());
         let mut start = 0;
         for &Run { key, end } in &sorted.runs {
