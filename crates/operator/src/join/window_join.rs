@@ -213,12 +213,6 @@ struct Probe {
     at: (usize, usize),
 }
 
-/// Rows of the table, each as its batch and its index there. A row of NULLs is in a batch after the last one.
-struct Located {
-    indices: Vec<(usize, usize)>,
-    has_padding: bool,
-}
-
 /// Pairs: a row of the probe, and a place in [`Table::rows`].
 #[derive(Default)]
 struct Pairs {
@@ -340,14 +334,19 @@ impl HashJoin {
         Ok(end < self.table.rows.len())
     }
 
-    /// Joins `rows` with the one row that each of their `keys` has at most. Unless some are dropped, their own columns are not copied.
+    /// Joins `rows` with the one row that each of their `keys` has at most. As with other tables, unmatched rows follow the pairs.
     fn push_unique_matches(&self, rows: &Batch, mut keys: Vec<usize>, out: &mut Output) -> Result<()> {
-        let mut kept: Vec<u32> = (0..keys.len() as u32).collect();
-        if !self.spec.kind.gives_unmatched(1 - self.build_side) && keys.contains(&NO_KEY) {
-            kept.retain(|row| keys[*row as usize] != NO_KEY);
-            keys.retain(|key| *key != NO_KEY);
+        let mut matched: Vec<u32> = (0..keys.len() as u32).collect();
+        let mut unmatched = Vec::new();
+        if keys.contains(&NO_KEY) {
+            unmatched.extend(matched.extract_if(.., |row| keys[*row as usize] == NO_KEY));
+            keys = matched.iter().map(|row| keys[*row as usize]).collect();
         }
-        self.push(Some((rows, &kept)), Some(&keys), keys.len(), None, out)
+        self.push(Some((rows, &matched)), Some(&keys), keys.len(), None, out)?;
+        if self.spec.kind.gives_unmatched(1 - self.build_side) {
+            self.push(Some((rows, &unmatched)), None, unmatched.len(), None, out)?;
+        }
+        Ok(())
     }
 
     /// Finds the next pairs with equal keys, at most [`BATCH_ROWS`] of them.
@@ -377,7 +376,7 @@ impl HashJoin {
         let rows = UInt32Array::from(pairs.probe);
         let located = self.table.locate(&pairs.table);
         let read = |&(side, column): &(usize, usize)| match side == self.build_side {
-            true => self.table_column(column, &located),
+            true => self.table.column(column, &located),
             false => take(probe.rows.column(column), &rows, None).map_err(from_arrow),
         };
         let columns = condition.reads.iter().map(read).collect::<Result<Vec<_>>>()?;
@@ -407,7 +406,7 @@ impl HashJoin {
             for &column in &of_side.output {
                 columns.push(match (side == self.build_side, &indices, &located) {
                     (false, Some((batch, _)), _) if is_whole => Arc::clone(batch.column(column)),
-                    (true, _, Some(located)) => self.table_column(column, located)?,
+                    (true, _, Some(located)) => self.table.column(column, located)?,
                     (false, Some((batch, rows)), _) => take(batch.column(column), rows, None).map_err(from_arrow)?,
                     _ => new_null_array(self.inputs[side].field(column).data_type(), count),
                 });
@@ -416,15 +415,6 @@ impl HashJoin {
         columns.extend(marks.map(|marks| Arc::new(BooleanArray::from(marks)) as ArrayRef));
         out.push(batch_of(Arc::clone(&self.schema), columns, count)?);
         Ok(())
-    }
-
-    /// The values that the `located` rows of the table have in `column`.
-    fn table_column(&self, column: usize, located: &Located) -> Result<ArrayRef> {
-        let null =
-            located.has_padding.then(|| new_null_array(self.inputs[self.build_side].field(column).data_type(), 1));
-        let arrays = self.table.batches.iter().map(|batch| batch.column(column)).chain(&null);
-        let arrays: Vec<&dyn Array> = arrays.map(|array| array.as_ref()).collect();
-        interleave(&arrays, &located.indices).map_err(from_arrow)
     }
 
     /// Memory in use, in bytes.
@@ -472,12 +462,15 @@ impl Table {
         Ok(numbers)
     }
 
-    /// Locates the given `places` of `rows`. [`NO_KEY`] stands for a row of NULLs.
-    fn locate(&self, places: &[usize]) -> Located {
-        let padding = (self.batches.len() as u32, 0);
-        let rows = places.iter().map(|place| self.rows.get(*place).unwrap_or(&padding));
-        let indices = rows.map(|&(batch, row)| (batch as usize, row as usize)).collect();
-        Located { indices, has_padding: places.contains(&NO_KEY) }
+    /// The batch and the row in it of the given `places` of `rows`.
+    fn locate(&self, places: &[usize]) -> Vec<(usize, usize)> {
+        places.iter().map(|place| self.rows[*place]).map(|(batch, row)| (batch as usize, row as usize)).collect()
+    }
+
+    /// The values that the `located` rows have in `column`.
+    fn column(&self, column: usize, located: &[(usize, usize)]) -> Result<ArrayRef> {
+        let arrays: Vec<&dyn Array> = self.batches.iter().map(|batch| batch.column(column).as_ref()).collect();
+        interleave(&arrays, located).map_err(from_arrow)
     }
 }
 

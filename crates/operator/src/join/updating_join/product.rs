@@ -93,13 +93,13 @@ impl<'a> Products<'a> {
     pub fn add(&mut self, key: u32, factors: &[Factor<'a>]) {
         let start = self.changes.len();
         for first_changed in (0..factors.len()).filter(|factor| !factors[*factor].changed.is_empty()) {
-            self.visit(key, factors, first_changed, Prefix { next: 0, old: 1, new: 1, is_padding: true });
+            self.add_combinations(key, factors, first_changed, Prefix { next: 0, old: 1, new: 1, is_padding: true });
         }
         self.changes[start..].sort_unstable_by_key(|change| change.weight > 0);
     }
 
-    /// Visits the combinations that begin with `prefix`, and whose first changed row is of factor `first_changed`.
-    fn visit(&mut self, key: u32, factors: &[Factor<'a>], first_changed: usize, mut prefix: Prefix) {
+    /// Adds the combinations that begin with `prefix`, and whose first changed row is of factor `first_changed`.
+    fn add_combinations(&mut self, key: u32, factors: &[Factor<'a>], first_changed: usize, mut prefix: Prefix) {
         while let Some(factor) = factors.get(prefix.next) {
             let changed: &[Entry] = if prefix.next >= first_changed { &factor.changed } else { &[] };
             let unchanged: &[Entry] = if prefix.next == first_changed { &[] } else { &factor.unchanged };
@@ -111,7 +111,7 @@ impl<'a> Products<'a> {
             }
             for entry in changed.iter().chain(unchanged) {
                 if let Some(longer) = self.pick(prefix, entry) {
-                    self.visit(key, factors, first_changed, longer);
+                    self.add_combinations(key, factors, first_changed, longer);
                 }
             }
             return;
