@@ -39,6 +39,13 @@ pub enum SetKey {
     Constant(Expr),
 }
 
+impl SetKey {
+    /// True if it is key `n` of the finest set.
+    pub fn is_grouped(&self, n: usize) -> bool {
+        matches!(self, SetKey::Grouped(own) if *own == n)
+    }
+}
+
 impl Plan {
     /// The grouping sets of step `id`, if it is a pre-aggregation that computes them from the finest one.
     pub fn grouping_sets(&self, id: StepId) -> Option<GroupingSets> {
@@ -62,7 +69,11 @@ impl Plan {
             *expr = values.iter().all(|value| is_same(value, &values[0])).then(|| values[0].clone())?;
         }
         let mut keys = Vec::new();
-        let sets = inlined.iter().map(|branch| branch.set(spec, &mut keys)).collect::<Option<_>>()?;
+        let sets: Vec<_> = inlined.iter().map(|branch| branch.set(spec, &mut keys)).collect::<Option<_>>()?;
+        // the combinations of keys that no set asks for can be far more than the groups of all sets
+        if !sets.iter().any(|set| (0..keys.len()).all(|n| set.iter().any(|key| key.is_grouped(n)))) {
+            return None;
+        }
         let finest =
             Aggregation { input, keys, calls: calls.into(), grouping, output: Vec::new(), present: spec.present };
         Some(GroupingSets { branches, finest: Arc::new(finest), sets, windows: windows.map(|(_, windows)| windows) })

@@ -12,7 +12,7 @@ const MORE_CALLS: &str = ", max(word) AS m, avg(ratio) AS r, min(price) AS p";
 const CLAUSES: [(&str, &[[bool; 2]]); 3] = [
     ("ROLLUP (a, b)", &[[true, true], [true, false], [false, false]]),
     ("CUBE (a, b)", &[[true, true], [true, false], [false, true], [false, false]]),
-    ("GROUPING SETS ((a), (b))", &[[true, false], [false, true]]),
+    ("GROUPING SETS ((a, b), (b))", &[[true, true], [false, true]]),
 ];
 
 /// The rows that `query` leaves, with their numbers.

@@ -48,7 +48,7 @@ impl SetPartials {
 
 impl GroupingSet {
     fn new(output: &[SetKey], finest: &Aggregation) -> Result<Self> {
-        let is_grouped = |n: &usize| output.iter().any(|key| matches!(key, SetKey::Grouped(own) if own == n));
+        let is_grouped = |n: &usize| output.iter().any(|key| key.is_grouped(*n));
         let keys: Vec<usize> = (0..finest.keys.len()).filter(is_grouped).collect();
         let spec = Aggregation { keys: keys.iter().map(|key| finest.keys[*key].clone()).collect(), ..finest.clone() };
         Ok(GroupingSet { output: output.to_vec(), keys, accumulators: GroupedAccumulators::new(&Arc::new(spec))? })
