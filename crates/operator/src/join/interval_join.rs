@@ -316,7 +316,7 @@ impl IntervalJoin {
         }
     }
 
-    /// Emits about a batch of the complete epoch's results. Returns false if there were none left.
+    /// Emits the next results of the completed epoch, roughly one batch of them. Returns false if there were none left.
     fn emit_some_results(&mut self, out: &mut Output) -> Result<bool> {
         if self.has_probes() {
             self.match_some_rows(out)?;

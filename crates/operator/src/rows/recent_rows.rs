@@ -47,7 +47,7 @@ impl<T> RecentRows<T> {
         self.rows.push(rows)
     }
 
-    /// The rows that are needed.
+    /// Returns the buffered rows for which `is_needed` is true.
     pub fn snapshot(&self, is_needed: impl Fn(&T) -> bool) -> Result<Vec<Batch>> {
         self.select(0..self.rows.rows(), is_needed)
     }

@@ -15,7 +15,7 @@ impl Plan {
             && self.is_net_in(producer, &preserved_columns(stages, &self.steps[producer].schema))
     }
 
-    /// True if no two changes that step `id` emits in an epoch cancel out when they are reduced to `columns`.
+    /// True if the output of step `id` stays consolidated when it is projected to `columns`: no two changes of an epoch cancel out.
     fn is_net_in(&self, id: StepId, columns: &[usize]) -> bool {
         let step = &self.steps[id];
         let has_all = |top: Option<&TopStep>| {

@@ -174,7 +174,7 @@ impl Keys {
         Ok((changed, self.rows.delta(|row| row.is_needed(&self.table))?))
     }
 
-    /// The keys with attempts, and the rows that they need.
+    /// Returns the keys that have partial matches, and the buffered rows that these matches can still read.
     pub fn snapshot(&self) -> Result<(Vec<usize>, Vec<Batch>)> {
         let open = (0..self.table.values.len()).filter(|key| self.table.values[*key].begin.is_some());
         Ok((open.collect(), self.rows.snapshot(|row| row.is_needed(&self.table))?))

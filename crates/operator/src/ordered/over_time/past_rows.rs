@@ -44,7 +44,7 @@ struct PastRow {
 pub struct Horizon {
     /// So many rows are needed, whatever `earliest` is.
     pub rows: usize,
-    /// The rows from this time on are needed.
+    /// Rows from this event time on are retained, because a frame can still include them.
     pub earliest: Micros,
     /// Earlier rows have expired, and are never needed.
     pub unexpired: Micros,
