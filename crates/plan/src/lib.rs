@@ -33,6 +33,7 @@ mod panes;
 mod position;
 pub mod properties;
 mod ranking;
+mod rereading;
 mod stable_positions;
 mod stamps;
 pub mod state;

@@ -269,15 +269,17 @@ impl<'a> Decider<'a> {
         // a column that is added to an append-only view is treated alike
         let adds_aggregates = !added.is_empty()
             && matches!(self.plan.steps[id].action, Action::Aggregate(_) | Action::CollectionInput(_));
-        if adds_aggregates && let Some(supplies) = self.past_for_added_aggregate(id)? {
-            self.fill(id, &supplies, "is backfilled");
-        } else if is_outdated || follows_new_changelog {
-            self.keep_outdated(id, KnownKeys::default(), self.remedy(id));
-        } else if adds_aggregates {
-            let note = format!("keeps its results, but {added} counts only the rows from now on{}", self.remedy(id));
-            self.decision.outdated.insert(id, note);
-            self.decision.backfill.outdated.insert(id, KnownKeys::default());
-            self.decision.backfill.began_late.insert(id);
+        match adds_aggregates.then(|| self.past_for_added_aggregate(id)).transpose()? {
+            Some(Ok(supplies)) => self.fill(id, &supplies, "is backfilled"),
+            _ if is_outdated || follows_new_changelog => self.keep_outdated(id, KnownKeys::default(), self.remedy(id)),
+            Some(Err(reason)) => {
+                let remedy = self.remedy(id);
+                let note = format!("keeps its results, but {added} counts only the rows from now on: {reason}{remedy}");
+                self.decision.outdated.insert(id, note);
+                self.decision.backfill.outdated.insert(id, KnownKeys::default());
+                self.decision.backfill.began_late.insert(id);
+            }
+            None => {}
         }
         Ok(())
     }

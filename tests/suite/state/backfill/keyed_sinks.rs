@@ -209,3 +209,18 @@ fn a_changed_primary_key_is_named_and_the_advice_fills_the_table() {
     run(&mut world, &by_both("t2"), StartOptions::default(), &[]);
     assert_eq!(world.tables["t2"].rows(), world.fresh(MINORS));
 }
+
+/// The key of the sink is not known to be unique, so the source gives positions to both queries.
+#[test]
+fn an_added_aggregate_is_backfilled_although_a_sink_needs_the_arrival_order() {
+    let statements = |added: &str| {
+        let rollup = format!("SELECT coalesce(user_id, -1), sum(amount) {added} FROM events GROUP BY ROLLUP (user_id)");
+        let maxima = format!("SELECT user_id, max(amount) {added} FROM events GROUP BY user_id");
+        format!("{}{}", keyed("totals_of_sets", &rollup), keyed("tops", &maxima))
+    };
+    let mut world = World::new();
+    world.run(&statements(""), StartOptions::default(), &[(1, 100), (1, 50), (2, 70)]).stop();
+    world.run(&statements("+ count(*)"), StartOptions::default(), &[(2, 10)]).stop();
+    assert_eq!(world.tables["totals_of_sets"].rows(), ["-1 234", "1 152", "2 82"]);
+    assert_eq!(world.tables["tops"].rows(), ["1 102", "2 72"]);
+}

@@ -3,7 +3,7 @@
 //! A query is recomputed as a whole or not at all, because a recomputed step replays its rows to all its readers. So is a group of
 //! queries that share a changed step. Nothing here refuses a start: a query that is not chosen keeps its rows, with a warning.
 
-use super::Decider;
+use super::{Decider, EARLIER_RELEASE};
 use crate::backfill::derived::{depends_on_history, is_derived};
 use crate::backfill::roles::{holds_rows, input_states, retracts};
 use crate::backfill::supply::{Supplies, Supply};
@@ -101,20 +101,39 @@ impl Decider<'_> {
     }
 
     /// The past of the aggregation `id`, which has a further aggregate, if a backfill is known to leave the others' values as they are.
-    pub(super) fn past_for_added_aggregate(&mut self, id: StepId) -> Result<Option<Supplies>> {
-        let is_repeatable = !self.is_outdated(id)
-            && self.stored[&id].is_exact()
-            && !self.upstream(id).any(|before| depends_on_history(&self.plan.steps[before]));
+    /// Otherwise the reason why it gets none.
+    pub(super) fn past_for_added_aggregate(&mut self, id: StepId) -> Result<std::result::Result<Supplies, String>> {
+        if self.suppliers.manifest.predates_lineages() {
+            return Ok(Err(EARLIER_RELEASE.to_owned()));
+        }
+        let obstacle = self.obstacle_to_repeating(id);
         // either flag allows other values
         let is_forced = self.options.recompute || self.options.drop_state;
-        if !(is_repeatable || is_forced) || self.suppliers.manifest.predates_lineages() {
-            return Ok(None);
+        if let Some(obstacle) = obstacle.filter(|_| !is_forced) {
+            return Ok(Err(obstacle.to_owned()));
         }
         let supplies = self.suppliers.of_inputs(id)?;
-        let is_enough = if is_forced { supplies.gone().is_none() } else { supplies.is_complete() };
-        if is_repeatable && supplies.is_complete() {
+        if obstacle.is_none() && supplies.is_complete() {
             self.with_same_rows.insert(id);
         }
-        Ok(is_enough.then_some(supplies))
+        Ok(match supplies.gone() {
+            Some(gone) => Err(gone.reason.clone()),
+            None if supplies.has_loss() && !is_forced => Err("a source has only some of its earlier rows".to_owned()),
+            None => Ok(supplies),
+        })
+    }
+
+    /// The reason why step `id` may get other results from the same input.
+    fn obstacle_to_repeating(&self, id: StepId) -> Option<&'static str> {
+        let mut steps = self.upstream(id).map(|before| &self.plan.steps[before]);
+        if self.is_outdated(id) || !self.stored[&id].is_exact() {
+            Some("a backfill would change its other results")
+        } else if steps.any(|step| !matches!(step.action, Action::Source(_)) && depends_on_history(step))
+            || self.plan.depends_on_arrival(id)
+        {
+            Some("its other results depend on when rows arrived")
+        } else {
+            None
+        }
     }
 }
