@@ -6,7 +6,9 @@
 
 use crate::copies::readers;
 use crate::expr::{AggregateCall, Expr};
-use crate::{Action, Aggregation, Emit, Grouping, Plan, StepId, Transform, WEIGHT, Windows, is_volatile, upstream};
+use crate::{
+    Action, Aggregation, Emit, Grouping, Plan, Step, StepId, Transform, WEIGHT, Windows, is_volatile, upstream,
+};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use highwater_core::batch::with_weight;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ const WINDOW_COLUMNS: [usize; 3] = [usize::MAX - 2, usize::MAX - 1, usize::MAX];
 pub struct GroupingSets {
     /// The projections that are skipped, one for each set. They all read the same step.
     pub branches: Vec<StepId>,
+    /// The projections between their unions, which only copy columns and are skipped, too.
+    pub copies: Vec<StepId>,
     /// The aggregation of that step's rows by all keys.
     pub finest: Arc<Aggregation>,
     /// For each set, its values of the pre-aggregation's keys.
@@ -50,7 +54,7 @@ impl Plan {
     /// The grouping sets of step `id`, if it is a pre-aggregation that computes them from the finest one.
     pub fn grouping_sets(&self, id: StepId) -> Option<GroupingSets> {
         let Action::PreAggregate(spec) = &self.steps[id].action else { return None };
-        let branches = self.branches_of(id)?;
+        let (branches, copies) = self.branches_of(id)?;
         let needs_single_rows = spec.present.is_some() && self.gets_unknown_retractions(id + 1);
         if needs_single_rows || !spec.calls.iter().all(is_cheap_to_merge) {
             return None;
@@ -76,17 +80,21 @@ impl Plan {
         }
         let finest =
             Aggregation { input, keys, calls: calls.into(), grouping, output: Vec::new(), present: spec.present };
-        Some(GroupingSets { branches, finest: Arc::new(finest), sets, windows: windows.map(|(_, windows)| windows) })
+        let windows = windows.map(|(_, windows)| windows);
+        Some(GroupingSets { branches, copies, finest: Arc::new(finest), sets, windows })
     }
 
     /// The inputs of the unions before step `id`, if they all read the same step, and nothing else needs their rows.
-    fn branches_of(&self, id: StepId) -> Option<Vec<StepId>> {
+    /// Also returns the [copies](GroupingSets::copies).
+    fn branches_of(&self, id: StepId) -> Option<(Vec<StepId>, Vec<StepId>)> {
         let union = self.steps[id].inputs[0].from;
+        let is_union = |step: &Step| matches!(step.action, Action::Union);
+        let is_copy = |step: &Step| only_copies(step) && is_union(&self.steps[step.inputs[0].from]);
         let tree: Vec<StepId> =
-            upstream(&self.steps, union, |step| if matches!(step.action, Action::Union) { &step.inputs } else { &[] })
+            upstream(&self.steps, union, |step| if is_union(step) || is_copy(step) { &step.inputs } else { &[] })
                 .collect();
-        let branches: Vec<StepId> =
-            tree.iter().copied().filter(|part| !matches!(self.steps[*part].action, Action::Union)).collect();
+        let projections = tree.iter().copied().filter(|part| !is_union(&self.steps[*part]));
+        let (copies, branches): (Vec<_>, Vec<_>) = projections.partition(|part| is_copy(&self.steps[*part]));
         let input_of = |branch: StepId| self.steps[branch].inputs.first().map(|input| input.from);
         let can_be_skipped = |part: &StepId| {
             let edges = readers(self, *part).flat_map(|(_, reader)| &reader.inputs);
@@ -99,7 +107,7 @@ impl Plan {
             && branches.iter().all(|branch| input_of(*branch) == input_of(branches[0]))
             && tree.iter().all(can_be_skipped)
             && self.source_of_failing_rows(id).is_none();
-        applies.then_some(branches)
+        applies.then_some((branches, copies))
     }
 }
 
@@ -182,6 +190,15 @@ impl Branch {
 fn is_cheap_to_merge(call: &AggregateCall) -> bool {
     let is_sketch = |field: &FieldRef| matches!(field.data_type(), DataType::Binary | DataType::LargeBinary);
     call.has_small_state() && !call.is_external() && call.state_fields().is_ok_and(|state| !state.iter().any(is_sketch))
+}
+
+/// True if `step` emits the columns of its input in their places.
+fn only_copies(step: &Step) -> bool {
+    let Action::Transform(stages) = &step.action else { return false };
+    stages.iter().all(|stage| match &stage.transform {
+        Transform::Project(values) => values.iter().enumerate().all(|(n, value)| value.as_column() == Some(n)),
+        _ => false,
+    })
 }
 
 fn inline(expr: &Expr, columns: &[Expr]) -> Option<Expr> {

@@ -228,6 +228,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             {
                 Some(self.scope.concatenate((sets.branches[0] == id).then(|| self.input(id, 0))))
             }
+            Action::Transform(_) if self.grouping_sets.values().any(|sets| sets.copies.contains(&id)) => {
+                Some(self.input(id, 0))
+            }
             Action::Transform(stages)
                 if let (Some(concurrency), Offload::Threads) =
                     (step.action.concurrency(), &self.local.budget.offload) =>

@@ -1,6 +1,7 @@
 //! Grouping sets that are computed from the finest one, compared with a plain GROUP BY for each set.
 
-use crate::support::pipeline::{Shape, Table, for_seeds, run};
+use crate::support::pipeline::{Shape, Table, for_seeds, plan, run};
+use highwater::connector::builtin::Builtin;
 use highwater::runtime::metrics::Snapshot;
 use rand::Rng;
 use std::collections::BTreeMap;
@@ -66,4 +67,16 @@ fn grouping_sets_equal_a_group_by_for_each_set_and_copy_no_rows() {
             assert!((1..=table.rows().count() as u64).contains(&partial.unwrap().rows), "{query}");
         }
     });
+}
+
+#[test]
+fn grouping_sets_into_a_keyed_sink_are_computed_from_the_finest_one() {
+    let topic = "'connector' = 'kafka', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'json', 'topic'";
+    let text = format!(
+        "CREATE TABLE t (a STRING, b STRING) WITH ({topic} = 't');
+         CREATE TABLE o (a STRING, b STRING, n BIGINT, PRIMARY KEY (a, b) NOT ENFORCED) WITH ({topic} = 'o');
+         INSERT INTO o SELECT coalesce(a, '*'), coalesce(b, '*'), count(*) FROM t GROUP BY CUBE (a, b);"
+    );
+    let explained = plan(&text, &Builtin::default()).explain_text();
+    assert!(explained.contains("computes its grouping sets from the finest one"), "{explained}");
 }
