@@ -11,6 +11,7 @@ mod product;
 use super::window_join::SLICES;
 use crate::rows::key_table::{KeyTable, columns_of};
 use crate::rows::multiset::{Footprint, Multiset};
+use crate::rows::prefetch;
 use crate::transform::insertions;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, new_null_array};
 use arrow::buffer::{NullBuffer, ScalarBuffer};
@@ -169,11 +170,11 @@ impl UpdatingJoin {
     fn prefetch(&self, arrived: &[Arrived]) {
         let keys = arrived.chunk_by(|a, b| a.key == b.key).map(|of_key| of_key[0].key as usize);
         let sets = keys.flat_map(|key| self.rows.values_of(key));
-        std::hint::black_box(sets.clone().filter(|set| set.is_empty()).count());
+        prefetch(sets.clone().map(|set| set.is_empty().into()));
         // this follows the pointers that the first pass has loaded
-        std::hint::black_box(sets.filter(|set| set.has_rows()).count());
+        prefetch(sets.map(|set| set.has_rows().into()));
         let rows = arrived.iter().map(|arrived| arrived.values(&self.batches));
-        std::hint::black_box(rows.filter(|row| row.first() == row.last()).count());
+        prefetch(rows.map(|row| (row.first() == row.last()).into()));
     }
 
     /// Emits about a batch of results of the applied changes. Returns the number of changes that these are of.

@@ -128,7 +128,7 @@ impl OpenSessions {
     /// [`OpenSessions::append`] prevent.
     pub fn prefetch(&self, keys: &[usize]) {
         let end_of = |key: &usize| self.sessions.get(self.tails[*key] as usize).map_or(0, |last| last.span.end);
-        std::hint::black_box(keys.iter().fold(0, |all, key| all | end_of(key)));
+        crate::rows::prefetch(keys.iter().map(|key| end_of(key) as usize));
     }
 
     /// Adds a span that extends the last session of its `key` or begins the next one, and returns that session. Returns None for a span
