@@ -9,7 +9,7 @@ runner := python3 -B tools/runner/run.py
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page api-fuzz kills drill trial alerts sim soak fuzz bench bench-topics bench-everyday bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak fuzz bench bench-topics bench-views bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -53,6 +53,11 @@ test-connectors: ## The connectors against all their servers, the slow tests inc
 
 page: build ## Test the web console in a real browser: needs Node.js and Chromium
 	HIGHWATER=$(abspath $(debug)) tools/page/check.sh
+
+superset: build ## Compare the charts of Apache Superset on the PostgreSQL port and on PostgreSQL: needs Python 3.11
+	python3.11 -m venv target/superset
+	target/superset/bin/pip install -q --no-compile -r tools/superset/requirements.txt
+	target/superset/bin/python tools/superset/charts.py $(debug)
 
 api-fuzz: build ## Send generated requests to a server of its own: needs Schemathesis
 	HIGHWATER=$(debug) tools/api/fuzz.sh $(if $(SEED),--seed $(SEED))
@@ -106,10 +111,20 @@ bench-topics: ## Five jobs from topic to topic beside kcat and Flink; needs Pyth
 	$(cargo) build --locked --release --bin highwater
 	@benches/topics/run.sh $(release) $(WITH)
 
+bench-views: ## Queries of a materialized view beside PostgreSQL; needs Python and PostgreSQL
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/views/run.sh $(release) $(WITH)
+
 bench-everyday: ## Everyday jobs beside DuckDB, live with WITH=--live, beside Flink with WITH=--flink; needs Python
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/everyday/run.sh $(release) $(WITH)
+
+bench-tpch: ## TPC-H's queries over files beside DuckDB, as views with WITH=--views; needs Python
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/tpch/run.sh $(release) $(WITH)
 
 bench-python: ## A function in Python beside Bytewax, Pathway and a plain loop; installs 1.5 GB
 	@tools/need.sh build

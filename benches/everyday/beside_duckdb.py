@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import tables
-from processes import Failure, Usage, ask_duckdb, duckdb, highwater, measure, median
+from processes import Failure, Usage, ask_duckdb, highwater, measure, measure_duckdb, median
 
 
 @dataclass(frozen=True)
@@ -71,11 +71,7 @@ def run_highwater(job: Job, setup: Setup, sink: str, folder: Path) -> Usage:
 
 
 def run_duckdb(job: Job, setup: Setup, folder: Path) -> Usage:
-    """What DuckDB uses, without the time that Python takes to load it."""
-    whole = measure(duckdb(job.duckdb_script(setup)), folder, setup.timeout_seconds)
-    start = measure(duckdb("SELECT 1"), folder, setup.timeout_seconds)
-    cpu_seconds = max(whole.cpu_seconds - start.cpu_seconds, 0.01)
-    return Usage(cpu_seconds, whole.peak_mib, whole.seconds - start.seconds)
+    return measure_duckdb(job.duckdb_script(setup), folder, setup.timeout_seconds)
 
 
 def check_answer(job: Job, setup: Setup, folder: Path) -> None:

@@ -54,6 +54,14 @@ def duckdb(sql: str) -> list[str]:
     return [sys.executable, "-c", program, f"SET enable_progress_bar = false; {sql}"]
 
 
+def measure_duckdb(sql: str, folder: Path, timeout_seconds: int) -> Usage:
+    """What DuckDB uses, without the time that Python takes to load it."""
+    whole = measure(duckdb(sql), folder, timeout_seconds)
+    start = measure(duckdb("SELECT 1"), folder, timeout_seconds)
+    cpu_seconds = max(whole.cpu_seconds - start.cpu_seconds, 0.01)
+    return Usage(cpu_seconds, whole.peak_mib, whole.seconds - start.seconds)
+
+
 def ask_duckdb(sql: str, folder: Path) -> list[list[Any]]:
     done = subprocess.run(duckdb(sql), cwd=folder, capture_output=True, text=True, check=False)
     if done.returncode:

@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=$(tools/python.sh)
 
 worker=crates/functions/src/python/worker
-folders=(python "$worker" examples/python benches/{everyday,lake,python,topics} tools/{docs,drill,foreign,runner})
+folders=(python "$worker" examples/python benches/{everyday,lake,python,topics,tpch,views} tools/{docs,drill,foreign,runner,superset})
 "$python" -m ruff format --no-cache --check "${folders[@]}"
 "$python" -m ruff check --no-cache "${folders[@]}"
 
@@ -14,10 +14,12 @@ folders=(python "$worker" examples/python benches/{everyday,lake,python,topics} 
 check_types() { "$python" -m mypy --strict --cache-dir "${python%/bin/python}/mypy/$1" "${@:2}"; }
 without_libraries=(--ignore-missing-imports --allow-subclassing-any)
 check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.py} "$worker" examples/python/{fraud,topics}.py benches/python/*.py
-check_types tools "${without_libraries[@]}" benches/lake/main.py tools/{docs,foreign} tools/runner/run.py
+check_types tools "${without_libraries[@]}" benches/lake/main.py tools/{docs,foreign} tools/runner/run.py tools/superset/charts.py
 check_types drill "${without_libraries[@]}" tools/drill
 check_types everyday benches/everyday
 MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics
+MYPYPATH=benches/everyday check_types tpch benches/tpch
+MYPYPATH=benches/everyday check_types views "${without_libraries[@]}" benches/views
 
 # new_files PATTERN: the files with such a name that are not exempt
 new_files() {

@@ -27,6 +27,8 @@ SCRIPTS = [
     (f"{CARGO} test --locked --doc", ""),
     ("benches/everyday/check.sh", "needs Python"),
     ("benches/topics/check.sh", "slow, needs Kafka"),
+    ("benches/tpch/check.sh", "slow, needs Python"),
+    ("benches/views/check.sh", "slow, needs PostgreSQL"),
     ("tools/docs/build.sh", "needs Python"),
     ("tools/manifests.sh schemas", "needs Python"),
     ("python3 -B tools/runner/test_run.py", ""),
