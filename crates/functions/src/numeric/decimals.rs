@@ -2,7 +2,8 @@
 //! of those before it, as in Flink. Arrow's operators keep the digits after the point, and fail for rows that then do not fit.
 
 use crate::rowwise::{Rowwise, type_mismatch};
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
+use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, i256};
 use datafusion_common::Result;
 use datafusion_expr::{Operator, ScalarUDF};
@@ -88,6 +89,11 @@ pub fn instead_of(op: Operator, left: &DataType, right: &DataType, exactly: bool
     (exactly || needs_rescaling(op, left, right)).then(|| function(op)).flatten()
 }
 
+/// The decimal type that holds all values of an integer or decimal type, as its precision and scale.
+pub fn digits_of(data_type: &DataType) -> Option<(u8, i8)> {
+    Digits::of(data_type).map(|digits| (digits.all as u8, digits.behind as i8))
+}
+
 fn function(op: Operator) -> Option<Arc<ScalarUDF>> {
     let function = match op {
         Operator::Plus => {
@@ -120,7 +126,7 @@ fn types(name: &str, op: Operator, arguments: &[DataType]) -> Result<(Vec<DataTy
     }
 }
 
-fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<ArrayRef> {
+pub(crate) fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<ArrayRef> {
     if op == Operator::Divide {
         return divide(&columns[0], &columns[1], given);
     }
@@ -130,6 +136,10 @@ fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<Arra
         return type_mismatch("decimals", std::slice::from_ref(given));
     };
     let behind = i32::from(scale);
+    if let Some(values) = compute_small(left, right, op, behind) {
+        let nulls = NullBuffer::union(left.nulls(), right.nulls());
+        return Ok(Arc::new(Decimal128Array::new(values.into(), nulls).with_data_type(given.clone())));
+    }
     let value = |a: i256, b: i256| match op {
         Operator::Multiply => scaled(a.checked_mul(b)?, behind_left + behind_right, behind),
         _ => {
@@ -144,10 +154,28 @@ fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<Arra
     })
 }
 
+/// The unscaled values of `left op right` at `scale`, if no digit is dropped and all operands fit 64 bits. Then no result has more than
+/// 38 digits, so no row needs a check.
+fn compute_small(left: &Decimal128Array, right: &Decimal128Array, op: Operator, scale: i32) -> Option<Vec<i128>> {
+    let is_small = |side: &Decimal128Array| side.values().iter().all(|value| i64::try_from(*value).is_ok());
+    if !is_small(left) || !is_small(right) {
+        return None;
+    }
+    let product = |a: i64, b: i64| i128::from(a) * i128::from(b);
+    let pairs = left.values().iter().zip(right.values().iter()).map(|(a, b)| (*a as i64, *b as i64));
+    if op == Operator::Multiply {
+        return (scale == i32::from(left.scale()) + i32::from(right.scale()))
+            .then(|| pairs.map(|(a, b)| product(a, b)).collect());
+    }
+    let factor = |side: &Decimal128Array| 10_i64.checked_pow(u32::try_from(scale - i32::from(side.scale())).ok()?);
+    let of_left = factor(left)?;
+    let of_right = if op == Operator::Plus { factor(right)? } else { -factor(right)? };
+    Some(pairs.map(|(a, b)| product(a, of_left) + product(b, of_right)).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::array::Decimal128Array;
     use arrow::compute::kernels::numeric;
 
     fn decimal(value: i128, precision: u8, scale: i8) -> ArrayRef {
@@ -161,6 +189,21 @@ mod tests {
         let words = "Arrow gives up digits now: `decimals` can go";
         assert!(numeric::mul(&large.clone(), &large.clone()).is_err(), "{words}");
         assert!(numeric::div(&large, &one).is_err(), "{words}");
+    }
+
+    #[test]
+    fn a_large_operand_does_not_change_the_results_of_other_rows() {
+        let column = |values: &[i128], scale| -> ArrayRef {
+            Arc::new(Decimal128Array::from(values.to_vec()).with_precision_and_scale(30, scale).unwrap())
+        };
+        let [min, max] = [i64::MIN, i64::MAX].map(i128::from);
+        let all = [column(&[min, max, -15, max + 1], 1), column(&[min, min, 1005, 1], 3)];
+        let small = all.each_ref().map(|column| column.slice(0, 3));
+        for op in [Operator::Plus, Operator::Minus, Operator::Multiply] {
+            for given in [2, 3, 4].map(|scale| DataType::Decimal128(38, scale)) {
+                assert_eq!(&computed(&small, &given, op).unwrap(), &computed(&all, &given, op).unwrap().slice(0, 3));
+            }
+        }
     }
 
     #[test]

@@ -10,11 +10,13 @@ use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::expressions::BinaryExpr;
 use highwater_core::batch::type_name;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Ten to the power of `exponent`; None if it is negative or the result does not fit.
 pub(crate) fn power(exponent: i32) -> Option<i256> {
-    i256::from_i128(10).checked_pow(u32::try_from(exponent).ok()?)
+    static POWERS: LazyLock<Vec<i256>> =
+        LazyLock::new(|| (0..).map_while(|exponent| i256::from_i128(10).checked_pow(exponent)).collect());
+    POWERS.get(usize::try_from(exponent).ok()?).copied()
 }
 
 /// `dividend / divisor`, rounded to an integer. None if the divisor is 0 or the result does not fit.
@@ -35,7 +37,7 @@ pub fn scaled(value: i256, from: i32, to: i32) -> Option<i256> {
 }
 
 /// `dividend / divisor` as an unscaled value with scale `behind`. The arguments are unscaled values, each with its scale.
-pub(crate) fn quotient(dividend: (i256, i32), divisor: (i256, i32), behind: i32) -> Option<i256> {
+pub fn quotient(dividend: (i256, i32), divisor: (i256, i32), behind: i32) -> Option<i256> {
     // both are integers, so the difference in scale is multiplied into one of them
     let shift = behind + divisor.1 - dividend.1;
     match shift >= 0 {
