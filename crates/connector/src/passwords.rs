@@ -31,15 +31,31 @@ static YAML_OPTION: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&format!(r#"^([ \t-]*)["']?[\w.-]*{NAME}["']?[ \t]*:(?:[ \t]+|$)"#)).expect("it is a pattern")
 });
 
+/// False if neither pattern can match `text`. Compiling them is a large part of a short run's start.
+fn may_have_password(text: &str) -> bool {
+    const PARTS: &str = "password info secret token credential pem authorization -key .key header. @ ? &";
+    let lower = text.to_ascii_lowercase();
+    // the patterns also fold the case of some letters outside of ASCII
+    let may_match = !text.is_ascii() || PARTS.split(' ').any(|part| lower.contains(part));
+    debug_assert!(may_match || !PASSWORD.is_match(text), "each alternative of the patterns needs one of these parts");
+    may_match
+}
+
 const MASK: &str = "******";
 
 /// `line` with a `*` for each character of a password, so that columns keep their numbers. References stay as they are.
 pub fn hide_passwords(line: &str) -> String {
+    if !may_have_password(line) {
+        return line.to_owned();
+    }
     replace_passwords(line, |password| "*".repeat(password.chars().count()))
 }
 
 /// `text` with `******` for each password, whatever its length. References stay as they are.
 pub fn mask_passwords(text: &str) -> String {
+    if !may_have_password(text) {
+        return text.to_owned();
+    }
     replace_passwords(&mask_yaml_blocks(text), |_| MASK.to_owned())
 }
 

@@ -34,8 +34,16 @@ use std::sync::Arc;
 impl Session<'_> {
     /// Plans an INSERT, its columns cast to those of the table. `number` names the table of a SELECT that is printed.
     pub fn insert(&self, insert: Insert, number: usize) -> Result<Query> {
+        // only a query with errors is optimised twice: by itself, so that all of them are found and located
+        let unchecked = self.queries().plan_unchecked(&insert.query, insert.start);
+        match unchecked.map(|plan| self.insert_plan(&insert, Ok(plan), number)) {
+            Some(Ok(query)) => Ok(query),
+            _ => self.insert_plan(&insert, self.queries().plan(&insert.query, insert.start), number),
+        }
+    }
+
+    fn insert_plan(&self, insert: &Insert, plan: Result<LogicalPlan>, number: usize) -> Result<Query> {
         let start = insert.start;
-        let plan = self.queries().plan(&insert.query, start);
         let table = insert.table.as_ref().map(|name| self.written_table(name).map(drop)).transpose();
         let plan = match (plan, table) {
             (Ok(plan), Ok(_)) => plan,
@@ -45,7 +53,7 @@ impl Session<'_> {
             }
         };
         let (plan, table) = match &insert.table {
-            Some(name) => self.cast_to_table(plan, name, &insert)?,
+            Some(name) => self.cast_to_table(plan, name, insert)?,
             None => {
                 let plan = by_type::printable(plan).map_err(from_datafusion)?;
                 let mut casing = self.casing.clone();
@@ -64,9 +72,19 @@ impl Session<'_> {
         let emit = insert.ending.emit.map(|(clause, _)| clause);
         let sorted = self.sorted_at(&insert.query, emit);
         let emit_final = emit == Some(EmitClause::Final) || sorted.is_some();
-        let plan = self.queries().optimize_for(plan, emit_final).map_err(|error| {
-            self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
-        })?;
+        let optimize = |plan| {
+            self.queries().optimize_for(plan, emit_final).map_err(|error| {
+                self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
+            })
+        };
+        let marked = self.apply_emit(plan.clone(), emit)?;
+        let mut fallback = (marked.transformed && emit.is_some()).then(|| optimize(plan)).transpose()?;
+        let mut plan = optimize(marked.data)?;
+        if let Some(closed) =
+            fallback.as_mut().filter(|_| self.choices.of_query(&table.name).has(Old::ChangesOfClosedWindows))
+        {
+            std::mem::swap(&mut plan, closed);
+        }
         if let Some((_, at)) = insert.ending.on_conflict.filter(|_| table.primary_key.is_empty()) {
             let error = Error::invalid(format!("ON CONFLICT needs a PRIMARY KEY, and table '{}' has none", table.name));
             return Err(self.text.error_at(error.help("declare one in CREATE TABLE, or leave ON CONFLICT out"), at));
@@ -76,8 +94,10 @@ impl Session<'_> {
             late: insert.ending.late.as_ref().map(|table| self.written_table(table).map(Rc::new)).transpose()?,
             on_conflict: insert.ending.on_conflict.map(|(action, _)| action),
             plan,
+            fallback,
             table,
             serves: false,
+            has_fixed_join_order: self.has_fixed_join_order(&insert.query),
             at: start,
             printed: insert.table.is_none(),
             emit_final,

@@ -22,6 +22,7 @@ use crate::text::settings::Dialect;
 use crate::text::tokens::rewrite;
 use crate::text::written::{loose_name, written_name};
 use arrow::datatypes::FieldRef;
+use datafusion_expr::LogicalPlan;
 use highwater_connector::catalog::CatalogTable;
 use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, Options, Sample};
@@ -156,7 +157,14 @@ impl Session<'_> {
 
     /// The columns that `query`, which fills a table at `start`, gives.
     fn columns_of_query(&self, query: &Query, start: Location) -> Result<Columns> {
-        let plan = self.queries().plan(query, start)?;
+        // the INSERT optimises the query, and so checks it
+        match self.queries().plan_unchecked(query, start).map(|plan| self.columns_of_plan(query, plan)) {
+            Some(Ok(columns)) => Ok(columns),
+            _ => self.columns_of_plan(query, self.queries().plan(query, start)?),
+        }
+    }
+
+    fn columns_of_plan(&self, query: &Query, plan: LogicalPlan) -> Result<Columns> {
         let mut casing = self.casing.clone();
         casing.note_query(query);
         let column = |field: &FieldRef| {
