@@ -9,6 +9,8 @@ pub(crate) mod fallible;
 pub(crate) mod flink;
 pub(crate) mod flink_casts;
 pub(crate) mod operands;
+pub(crate) mod postgres;
+pub(crate) mod rounding;
 pub(crate) mod row_key;
 pub(crate) mod simplifier;
 pub(crate) mod value_passes;

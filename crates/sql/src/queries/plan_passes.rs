@@ -20,6 +20,7 @@ mod limited_queries;
 pub(crate) mod multiset;
 mod nullable_failures;
 mod optimizer;
+mod postgres;
 mod quantified;
 pub(crate) mod random_queries;
 pub(crate) mod row_casts;
@@ -27,13 +28,14 @@ mod single_rows;
 pub(crate) mod single_values;
 mod subqueries;
 mod subquery_exprs;
+mod temporal_filters;
 mod volatile_calls;
 
 use crate::legacy::subqueries::refuse_correlated_set_operations;
 use crate::names::catalog::Catalog;
 use crate::names::from::{temporal, windows};
 use crate::names::time::{clock, processing_time, time_zone};
-use crate::names::values::{by_type, doubles, flink_casts, operands, simplifier};
+use crate::names::values::{by_type, doubles, flink_casts, operands, rounding, simplifier};
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
 use datafusion_expr::Expr;
@@ -52,8 +54,13 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let rules = catalog.rules;
     // Subqueries in ORDER BY get the columns that they read. First: the other passes look for these in the sort's input.
     let plan = rules.correct(Old::DataFusionSubqueries, plan, decorrelate::select_columns_of_sort_keys)?;
+    // Operators, casts and calls get PostgreSQL's results. Before the passes that read types, some of which it changes.
+    let plan = if let Dialect::Postgres(zone) = dialect { postgres::rewrite_values(plan, zone)? } else { plan };
     // typeof(x) becomes a constant; a cast of a BITMAP or VARIANT to text becomes a call.
     let plan = by_type::rewrite_by_type(plan)?;
+    // A constant number of places in `round` becomes a literal. Before `coerce_types`, which derives other types from the result's.
+    let plan =
+        rules.correct(Old::LateRoundedTypes, plan, |plan| simplifier::map_expressions(plan, rounding::fold_places))?;
     // Flink's casts to integers and decimals become calls. Before any pass adds casts of its own.
     let plan =
         if catalog.casts_as_flink() { simplifier::map_expressions(plan, flink_casts::rewrite_casts)? } else { plan };
@@ -76,6 +83,8 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = temporal::build_temporal_joins(plan)?;
     // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time where rows have no positions. Before the clock's passes, as that may be PROCTIME().
     let plan = if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, rules)? } else { plan };
+    // Comparisons with `now()` that follow the clock are marked, so that the next passes leave them alone.
+    let plan = if catalog.has_temporal_filters() { clock::temporal::mark_temporal_filters(plan)? } else { plan };
     // `now() > ANY (…)` and the like compare with a scalar subquery, so that the next pass gives them the later time.
     let plan = rules
         .correct(Old::ClockOfLeftRow, plan, |plan| quantified::rewrite_quantifiers(plan, clock::has_written_call))?;
@@ -110,8 +119,16 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, rules: Rules, emit_fi
     let plan = optimizer::coerce_types(plan, options)?;
     // These casts, and those to the sink's columns, become nullable if they are NULL where they fail.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
+    // `round` keeps its type if the rules find its number of places to be constant.
+    let plan =
+        rules.correct(Old::LateRoundedTypes, plan, |plan| simplifier::map_expressions(plan, rounding::pin_types))?;
     // Conversions between instants and local times use the session's time zone. Before constants are folded in UTC.
-    let plan = time_zone::localize_times(plan, options)?;
+    let plan = match catalog.dialect() {
+        Dialect::Postgres(zone) => postgres::localize_casts(plan, zone)?,
+        Dialect::Highwater | Dialect::Flink => time_zone::localize_times(plan, options)?,
+    };
+    // The marked comparisons become opaque calls. After the casts and conversions of their operands, and before any pass that rewrites conditions.
+    let plan = clock::temporal::build_temporal_filters(plan, catalog)?;
     // Each call of random() and the like becomes a column. Before any pass that copies or moves expressions.
     let lifted = volatile_calls::lift_volatile_calls(plan)?;
     // So does each call of a function in Python. After the pass before, since the conditions around such a call are copied.
