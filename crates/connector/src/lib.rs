@@ -50,6 +50,7 @@ use bad::{Origin, Refused};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Clock, Epoch, Micros, Watermark};
+use highwater_format::ranges::ColumnRanges;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,6 +67,10 @@ pub trait Source: Send + Sync {
     fn schema(&self) -> SchemaRef;
     /// True if the input ends by itself.
     fn bounded(&self) -> bool;
+    /// The approximate number of rows that the table has now, by which the planner orders joins. It must be quick, and use no network.
+    fn estimated_rows(&self) -> Option<u64> {
+        self.wrapped()?.estimated_rows()
+    }
     /// Whether the rows are final, a changelog or upserts. It decides which columns the splits' batches have.
     fn gives(&self) -> Gives {
         self.wrapped().map_or(Gives::Rows, Source::gives)
@@ -464,6 +469,11 @@ pub trait Split {
     /// least twice a second. It returns false if it has rows already, or if only polling can find them.
     fn wake_on_rows(&mut self, waker: &Waker) -> bool {
         self.wrapped_mut().is_some_and(|split| split.wake_on_rows(waker))
+    }
+    /// Allows the split to leave out rows that are outside of `ranges`. Called only in runs without checkpoints.
+    #[doc(hidden)]
+    fn restrict(&mut self, ranges: &ColumnRanges) {
+        self.wrapped_mut().into_iter().for_each(|split| split.restrict(ranges));
     }
     /// Says that the split will not be polled for a while, because it is ahead of others. It may free its buffers.
     fn pause(&mut self) {

@@ -34,6 +34,7 @@ mod lines;
 mod messages;
 mod objects;
 pub mod parquet;
+pub mod ranges;
 pub mod raw;
 pub mod raw_number;
 

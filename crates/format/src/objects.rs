@@ -6,6 +6,7 @@
 //! Parquet and Avro's object container files have their own schema and are not a stream of records, so a topic cannot carry them.
 
 use crate::column_mapping::ColumnMapping;
+use crate::ranges::ColumnRanges;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use std::cell::Cell;
@@ -28,6 +29,10 @@ pub trait ReadRows {
     /// # Errors
     /// If there are fewer rows.
     fn skip(&mut self, rows: u64) -> Result<()>;
+    /// Skips the next rows as far as the file's statistics show that they are outside of `ranges`. Returns their number.
+    fn skip_outside(&mut self, _ranges: &ColumnRanges) -> u64 {
+        0
+    }
     /// Returns the next rows as the file stores them, with the columns that the mapping reads: at least one row, or None at the end.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ mod watched_file;
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
 use crate::conversion::{UUID, with_metadata};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
+use crate::ranges::{ColumnRanges, ValueRange};
 use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelector};
 use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use ::parquet::arrow::{ArrowWriter, ProjectionMask, parquet_to_arrow_field_levels};
@@ -22,6 +23,7 @@ use ::parquet::errors::ParquetError;
 use ::parquet::file::metadata::{FileMetaData, ParquetMetaData};
 use ::parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use ::parquet::file::reader::{ChunkReader, Length};
+use ::parquet::file::statistics::Statistics;
 use ::parquet::schema::types::ColumnDescPtr;
 use arrow::array::Array;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, SchemaRef, TimeUnit};
@@ -95,6 +97,11 @@ impl Footer {
         Arc::clone(self.metadata.schema())
     }
 
+    /// The number of rows in the file.
+    pub fn row_count(&self) -> u64 {
+        self.metadata.metadata().file_metadata().num_rows().max(0) as u64
+    }
+
     /// The stored size of each row group, in bytes.
     pub fn group_bytes(&self) -> Vec<u64> {
         let bytes = |group: &::parquet::file::metadata::RowGroupMetaData| group.compressed_size().max(0) as u64;
@@ -121,6 +128,33 @@ impl Footer {
             start..start.saturating_add(chunk.compressed_size().max(0) as u64 + READ_AHEAD_BYTES as u64)
         });
         Ok(ranges.collect())
+    }
+
+    /// The range of the table's `column` in row group `group`. None without statistics, or if reading converts its values.
+    fn range_of(&self, column: &FieldRef, group: usize) -> Option<ValueRange> {
+        let table = Arc::new(Schema::new(vec![Arc::clone(column)]));
+        let root = *ColumnMapping::new(&self.columns, &table, Missing::Null).ok()?.reads().first()?;
+        let (stored, declared) = (self.columns[root].data_type(), column.data_type());
+        if stored != declared && !(stored.is_signed_integer() && declared.is_signed_integer()) {
+            return None;
+        }
+        let schema = self.metadata.parquet_schema();
+        let leaf = (0..schema.num_columns()).find(|leaf| schema.get_column_root_idx(*leaf) == root)?;
+        let (min, max) = match self.metadata.metadata().row_group(group).columns().get(leaf)?.statistics()? {
+            Statistics::Int32(values) => (i64::from(*values.min_opt()?), i64::from(*values.max_opt()?)),
+            Statistics::Int64(values) => (*values.min_opt()?, *values.max_opt()?),
+            _ => return None,
+        };
+        // a timestamp's declared precision may drop its fraction of a second
+        let margin = if matches!(declared, DataType::Timestamp(..)) { 1_000_000 } else { 0 };
+        (min <= max).then(|| ValueRange { min: min.saturating_sub(margin), max: max.saturating_add(margin) })
+    }
+
+    /// True if no row of row group `group` is within `ranges`.
+    fn excludes(&self, ranges: &ColumnRanges, group: usize) -> bool {
+        ranges.iter().any(|(column, needed)| {
+            self.range_of(column, group).is_some_and(|stored| stored.intersect(*needed).is_empty())
+        })
     }
 }
 
@@ -235,6 +269,22 @@ impl ReadRows for ParquetReader {
             rest -= available;
         }
         Ok(())
+    }
+
+    fn skip_outside(&mut self, ranges: &ColumnRanges) -> u64 {
+        let mut skipped = 0;
+        if self.open.is_some() && self.read < self.rows_of(self.group) {
+            if !self.footer.excludes(ranges, self.group) {
+                return 0;
+            }
+            skipped = self.rows_of(self.group) - self.read;
+            self.open = None;
+        }
+        while !self.groups.is_empty() && self.footer.excludes(ranges, self.groups.start) {
+            skipped = skipped.saturating_add(self.rows_of(self.groups.start));
+            self.groups.start += 1;
+        }
+        skipped
     }
 
     fn mapping(&self) -> &ColumnMapping {

@@ -5,6 +5,8 @@ pub mod append_join;
 pub mod as_of;
 pub mod bounded_join;
 pub mod forgetting_join;
+mod hash_join;
 pub mod interval_join;
+mod key_index;
 pub mod updating_join;
 pub mod window_join;

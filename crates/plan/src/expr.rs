@@ -6,6 +6,8 @@
 mod accumulators;
 mod aggregate;
 mod canonical;
+mod comparison;
+mod conjunctions;
 pub mod decimal;
 mod deep;
 mod equalities;
@@ -15,6 +17,7 @@ mod frames;
 mod function;
 mod groups;
 mod guards;
+mod incremental;
 mod negation;
 mod over;
 mod parentheses;
@@ -24,6 +27,7 @@ mod wide_sums;
 
 pub use accumulators::Accumulators;
 pub use aggregate::{Accumulate, AggregateFunction};
+pub use comparison::Comparison;
 pub use equalities::AllowedValues;
 pub use exact::of_frame;
 pub use failures::{GUARD_ADVICE, first_failure};
@@ -31,6 +35,7 @@ pub use frames::{Frame, FrameCall, FrameFunction, FrameStart, Totals};
 pub use function::{ScalarFunction, missing_field};
 pub use groups::Groups;
 pub use guards::{COALESCE, TRUE_OR_FAILING, fill_nulls};
+pub use incremental::{Finish, IncrementalCall, Pick, Statistic, SummaryKind, SummarySpec};
 pub use over::{BoundedFrame, OverCall};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatchOptions};
@@ -70,6 +75,9 @@ pub const IS_ONLY_ROW: &str = "is_only_row";
 
 /// The name of the function that fails for a scalar subquery with several rows.
 pub const SINGLE_VALUE: &str = "single value";
+
+/// The name of the function that stands for a temporal filter in logical plans. It is never compiled.
+pub const TIME_BOUND: &str = "temporal filter";
 
 /// A compiled expression: it computes one column from a batch, with a value for each row.
 #[derive(Debug, Clone)]
@@ -162,6 +170,21 @@ impl Expr {
         deep::with_stack(&self.0, || self.0.exists(|part| Ok(part.is_volatile_node())).unwrap_or_default())
     }
 
+    /// True if it divides integers or decimals by anything but a constant or a `NULLIF`, for rows of `schema`.
+    pub fn may_divide_by_zero(&self, schema: &Schema) -> bool {
+        let is_unguarded = |binary: &BinaryExpr| {
+            let divisor = Expr(Arc::clone(binary.right()));
+            let mut columns = Vec::new();
+            divisor.collect_columns(&mut columns);
+            matches!(binary.op(), Operator::Divide | Operator::Modulo)
+                && !columns.is_empty()
+                && !divisor.data_type(schema).is_ok_and(|of| of.is_floating())
+                && divisor.find_call(|call| (call.name() == "nullif").then_some(())).is_none()
+        };
+        let found = || self.0.exists(|part| Ok(canonical::as_binary(part).is_some_and(is_unguarded)));
+        deep::with_stack(&self.0, found).unwrap_or_default()
+    }
+
     /// True if it calls an [external](ScalarFunction::external) function.
     pub fn calls_external(&self) -> bool {
         self.find_call(|call| ScalarFunction::as_external(call.fun()).map(drop)).is_some()
@@ -245,6 +268,9 @@ impl Expr {
 
     /// Evaluates a boolean expression as WHERE does: a result that is not true may be false or NULL.
     pub fn truth(&self, batch: &Batch) -> Result<BooleanArray> {
+        if let Some(passed) = self.select_by_conjuncts(batch) {
+            return Ok(passed.into());
+        }
         let values = self.explained(batch, |rows| guards::evaluate(&self.0, rows, Wanted::Truth))?;
         Ok(values.as_boolean().clone())
     }
@@ -425,6 +451,8 @@ pub struct AggregateCall {
     label: Option<Arc<str>>,
     /// True for a sum that is NULL while it is out of range.
     overflow_is_null: bool,
+    /// See [`AggregateCall::with_exact_result`].
+    is_exact: bool,
 }
 
 impl AggregateCall {
@@ -432,7 +460,7 @@ impl AggregateCall {
     pub fn new(function: Arc<AggregateFunctionExpr>, filter: Option<Expr>) -> Self {
         let order_by = function.order_bys().iter().map(|sort| Expr(Arc::clone(&sort.expr)));
         let arguments = function.expressions().into_iter().map(Expr::new).chain(order_by).collect();
-        AggregateCall { function, filter, arguments, label: None, overflow_is_null: false }
+        AggregateCall { function, filter, arguments, label: None, overflow_is_null: false, is_exact: false }
     }
 
     /// Sets the text that is shown instead of the call.
@@ -535,7 +563,12 @@ impl AggregateCall {
         let of_arguments = self.arguments.iter().chain(&self.filter).flat_map(Expr::unprinted_parts);
         let nulls_first: Vec<bool> = self.function.order_bys().iter().map(|sort| sort.options.nulls_first).collect();
         let nulls = format!("{nulls_first:?} {}", self.function.ignore_nulls());
-        of_arguments.chain([nulls]).chain(own.map(|digest| blake3::Hash::from(digest).to_string())).collect()
+        let exact = self.is_exact.then(|| "exact".to_owned());
+        of_arguments
+            .chain([nulls])
+            .chain(exact)
+            .chain(own.map(|digest| blake3::Hash::from(digest).to_string()))
+            .collect()
     }
 }
 
@@ -563,7 +596,7 @@ impl fmt::Display for AggregateCall {
                 .collect();
             write!(f, " ORDER BY {}", sorts.join(", "))?;
         }
-        f.write_str(")")?;
+        f.write_str(if exact && self.is_exact { ") EXACT" } else { ")" })?;
         let own = self.function.fun().inner().downcast_ref::<AggregateFunction>();
         // the state of an external aggregate has a declared type, so it outlives a change of the code
         if let Some(digest) = own.and_then(AggregateFunction::digest).filter(|_| exact && !self.is_external()) {

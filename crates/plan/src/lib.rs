@@ -27,11 +27,14 @@ pub mod legacy;
 mod lineage;
 mod lookup_sources;
 mod matching;
+mod open_windows;
 pub mod operator;
 mod over_time;
 mod panes;
 mod position;
 pub mod properties;
+mod range_condition;
+pub mod ranges;
 mod ranking;
 mod rereading;
 mod stable_positions;
@@ -51,7 +54,7 @@ pub use algorithms::{
 };
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
-pub use choices::Choices;
+pub use choices::{Choices, JoinOrder};
 pub use collections::{CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_volatile};
 pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
@@ -68,10 +71,12 @@ pub use legacy::identity::Identity;
 pub use legacy::rules::{Old, Revision, Rules};
 pub use lineage::{Lineage, Trace};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
+pub use open_windows::DropClosedStep;
 pub use over_time::{KeptRows, OverTimeStep, Past};
 pub use panes::Span;
 pub use position::Position;
 pub use properties::{KeyFit, Properties, Steps};
+pub use range_condition::{RangeCondition, TemporalFilterStep};
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 pub use stable_positions::{
     Determinants, StablePosition, determinants_of_key, has_positions_of_changes, origin_of_ties,
@@ -82,12 +87,12 @@ pub use upstream::{stateless_inputs, upstream};
 pub use within_ttl::{Lookahead, OverWithinTtlStep};
 pub use zone::Zone;
 
-use crate::expr::{AggregateCall, Expr};
+use crate::expr::{Accumulators, AggregateCall, Expr};
 use crate::operator::CustomOperator;
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use highwater_connector::{Changes, Delivery, Gives, RowOrder, Sink, Source};
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, with_types};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark};
 use highwater_format::bad_records::OnBad;
@@ -153,8 +158,12 @@ pub struct Settings {
     pub forget_after: Option<Duration>,
     /// True if the rows of a sink's key are not kept although the key is not proven unique, unless the INSERT says `ON CONFLICT`.
     pub trusts_sink_keys: bool,
+    /// Flink's early fire: a GROUP BY in windows has `EMIT CHANGES`, unless its statement has an EMIT clause.
+    pub fires_early: bool,
     /// Handling of rows for which an expression fails.
     pub expression_errors: ExpressionErrors,
+    /// True if comparisons with `now()` follow the clock in all queries, and not only in the materialized views that no INSERT reads.
+    pub temporal_filters: bool,
 }
 
 /// Handling of a row for which an expression fails, as a cast or a division may.
@@ -209,7 +218,9 @@ impl Default for Settings {
             plan_revision: None,
             forget_after: None,
             trusts_sink_keys: false,
+            fires_early: false,
             expression_errors: ExpressionErrors::Fail,
+            temporal_filters: false,
         }
     }
 }
@@ -250,6 +261,9 @@ pub struct Step {
     /// Allowed lateness in microseconds: windows stay open for this long after the watermark has reached their end. The step's
     /// event time is behind that of its sources by as much.
     pub lateness: Micros,
+    /// 1 if the step also emits the rows that are exactly at the watermark, as in Flink, and else 0. While its input pauses, its watermark
+    /// is so many microseconds ahead. Rows that are so far behind are still on time.
+    pub grace: Micros,
     /// The time to live of its state. The input of a collection has that of `state_ttl` in [`CollectionInputStep::ttl`] instead.
     pub expiry: Option<Expiry>,
     /// The zone whose local time the bounds of the step's windows are in. None: they are compared with the watermark as they are.
@@ -265,7 +279,7 @@ pub struct Step {
 impl Step {
     /// True if checkpoints list the step, with its state or its watermark.
     pub fn has_state(&self) -> bool {
-        state::Kind::of(&self.action).is_some()
+        state::Kind::of(self).is_some()
     }
 
     /// True for a GROUP BY that emits each key once and never updates it: a DISTINCT over append-only rows.
@@ -361,6 +375,8 @@ pub enum Action {
     /// Adds the processing time of the epoch as the last column, for rows that have not brought it from a source. Over a changelog
     /// [`Action::MatchRetractions`] has to follow.
     ProcessingTime,
+    /// Passes the rows on while they meet a comparison with the processing time. The input is partitioned by all its columns.
+    TemporalFilter(Arc<TemporalFilterStep>),
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
     /// Lookup join: each row of the input with the rows that an external table returns for its key.
@@ -388,6 +404,8 @@ pub enum Action {
     EmitAtEnd,
     /// The rows of a changelog that are present when their window closes.
     EmitOnClose(WindowBounds),
+    /// The changes of windows that were open when the epoch began. It follows the steps that read [`PresentEpochs::WhileOpen`] rows.
+    DropClosed(DropClosedStep),
     /// Late rows: those that arrive after their windows have closed. Three columns are added: `window_start` and `window_end` of
     /// the last window that a row lies in, and the `watermark` at its arrival.
     LateRows {
@@ -424,7 +442,7 @@ pub enum Action {
     DeadLetters,
     /// Writes a table.
     Sink(SinkStep),
-    /// Serves a materialized view: holds its rows in memory for queries while the pipeline runs. The field is the view's name.
+    /// Serves a materialized view: holds its rows for queries while the pipeline runs. The field is the view's name.
     View(String),
 }
 
@@ -853,6 +871,25 @@ impl Aggregation {
         self.keys.iter().map(|(key, _)| key.evaluate(rows)).collect()
     }
 
+    /// True if its input is a changelog. All its calls are then weighted sums.
+    pub fn reads_changes(&self) -> bool {
+        self.input.index_of(WEIGHT).is_ok()
+    }
+
+    /// Accumulators with one group that has no rows.
+    pub fn empty_group(&self) -> Result<Accumulators> {
+        let mut accumulators = Accumulators::new(&self.calls)?;
+        if !self.reads_changes() {
+            accumulators.add_empty_group(&self.input)?;
+            return Ok(accumulators);
+        }
+        // a sum of weights stands for a count, so it must not be NULL
+        let states = self.calls.iter().map(AggregateCall::state_fields).collect::<Result<Vec<_>>>()?.concat();
+        let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; states.len()];
+        accumulators.merge(&with_types(&zeros, &Schema::new(states))?, &[0], 1)?;
+        Ok(accumulators)
+    }
+
     /// Columns of the keys in a partial result, by which the exchange routes.
     pub fn partial_keys(&self) -> Vec<usize> {
         let first = if self.windowed() { 2 } else { 0 };
@@ -986,6 +1023,12 @@ impl Plan {
             Action::Sink(sink) if sink.sink.changes() == Changes::AppendOnly => {
                 if let Some(updating) = step.inputs.iter().find(|input| self.steps[input.from].emit == Emit::Updating) {
                     let updating = &self.steps[self.steps.properties(updating.from).changelog.origin];
+                    let in_windows =
+                        if updating.updates_open_windows() || matches!(updating.action, Action::DropClosed(_)) {
+                            "let the windows close, without EMIT CHANGES or early fire"
+                        } else {
+                            "count in windows"
+                        };
                     let of_ttl = match self.settings.state_ttl {
                         Some(_) => {
                             "; 'state_ttl' retracts rows as they expire, while 'table.exec.state.ttl' only frees their state"
@@ -996,7 +1039,7 @@ impl Plan {
                         "table \"{}\" takes append-only rows, but step \"{}\" updates its results",
                         sink.table, updating.name
                     ))
-                    .help(format!("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic or a table with a PRIMARY KEY, or in 'format' = 'debezium-json'{of_ttl}")));
+                    .help(format!("end the INSERT with EMIT FINAL if the input ends, {in_windows}, or write changes: to a topic or a table with a PRIMARY KEY, or in 'format' = 'debezium-json'{of_ttl}")));
                 }
             }
             Action::Sink(sink) => self.check_key(step, sink)?,

@@ -126,6 +126,12 @@ pub trait MultiInputOperator: Send {
         self.on_batch(port, rows.into_batch()?, out)
     }
 
+    /// A hint that input `port` has no more rows, in this run or a later one. The output of an epoch must not depend on it.
+    #[doc(hidden)]
+    fn on_input_end(&mut self, _port: usize) -> Result<()> {
+        Ok(())
+    }
+
     /// Called before `on_epoch` with the epoch's processing time, which its sources have recorded.
     fn on_clock(&mut self, _now: Micros) {}
 

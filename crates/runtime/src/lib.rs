@@ -42,13 +42,14 @@ use highwater_core::time::{Clock, Epoch};
 use highwater_plan::Plan;
 use mesh::{Guard, Mesh, Peers};
 use metrics::{Metrics, Snapshot};
-use process::control::RunControl;
+use process::control::{Abandoned, RunControl};
 use process::io_thread::Offload;
 use process::memory::Watchdog;
 use process::worker::{CheckpointOptions, SLEEP_MAX};
 use replay::Replay;
 use source::suspect::LastRead;
 use spill::budget::Budget;
+use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -56,7 +57,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use timely::communication::WorkerGuards;
+use timely::communication::{Allocator, WorkerGuards};
 use timely::dataflow::operators::probe::Handle;
 use timely::{CommunicationConfig, WorkerConfig};
 use views::{ViewStore, Views};
@@ -79,6 +80,7 @@ pub struct Running {
     view_store: Arc<ViewStore>,
     view_planner: Option<&'static dyn ViewPlanner>,
     clock: Arc<dyn Clock>,
+    budget: Arc<Budget>,
     workers: WorkerGuards<()>,
     others: Option<RemoteProcesses>,
     _watchdog: Option<Watchdog>,
@@ -185,13 +187,14 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
     let (plan, shared_control, metrics_of_all) = (Arc::new(plan), Arc::clone(&control), Arc::clone(&metrics));
     let shared_view_store = Arc::clone(&view_store);
     let shared = ProcessContext {
+        file_scans: Arc::new(source::file_scans::FileScans::new(&plan)),
         plan,
         context,
         workers: local,
         peers: others.as_ref().map(|others| others.peers.clone()),
         control: shared_control,
         metrics: metrics_of_all,
-        budget,
+        budget: Arc::clone(&budget),
         view_store: shared_view_store,
         recovery,
     };
@@ -205,7 +208,46 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
     };
     let workers = timely::execute::execute_from(builders, Box::new(()), WorkerConfig::default(), work)
         .map_err(Error::internal)?;
-    Ok(Running { control, metrics, view_store, view_planner, clock, workers, others, _watchdog: watchdog })
+    Ok(Running { control, metrics, view_store, view_planner, clock, budget, workers, others, _watchdog: watchdog })
+}
+
+/// Runs `plan` on the calling thread, with one worker and without checkpoints. `after_turn` is called whenever the operators have had a
+/// turn, and ends the run early by returning true or an error.
+fn run_on_this_thread(
+    plan: Plan,
+    clock: &Arc<dyn Clock>,
+    control: &Arc<RunControl>,
+    metrics: &Arc<Metrics>,
+    after_turn: &mut dyn FnMut() -> Result<bool>,
+) -> Result<()> {
+    let shared = ProcessContext {
+        context: Context { embedded_broker: None, clock: Arc::clone(clock), workers: 1 },
+        workers: 0..1,
+        file_scans: Arc::new(source::file_scans::FileScans::new(&plan)),
+        peers: None,
+        control: Arc::clone(control),
+        metrics: Arc::clone(metrics),
+        budget: Budget::of(&plan.settings, 1, &Offload::default())?,
+        view_store: Arc::new(ViewStore::of(&plan, true)),
+        recovery: Recovery { checkpoints: None, replay: None },
+        plan: Arc::new(plan),
+    };
+    let after_turn = RefCell::new(after_turn);
+    let step = |worker: &mut timely::worker::Worker| {
+        worker.step_or_park(Some(CHECK_INTERVAL));
+        if !control.failed() {
+            match after_turn.borrow_mut()() {
+                Ok(true) => worker::drop_all(worker),
+                Ok(false) => {}
+                Err(error) => control.fail(error),
+            }
+        }
+    };
+    // timely keeps its own time, and `execute_directly` itself cannot run work that borrows
+    let timer = timely::execute_directly(|worker| worker.timer());
+    let allocator = Allocator::Thread(Default::default());
+    work(&mut timely::worker::Worker::new(WorkerConfig::default(), allocator, timer), &shared, &step);
+    control.error().map_or(Ok(()), Err)
 }
 
 /// Earlier data that a run builds on: checkpoints or recorded epochs.
@@ -229,6 +271,7 @@ struct ProcessContext {
     metrics: Arc<Metrics>,
     budget: Arc<Budget>,
     view_store: Arc<ViewStore>,
+    file_scans: Arc<source::file_scans::FileScans>,
     recovery: Recovery,
 }
 
@@ -243,6 +286,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         metrics,
         budget,
         view_store,
+        file_scans,
         recovery: Recovery { checkpoints: kept, replay },
     } = shared;
     let last_read = LastRead::default();
@@ -269,6 +313,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         acknowledgements: Rc::default(),
         snapshots: Rc::default(),
         bootstrap: Rc::default(),
+        file_scans: Arc::clone(file_scans),
         last_reports: Rc::default(),
         partial_epochs: Rc::default(),
         logs: Rc::new(source::logs::Logs::new(plan)),
@@ -287,7 +332,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
             Some(place) => format!(", after it had read {place} and what follows"),
         };
         control.fail(Error::internal(format!("worker {} panicked: {text}{after}", worker.index())));
-        if let Some(suspect) = suspect {
+        if let Some(suspect) = suspect.filter(|_| !panic.is::<Abandoned>()) {
             control.set_suspect(suspect);
         }
         // timely continues stepping dataflows that are left until they end by themselves, which these would not
@@ -367,7 +412,13 @@ impl Running {
     /// The materialized views, which can be queried during the run and after its end. Only the process with worker 0 can answer
     /// queries.
     pub fn views(&self) -> Views {
-        Views::new(Arc::clone(&self.view_store), Arc::clone(&self.control), Arc::clone(&self.clock), self.view_planner)
+        Views::new(
+            Arc::clone(&self.view_store),
+            Arc::clone(&self.control),
+            Arc::clone(&self.clock),
+            self.view_planner,
+            Arc::clone(&self.budget),
+        )
     }
 
     /// The connections to the other processes, if there are any.

@@ -9,6 +9,7 @@
 use crate::metrics::Metrics;
 use crate::process::control::RunControl;
 use crate::process::io_thread::Offload;
+use crate::source::file_scans::FileScans;
 use crate::spill::budget::Budget;
 use crate::views::ViewStore;
 use crate::{Environment, ProcessContext, work};
@@ -92,6 +93,7 @@ impl Simulated {
         let shared = ProcessContext {
             peers: None,
             view_store: Arc::new(ViewStore::of(&plan, true)),
+            file_scans: Arc::new(FileScans::new(&plan)),
             plan: Arc::new(plan),
             context,
             workers: 0..workers,

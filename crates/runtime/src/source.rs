@@ -10,6 +10,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod ceilings;
 mod deletion_times;
 pub(crate) mod discovery;
+pub(crate) mod file_scans;
 pub(crate) mod follow;
 pub(crate) mod footprint;
 pub(crate) mod leftovers;
@@ -195,6 +196,7 @@ pub fn source<'scope>(
                         Turn::Done => {
                             reader.alignment.publish(Watermark::END);
                             reader.set_behind(false);
+                            reader.local.file_scans.end_source(id);
                             reader.footprint = None;
                             capabilities = None;
                         }
@@ -475,7 +477,7 @@ impl Reader {
         }
         let (workers, epochs) = (self.local.context.workers, self.epoch + 1 - self.local.first_epoch());
         self.awaited_tables.retain(|table| !self.local.bootstrap.is_loaded(*table, workers, epochs));
-        if !self.awaited_tables.is_empty() {
+        if !self.awaited_tables.is_empty() || self.local.file_scans.must_wait(self.id, self.local.workers.len()) {
             return Ok(Turn::Pause);
         }
         let rows_per_split = match self.local.plan.settings.tick {

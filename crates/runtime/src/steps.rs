@@ -11,6 +11,7 @@ pub(crate) mod async_calls;
 pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;
+mod input_ends;
 pub(crate) mod kept_rows;
 mod merged_epochs;
 pub(crate) mod poller;

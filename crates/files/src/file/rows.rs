@@ -12,6 +12,7 @@ use highwater_format::avro::AvroReader;
 use highwater_format::bad_records::{OnBad, decode_with_policy};
 use highwater_format::column_mapping::StoredRows;
 use highwater_format::parquet::{Footer, ParquetReader};
+use highwater_format::ranges::ColumnRanges;
 use highwater_format::{Missing, ReadAt, ReadRows};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -59,6 +60,8 @@ pub(super) struct State {
     /// Number of rows of the split that were returned or left out, including those before a restart.
     position: u64,
     ended: bool,
+    /// Rows outside of these ranges may be left out.
+    needed: ColumnRanges,
 }
 
 impl State {
@@ -105,6 +108,7 @@ impl RowsSplit {
                         reader
                     }
                 };
+                self.state.position = self.state.position.saturating_add(reader.skip_outside(&self.state.needed));
                 let next = reader.next_stored();
                 self.state.reader = Some(reader);
                 self.state.given = 0;
@@ -144,6 +148,10 @@ impl Split for RowsSplit {
 
     fn position(&self) -> u64 {
         if self.state.ended { END } else { self.state.position }
+    }
+
+    fn restrict(&mut self, ranges: &ColumnRanges) {
+        self.state.needed = Arc::clone(ranges);
     }
 
     fn pause(&mut self) {

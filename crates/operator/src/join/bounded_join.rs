@@ -3,11 +3,16 @@
 //! The table is complete in the first epoch whose watermark, which is that of the table's sources alone, is the end. Rows of the stream
 //! wait until then; rows of later epochs probe the table as they come. So each row is compared with the complete table, whichever input was
 //! read faster. State: the rows of the table, and those that wait for it.
+//!
+//! The end of an input saves work. After that of the table, rows need not wait for the end of the epoch. If the stream ends first and is
+//! the smaller input, only the table's rows with its keys are kept.
 
-use super::window_join::{HashJoin, SLICES};
+use super::hash_join::HashJoin;
+use super::key_index::KeyIndex;
+use super::window_join::SLICES;
 use crate::rows::batch_buffer::BatchBuffer;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, select_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{self, Delta};
 use highwater_core::time::{Epoch, Watermark};
@@ -23,6 +28,10 @@ pub struct BoundedJoin {
     inputs: [SchemaRef; 2],
     schema: SchemaRef,
     phase: Phase,
+    /// For each input: true if it is known to have no more rows.
+    has_ended: [bool; 2],
+    /// The keys of the whole stream, while they filter the table.
+    stream_keys: Option<KeyIndex>,
     /// Rows since the last delta, by input; None if the pipeline takes no deltas.
     unsaved: Option<[Vec<Batch>; 2]>,
 }
@@ -31,6 +40,9 @@ pub struct BoundedJoin {
 const TABLE: &str = "table";
 #[doc(hidden)]
 pub const WAITING: &str = "waiting";
+
+/// A table with more than so many rows for each waiting row is worth filtering before it is indexed.
+const LARGE_TABLE_RATIO: usize = 3;
 
 enum Phase {
     /// The table is still being read. Has its rows so far, and the rows that wait for it.
@@ -43,7 +55,7 @@ impl BoundedJoin {
     /// Makes the operator of `spec` over rows of `inputs`. Input number `table` is the bounded one. The output has the columns of `schema`.
     pub fn new(spec: Arc<JoinStep>, table: usize, inputs: [SchemaRef; 2], schema: SchemaRef) -> Self {
         let phase = Phase::Reading { table: BatchBuffer::default(), waiting: BatchBuffer::default() };
-        BoundedJoin { spec, table, inputs, schema, phase, unsaved: None }
+        BoundedJoin { spec, table, inputs, schema, phase, has_ended: [false; 2], stream_keys: None, unsaved: None }
     }
 }
 
@@ -57,10 +69,40 @@ impl BoundedJoin {
         Ok(rows(TABLE, self.table, table)?.into_iter().chain(rows(WAITING, 1 - self.table, waiting)?).collect())
     }
 
+    /// Keeps `batch`, of input `port`, until the table is complete.
+    fn hold(&mut self, port: usize, batch: Batch) -> Result<()> {
+        let Phase::Reading { table, waiting } = &mut self.phase else { return Ok(()) };
+        if port != self.table {
+            return waiting.push(batch);
+        }
+        let Some(keys) = &mut self.stream_keys else { return table.push(batch) };
+        let rows = keys.find(&batch, &self.spec.sides[port].keys)?.rows;
+        if rows.is_empty() { Ok(()) } else { table.push(select_rows(&batch, rows)?) }
+    }
+
+    /// Indexes or filters the table, if the inputs that have ended allow it. A large table is not indexed early, since the stream may
+    /// still end within the epoch.
+    fn use_ended_inputs(&mut self) -> Result<()> {
+        let Phase::Reading { table, waiting } = &mut self.phase else { return Ok(()) };
+        let stream = 1 - self.table;
+        let is_large = table.rows() > LARGE_TABLE_RATIO * waiting.rows();
+        if is_large && self.has_ended[stream] && self.stream_keys.is_none() {
+            let keys = &self.spec.sides[stream].keys;
+            self.stream_keys = Some(KeyIndex::new(waiting.batches()?, &self.inputs[stream], keys, None)?);
+            for batch in std::mem::take(table).into_batches()? {
+                self.hold(self.table, batch)?;
+            }
+        } else if !is_large && self.has_ended[self.table] {
+            self.close()?;
+        }
+        Ok(())
+    }
+
     /// Completes the table, and lets the waiting rows probe it.
     fn close(&mut self) -> Result<()> {
         let Phase::Reading { table, waiting } = &mut self.phase else { return Ok(()) };
         let (table, waiting) = (std::mem::take(table), std::mem::take(waiting));
+        self.stream_keys = None;
         let mut matching = HashJoin::with(&self.spec, &self.inputs, &self.schema, self.table, table)?;
         matching.add(waiting.into_batches()?);
         self.phase = Phase::Whole(Box::new(matching));
@@ -77,8 +119,10 @@ impl MultiInputOperator for BoundedJoin {
             unsaved[port].push(batch.clone());
         }
         match &mut self.phase {
-            Phase::Reading { table, .. } if port == self.table => table.push(batch),
-            Phase::Reading { waiting, .. } => waiting.push(batch),
+            Phase::Reading { .. } => {
+                self.hold(port, batch)?;
+                self.use_ended_inputs()
+            }
             Phase::Whole(_) if port == self.table => Err(Error::internal("a table has rows after its end")),
             Phase::Whole(matching) => {
                 matching.add([batch]);
@@ -86,6 +130,11 @@ impl MultiInputOperator for BoundedJoin {
                 work(matching, out).map(drop)
             }
         }
+    }
+
+    fn on_input_end(&mut self, port: usize) -> Result<()> {
+        self.has_ended[port] = true;
+        self.use_ended_inputs()
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
@@ -150,7 +199,9 @@ impl MultiInputOperator for BoundedJoin {
 
     fn state_bytes(&self) -> usize {
         match &self.phase {
-            Phase::Reading { table, waiting } => table.bytes() + waiting.bytes(),
+            Phase::Reading { table, waiting } => {
+                table.bytes() + waiting.bytes() + self.stream_keys.as_ref().map_or(0, KeyIndex::bytes)
+            }
             Phase::Whole(join) => join.bytes(),
         }
     }

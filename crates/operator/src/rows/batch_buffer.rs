@@ -34,6 +34,12 @@ impl BatchBuffer {
         self.rows
     }
 
+    /// All rows.
+    pub fn batches(&mut self) -> Result<&[Batch]> {
+        self.settle()?;
+        Ok(&self.full)
+    }
+
     /// Takes all rows.
     pub fn into_batches(mut self) -> Result<Vec<Batch>> {
         self.settle()?;

@@ -105,7 +105,7 @@ fn with_guards(expr: &Physical, wanted: Wanted) -> Result<Physical> {
 }
 
 /// The operands of a chain of `op`, in order.
-fn operands_of(chain: &Physical, op: Operator) -> Vec<&Physical> {
+pub(super) fn operands_of(chain: &Physical, op: Operator) -> Vec<&Physical> {
     let mut open = vec![chain];
     let mut operands = Vec::new();
     while let Some(part) = open.pop() {
@@ -118,7 +118,7 @@ fn operands_of(chain: &Physical, op: Operator) -> Vec<&Physical> {
 }
 
 /// The rows in which `values` is `value`, and not NULL.
-fn rows_with(values: &BooleanArray, value: bool) -> BooleanBuffer {
+pub(super) fn rows_with(values: &BooleanArray, value: bool) -> BooleanBuffer {
     let rows = if value { values.values().clone() } else { !values.values() };
     values.nulls().map_or_else(|| rows.clone(), |nulls| &rows & nulls.inner())
 }

@@ -1,6 +1,6 @@
 //! The planning rules of earlier releases, as one table of named behaviours.
 //!
-//! The table is closed. A new correction raises the version of an operator instead (ADR 49).
+//! Only a behaviour that needs other steps belongs here. Any other correction raises the version of an operator (ADR 49).
 
 use crate::Settings;
 use serde::{Deserialize, Serialize};
@@ -106,25 +106,48 @@ pub enum Old {
     UncorrectedClauses,
     /// MATCH_RECOGNIZE stores its columns in hash order.
     UnsortedPatternColumns,
+
+    // In all releases before 0.4.0.
+    /// Tables are joined in the order of the text.
+    JoinsInTextOrder,
+    /// A comparison with `now()` in a materialized view is evaluated once, when the row arrives.
+    NoTemporalFilters,
+    /// A comparison with a scalar subquery pairs every row with its value.
+    PairedThresholds,
+    /// `EMIT CHANGES` does not apply to the windows of a query whose results are updating anyway.
+    ChangesOfClosedWindows,
+    /// Over updating rows, floating-point aggregates are rounded after each row, so a change has to read its whole group.
+    InexactAggregates,
+    /// Under `EMIT FINAL`, the result of a join is never the bounded table of another, and INTERSECT and EXCEPT have no such table.
+    FewerTableJoins,
+    /// `round` of a DECIMAL gets its final type only after the types around it have been derived.
+    LateRoundedTypes,
 }
 
 /// The rules by which one query, table or view is planned. The default is the current rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Rules {
-    /// Selects all old behaviours but [`Old::DoubleLiterals`].
+    /// Selects the behaviours that 0.3.0 has corrected.
     pub revision: Revision,
     /// Selects [`Old::DoubleLiterals`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubles: bool,
+    /// Selects the behaviours that 0.4.0 has changed. The first two revisions always have them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub before_0_4: bool,
 }
 
 impl Rules {
+    /// The rules by which 0.3.0 planned a new pipeline.
+    pub const OF_0_3: Rules = Rules { revision: Revision::Third, doubles: false, before_0_4: true };
+
     /// True if these rules have the `old` behaviour.
     pub fn has(self, old: Old) -> bool {
         match old {
             Old::DoubleLiterals => self.doubles,
             _ if old < Old::IntervalJoinOfCollections => self.revision == Revision::First,
-            _ => self.revision <= Revision::Second,
+            _ if old < Old::JoinsInTextOrder => self.revision <= Revision::Second,
+            _ => self.is_old(),
         }
     }
 
@@ -140,6 +163,8 @@ impl Rules {
 
     /// The rules that `settings` demand for all queries, if any, in a pipeline that has had these rules so far.
     pub fn demanded_by(self, settings: &Settings) -> Option<Rules> {
-        settings.plan_revision.map(|revision| Rules { revision, doubles: self.doubles && revision == self.revision })
+        // the third revision includes the rules of 0.3.0 and the current ones, so each query keeps its own
+        let revision = settings.plan_revision.filter(|revision| self.revision.min(*revision) != Revision::Third)?;
+        Some(if revision == self.revision { self } else { Rules { revision, ..Rules::default() } })
     }
 }

@@ -9,6 +9,7 @@ use crate::source::acknowledgements::Acknowledgements;
 use crate::source::alignment::Backlogs;
 use crate::source::bootstrap::Bootstrap;
 use crate::source::ceilings::LastReports;
+use crate::source::file_scans::FileScans;
 use crate::source::logs::Logs;
 use crate::source::snapshots::Snapshots;
 use crate::source::suspect::LastRead;
@@ -80,6 +81,8 @@ pub struct Local {
     pub snapshots: Rc<Snapshots>,
     /// The progress of each source through its initial backlog.
     pub bootstrap: Rc<Bootstrap>,
+    /// The order in which bounded files are read, and the rows that they may skip.
+    pub file_scans: Arc<FileScans>,
     /// The reports from which the ceilings of watermarks follow; on worker 0 only.
     pub last_reports: Rc<LastReports>,
     /// The transaction logs that sources are reading; in use on worker 0 only.

@@ -21,6 +21,7 @@ pub struct Watermarks {
     checkpoint: bool,
     /// True if the watermark stays at the highest one of the sources when they have ended.
     stays_finite: bool,
+    grace: Micros,
 }
 
 impl Watermarks {
@@ -34,6 +35,7 @@ impl Watermarks {
             lateness,
             checkpoint: false,
             stays_finite: false,
+            grace: 0,
         }
     }
 
@@ -41,6 +43,11 @@ impl Watermarks {
     /// rows that have expired by then do not depend on the size of epochs.
     pub fn staying_finite(self, stays_finite: bool) -> Self {
         Watermarks { stays_finite, ..self }
+    }
+
+    /// In an epoch without rows from the splits that hold the watermark back, the result is `grace` microseconds ahead of them.
+    pub fn with_grace(self, grace: Micros) -> Self {
+        Watermarks { grace, ..self }
     }
 
     /// The watermark follows only the sources `timed`. The others still tell which epochs end with a checkpoint, and which is the last.
@@ -85,6 +92,13 @@ impl Watermarks {
         self.shares.values().all(|report| report.as_ref().is_some_and(|report| report.last))
     }
 
+    /// True if the `next` reports, which need not be all of their epoch, leave no source that is not read to its end.
+    pub fn end_with(&self, next: &[Report]) -> bool {
+        self.shares.iter().all(|(share, last)| {
+            last.iter().chain(next).any(|report| report.ended && (report.source, report.worker) == *share)
+        })
+    }
+
     /// Adds the reports of a complete epoch, and returns the watermark at its end.
     pub fn complete(&mut self, reports: impl IntoIterator<Item = Report>) -> Watermark {
         self.checkpoint = false;
@@ -122,7 +136,15 @@ impl Watermarks {
             let ceiling = shares.iter().flatten().find_map(|report| report.ceiling)?;
             Some(if any_active && matches!(mark, SourceMark::Idle(_)) { ceiling.others } else { ceiling.own })
         });
-        let now = ceilings.fold(now, Watermark::min);
+        let mut now = ceilings.fold(now, Watermark::min);
+        let mut splits = sources.values().flatten().flatten().flat_map(|report| &report.splits);
+        if self.grace > 0
+            && now != Watermark::NONE
+            && now != Watermark::END
+            && splits.all(|split| split.rows == 0 || split.watermark > now)
+        {
+            now = Watermark::at(now.micros().saturating_add(self.grace));
+        }
         let mark = self.mark.map_or(now, |before| before.max(now));
         self.mark = Some(mark);
         self.current()

@@ -232,10 +232,14 @@ impl Reader {
         // watermark alignment is off for count-based epochs, which need their rows from every split
         let aligns_watermarks = limits.rows_per_split == u64::MAX && self.step.time.is_some();
         let limit = if aligns_watermarks && !limits.is_awaited { self.alignment.limit() } else { Watermark::END };
+        // the epochs that checkpoints record must have all rows, for replays and for queries that are added later
+        let may_skip = self.local.checkpoints.is_none();
+        let needed = may_skip.then(|| self.local.file_scans.needed_ranges(&self.local.plan, self.id)).flatten();
         while self.has_room(limits.in_flight_bytes)
             && let Some(turn) = queue.pop(limit)
             && let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn))
         {
+            needed.iter().for_each(|ranges| open.split.restrict(ranges));
             let is_first_look = aligns_watermarks && !self.is_unordered && unended > 1 && open.last_batch == 0;
             let polled =
                 open.split.poll(limits.rows_of(open).min(if is_first_look { FIRST_ROWS } else { usize::MAX }))?;

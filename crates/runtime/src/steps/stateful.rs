@@ -1,6 +1,7 @@
 //! The adapter for stateful steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
 //! then its watermark. Input of later epochs waits in a stash.
 
+use super::input_ends::InputEnds;
 use super::kept_rows::KeptRows;
 use super::merged_epochs::MergedEpochs;
 use super::poller::Poller;
@@ -124,6 +125,7 @@ pub fn stateful<'scope>(
         let mut is_end_due = false;
         let (mut stale_keys, kept_rows) = (StaleKeys::of(&site), KeptRows::of_backfill(&site));
         let mut merged_epochs = MergedEpochs::of(&site);
+        let mut input_ends = InputEnds::of(&site);
         move |frontiers| {
             let _busy = site.busy();
             let mut state = state.borrow_mut();
@@ -150,6 +152,7 @@ pub fn stateful<'scope>(
                 return poller.wait();
             }
             let least = least(frontiers);
+            let last_stashed = stash.keys().next_back().copied();
             while let Some(mut entry) = stash.first_entry() {
                 match site.attempt(|| checkpointer.as_ref().map_or(Ok(false), StepCheckpointer::is_backpressured)) {
                     Some(false) => poller.found(),
@@ -174,6 +177,7 @@ pub fn stateful<'scope>(
                         let rows = packet.take_selected(&inputs[port].1)?;
                         site.counters.count_input(rows.num_rows());
                         merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
+                        input_ends.iter_mut().for_each(|ends| ends.observe(port, rows.whole_batch()));
                         match &mut stale_keys {
                             _ if let Some(kept_rows) = kept_rows.as_ref().filter(|_| epoch < first) => {
                                 let completed = kept_rows.compare(&rows.into_batch()?, operator)?.completed;
@@ -189,6 +193,10 @@ pub fn stateful<'scope>(
                         checkpointer
                             .as_ref()
                             .map_or(Ok(()), |checkpointer| checkpointer.write_part_early(epoch, operator))?;
+                    }
+                    if let Some(ends) = input_ends.as_mut().filter(|_| epoch >= first && last_stashed == Some(epoch)) {
+                        let is_drained = [0, 1].map(|port| frontiers[port].is_empty());
+                        ends.announce(is_drained, watermarks.end_with(&stashed.reports), operator, &site)?;
                     }
                     if let Some(stale_keys) = stale_keys.as_mut().filter(|_| complete && !has_more) {
                         stale_keys.on_epoch(&stashed.reports, &mut state)?;

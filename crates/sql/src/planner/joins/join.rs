@@ -1,6 +1,7 @@
 //! Lowers `JOIN`, `IN` and `EXISTS`: to a join in windows, with a bounded table, or over collections.
 
 use super::interval;
+use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::names::values::compile::compile;
 use crate::names::values::row_key::row_key;
 use crate::planner::analytic::rank::place_of;
@@ -75,7 +76,8 @@ impl Planner<'_> {
         // the hash join with a bounded table has no null-safe equality, so it compares row-encoded keys, which are never NULL
         let encoded: Vec<[Logical; 2]>;
         if nulls_equal
-            && kind == JoinKind::Inner
+            && (kind == JoinKind::Inner
+                || (matches!(kind, JoinKind::Semi | JoinKind::Anti) && self.joins_in_batch(emit_final)))
             && only_appends
             && table.is_some()
             && !self.rules.has(Old::DataFusionKeys)
@@ -88,6 +90,7 @@ impl Planner<'_> {
         }
         let append_only = !nulls_equal && only_appends;
         let windows = windows_of(&streams, &plans, &on)
+            .filter(|ids| !ids.iter().any(|id| self.windows[*id].emits_changes))
             .filter(|[left, right]| append_only && self.windows[*left].local == self.windows[*right].local);
         let matching = match (windows, table.filter(|table| append_only && !emits_unmatched(kind, *table))) {
             (Some(windows), _) => Matching::InWindows(windows),
@@ -116,6 +119,9 @@ impl Planner<'_> {
             if let Matching::WithTable(table) = matching { JoinScope::WithTable { table } } else { JoinScope::Always };
         let join_spec = JoinStep { kind, scope, sides, condition, nulls_equal };
         self.note_unordered_side(join, &streams, &join_spec);
+        let is_interval_join =
+            matches!(matching, Matching::Always) && self.time_bounds(join, kind, &streams, &plans).is_some();
+        self.note_join(join, &plans, &streams, is_interval_join, emit_final);
         match matching {
             Matching::InWindows(ids) => {
                 let mut stream = self.join_in_windows(&mut streams, join_spec, ids);
@@ -125,7 +131,13 @@ impl Planner<'_> {
             Matching::WithTable(table) => Ok(self.join_with_table(&mut streams, join_spec, table)),
             Matching::Always => {
                 self.share_equal_sides(&mut streams);
+                let open = self.open_windows_of_join(
+                    &streams,
+                    &join_spec,
+                    table.filter(|table| !emits_unmatched(kind, *table)),
+                );
                 let joined = match self.time_bounds(join, kind, &streams, &plans) {
+                    _ if open.iter().any(Option::is_some) => self.join_open_windows(&mut streams, join_spec, open),
                     Some(time_bounds) => {
                         let searches = !self.rules.has(Old::IntervalJoinOfCollections);
                         let is_only_bounds = |filter| {
@@ -174,7 +186,13 @@ impl Planner<'_> {
 
     /// The side that is a table to be read whole first: the right one, if both could be.
     fn table_side(&self, plans: &[&LogicalPlan; 2], kind: JoinKind, emit_final: bool) -> Option<usize> {
-        let tables: Vec<usize> = [1, 0].into_iter().filter(|side| self.is_table(plans[*side], emit_final)).collect();
+        // beside an input with event time, a join may have windows or a time to live
+        let in_batch =
+            self.joins_in_batch(emit_final) && plans.iter().all(|plan| self.reads_only_tables(plan, emit_final));
+        let is_table = |side: &usize| {
+            if in_batch { !collects(plans[*side], true) } else { self.is_table(plans[*side], emit_final) }
+        };
+        let tables: Vec<usize> = [1, 0].into_iter().filter(is_table).collect();
         tables.iter().find(|table| !emits_unmatched(kind, **table)).or(tables.first()).copied()
     }
 
@@ -261,7 +279,7 @@ impl Planner<'_> {
     }
 
     /// Adds a join of all rows of both sides, over collections.
-    fn join_always(&mut self, streams: &mut [Stream; 2], join_spec: JoinStep) -> Result<Stream> {
+    pub(in crate::planner) fn join_always(&mut self, streams: &mut [Stream; 2], join_spec: JoinStep) -> Result<Stream> {
         let what = match join_spec.kind {
             kind if kind.is_multiset() => kind.name().to_uppercase(),
             JoinKind::Mark => "an IN or EXISTS subquery".to_owned(),
@@ -362,9 +380,18 @@ impl Planner<'_> {
 
     /// True if the input of `plan` ends and has no event time, so a join may wait for all its rows.
     pub(in crate::planner) fn is_table(&self, plan: &LogicalPlan, emit_final: bool) -> bool {
-        if collects(plan) {
-            return false;
-        }
+        !collects(plan, false) && self.reads_only_tables(plan, emit_final)
+    }
+
+    /// True if only the final result of a join is read, in any order.
+    pub(in crate::planner) fn joins_in_batch(&self, emit_final: bool) -> bool {
+        emit_final
+            && self.query.context.carry == Carry::Nothing
+            && self.query.rounds.is_empty()
+            && !self.rules.has(Old::FewerTableJoins)
+    }
+
+    fn reads_only_tables(&self, plan: &LogicalPlan, emit_final: bool) -> bool {
         let mut needs = Needs::new();
         collect_needs(plan, &mut needs);
         needs.into_keys().all(|name| {
@@ -377,7 +404,7 @@ impl Planner<'_> {
 
     fn ends_without_time(&self, id: StepId) -> bool {
         let sources = &self.steps.properties(id).sources;
-        sources.unbounded.is_none() && !sources.has_event_time
+        sources.unbounded.is_none() && !sources.has_event_time && !sources.has_clock
     }
 
     /// True if the aggregates in `plan`, whose input ends, can emit only at the end.
@@ -414,13 +441,17 @@ fn is_true(expr: &Logical) -> bool {
     matches!(expr, Logical::Literal(ScalarValue::Boolean(Some(true)), _))
 }
 
-/// True if `plan` contains steps over collections.
-fn collects(plan: &LogicalPlan) -> bool {
-    let is_collection = matches!(
-        plan,
-        LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Limit(_) | LogicalPlan::RecursiveQuery(_)
-    );
-    is_collection || Multiset::of(plan).is_some() || plan.inputs().into_iter().any(collects)
+/// True if `plan` contains steps over collections. Joins do not count `in_batch`, where most of them have a table.
+fn collects(plan: &LogicalPlan, in_batch: bool) -> bool {
+    let is_collection = match plan {
+        LogicalPlan::Join(_) => !in_batch,
+        other => matches!(other, LogicalPlan::Window(_) | LogicalPlan::Limit(_) | LogicalPlan::RecursiveQuery(_)),
+    };
+    let follows_clock = matches!(plan, LogicalPlan::Filter(filter) if has_temporal_filter(&filter.predicate));
+    is_collection
+        || follows_clock
+        || Multiset::of(plan).is_some()
+        || plan.inputs().into_iter().any(|input| collects(input, in_batch))
 }
 
 /// Scope of a join: the rows of two inputs that can match.
