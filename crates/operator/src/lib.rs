@@ -5,10 +5,12 @@
 pub mod aggregate;
 pub mod changes;
 pub mod current_watermark;
+mod float_sum;
 pub mod forgetting;
 pub mod join;
 pub mod migration;
 pub mod ordered;
 pub mod processing_time;
+pub mod range_filter;
 pub mod rows;
 pub mod transform;

@@ -7,9 +7,10 @@ mod net_input;
 
 pub use join_chain::{ChainColumn, ChainInput, InputRole, JoinChain};
 
-use crate::expr::{AggregateCall, Frame, FrameCall, FrameFunction, OverCall};
+use crate::copies::readers;
+use crate::expr::{AggregateCall, Frame, FrameCall, FrameFunction, IncrementalCall, OverCall};
 use crate::{
-    Action, Aggregation, Emit, Grouping, JoinKind, JoinScope, JoinStep, Plan, ReduceStep, Reduction, Step, StepId,
+    Action, Aggregation, Emit, Grouping, JoinKind, JoinScope, JoinStep, Old, Plan, ReduceStep, Reduction, Step, StepId,
     TopStep, Transform, WindowShape, Windows,
 };
 use arrow::datatypes::{DataType, Schema};
@@ -29,6 +30,8 @@ pub enum AggregateAlgorithm {
     Hop(Windows),
     /// Keeps accumulators for each window.
     Windowed,
+    /// Updates the results of each window until it closes.
+    OpenWindows,
     /// Merges sessions.
     Session,
     /// Emits its results at the end of the input.
@@ -46,6 +49,8 @@ pub enum JoinAlgorithm {
     Append,
     /// A hash join of changelogs, with indexes of its own. Consecutive ones on the same key form a [`JoinChain`].
     Updating,
+    /// An ordered index of the first input, for a join that has a [range condition](JoinStep::range_condition).
+    Range,
     /// The general join of differential dataflow, whose indexes can be shared.
     Differential,
 }
@@ -112,6 +117,9 @@ impl Step {
         // in stacks, a list or a set would be copied for each pane
         let fits_stacks = || spec.calls.iter().all(AggregateCall::has_small_state);
         match spec.grouping {
+            Grouping::Windowed { .. } | Grouping::Attached { .. } if self.updates_open_windows() => {
+                AggregateAlgorithm::OpenWindows
+            }
             Grouping::Windowed { windows, .. } => match windows.shape {
                 WindowShape::Cumulate if windows.overlap() => AggregateAlgorithm::Cumulate(windows),
                 WindowShape::Hop if windows.size / windows.slide >= SLIDES_MIN && fits_stacks() => {
@@ -136,6 +144,8 @@ impl Plan {
         let is_in_recursion = step.inputs.iter().any(|input| self.is_in_recursion(input.from));
         Some(if is_in_recursion || !has_plain_keys(spec, [&left.schema, &right.schema]) {
             JoinAlgorithm::Differential
+        } else if !step.rules.has(Old::PairedThresholds) && spec.range_condition().is_some() {
+            JoinAlgorithm::Range
         } else if spec.kind == JoinKind::Inner && [left, right, step].iter().all(|step| step.emit != Emit::Updating) {
             JoinAlgorithm::Append
         } else if spec.condition.is_none() && !spec.kind.is_multiset() && !self.shares_index(step) {
@@ -161,6 +171,27 @@ impl Plan {
         } else {
             window_calls(spec).map_or(ReduceAlgorithm::Differential, ReduceAlgorithm::Over)
         }
+    }
+
+    /// The calls of step `id` in their incremental form, if it is a [`Reduction::Aggregate`] that can use them.
+    ///
+    /// After a restore it has to retract exactly the results that it has emitted before. So a query of an earlier release keeps its
+    /// rounding errors, unless its results go only into views, which are rebuilt.
+    pub fn incremental_calls(&self, id: StepId) -> Option<Vec<IncrementalCall>> {
+        let Action::Reduce(reduce) = &self.steps[id].action else { return None };
+        let Reduction::Aggregate(spec) = &reduce.reduction else { return None };
+        let keeps_results = spec.calls.iter().all(|call| call.keeps_lineage_if_incremental(&spec.input));
+        if self.is_in_recursion(id) || !(keeps_results || self.are_readers_rebuilt(id)) {
+            return None;
+        }
+        spec.calls.iter().map(|call| call.incremental(&spec.input)).collect()
+    }
+
+    /// True if no checkpoint or sink has rows that were computed from the output of step `id`.
+    fn are_readers_rebuilt(&self, id: StepId) -> bool {
+        readers(self, id).all(|(reader, step)| {
+            !step.has_state() && !matches!(step.action, Action::Sink(_)) && self.are_readers_rebuilt(reader)
+        })
     }
 
     /// The ranks that step `id` has to emit, if its `spec` is one call of a rank and all its readers set a bound on that.

@@ -1,10 +1,11 @@
 //! EXPLAIN: a plan as a tree from each sink down to its sources, as JSON, and as a Mermaid diagram.
 
+use crate::expr::IncrementalCall;
 use crate::{
-    Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinScope, JoinStep,
-    KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position, PresentEpochs, Ranking,
-    ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage, Step, StepId, Tick, TimeBounds,
-    Transform, Ttl, describe_sessions, describe_windows,
+    Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinAlgorithm,
+    JoinScope, JoinStep, KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position,
+    PresentEpochs, Ranking, ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage, Step,
+    StepId, Tick, TimeBounds, Transform, Ttl, describe_sessions, describe_windows,
 };
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
@@ -24,11 +25,26 @@ impl Plan {
             if self.grouping_sets(id).is_some() {
                 shown.notes.push(format!("step \"{}\" computes its grouping sets from the finest one", step.name));
             }
+            if self.is_many_to_many(id) {
+                let reason = "its key is not known to be unique on either side";
+                shown.notes.push(format!("step \"{}\" is a many-to-many join: {reason}", step.name));
+            }
             if self.emits_at_checkpoints(id) {
                 shown.notes.push(format!("step \"{}\" emits its changes once for each checkpoint", step.name));
             }
         }
         shown.draw_tree()
+    }
+
+    /// True for a regular join, or one with a bounded table, in which a row of either side may have several partners.
+    fn is_many_to_many(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        let Action::Join(join) = &step.action else { return false };
+        let has_key =
+            |side: usize| self.steps.properties(step.inputs[side].from).keys.is_presumed(&join.sides[side].keys);
+        matches!(join.scope, JoinScope::Always | JoinScope::Remembered | JoinScope::WithTable { .. })
+            && join.kind.gives_pairs()
+            && !(0..2).any(has_key)
     }
 
     /// A copy whose expressions print all the parentheses that they need.
@@ -202,8 +218,10 @@ impl Plan {
             Action::Sort(order) => vec![format!("order by {}", sorts_text(order, &step.schema))],
             Action::CurrentWatermark => vec!["adds the watermark of the previous epoch as a column".into()],
             Action::ProcessingTime => vec!["adds the processing time of the epoch as a column".into()],
+            Action::TemporalFilter(spec) => vec![format!("while {}", spec.condition)],
             Action::CollectionInput(input_spec) => retention_text(input_spec, &step.schema),
             Action::EmitAtEnd | Action::Consolidate => Vec::new(),
+            Action::DropClosed(_) => vec!["changes of open windows; the results of closed ones stay".into()],
             Action::EmitOnClose(_) => vec!["rows that are there when their window closes".into()],
             Action::OfTouchedKeys => vec!["changes of keys that had input in the epoch, not of forgotten ones".into()],
             Action::MatchRetractions(RetractionMatching::Deferred) => {
@@ -215,8 +233,10 @@ impl Plan {
                 vec!["each row once, round by round until there are no new ones".into()]
             }
             Action::Recurse { .. } => vec!["round by round until there are no new rows".into()],
-            Action::OverWithinTtl(spec) => reduce_text(&spec.reduce, &step.schema),
-            Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
+            Action::OverWithinTtl(spec) => reduce_text(&spec.reduce, None, &step.schema),
+            Action::Reduce(reduce_spec) => {
+                reduce_text(reduce_spec, self.incremental_calls(id), &self.steps[step.inputs[0].from].schema)
+            }
             Action::Upsert { key, every, .. } => {
                 let rows = if *every { "every new row" } else { "newest row" };
                 let kept =
@@ -233,7 +253,7 @@ impl Plan {
             Action::Join(join) => {
                 let schemas: Vec<&Schema> =
                     step.inputs.iter().map(|input| self.steps[input.from].schema.as_ref()).collect();
-                join_text(join, &schemas)
+                join_text(join, &schemas, self.join_algorithm(step))
             }
             Action::Lookup(lookup) => lookup_text(lookup, &self.steps[step.inputs[0].from].schema),
             Action::Sink(sink) => vec![format!("connector {}", sink.connector)],
@@ -326,6 +346,11 @@ impl Plan {
                 Grouping::Final => "by keys until the input ends".into(),
                 Grouping::Updating => "by keys".into(),
             },
+            Action::TemporalFilter(spec) if spec.condition.expires_all_rows() => {
+                "rows until their time has passed".into()
+            }
+            Action::TemporalFilter(spec) if spec.keeps_results => "rows that pass or will pass".into(),
+            Action::TemporalFilter(_) => "rows that have yet to enter or to leave".into(),
             Action::Custom(_) => "its own".into(),
             Action::KeptResults(spec) if spec.keeps_versions() => {
                 "by join keys and times of rows that are not retracted".into()
@@ -435,6 +460,7 @@ impl Plan {
     /// Bound on the rows that are retained for collections.
     fn kept_text(&self, id: StepId, input_spec: &CollectionInputStep) -> String {
         match input_spec.ttl {
+            _ if input_spec.presence == PresentEpochs::WhileOpen => self.window_bound(id),
             None if input_spec.presence == PresentEpochs::Own => "rows of one epoch".into(),
             Some(ttl) => {
                 let keep = Duration::from_micros(ttl.keep.unsigned_abs());
@@ -451,7 +477,7 @@ impl Plan {
     /// Bound on the rows of a served view.
     fn held_text(&self, id: StepId) -> String {
         let from = self.steps[id].inputs[0].from;
-        let bound = match &self.steps[from].action {
+        match &self.steps[from].action {
             Action::CollectionInput(CollectionInputStep { ttl: Some(ttl), .. }) => {
                 let keep = Duration::from_micros(ttl.keep.unsigned_abs());
                 format!("the rows of the last {} by event time", humantime::format_duration(keep))
@@ -461,8 +487,7 @@ impl Plan {
                 "unbounded: all rows of its query".into()
             }
             _ => "the rows of its query".into(),
-        };
-        format!("{bound}, in memory")
+        }
     }
 
     /// True if the rows of step `id` are computed from single rows with a time to live.
@@ -546,6 +571,9 @@ impl Plan {
         if let Action::Sink(sink) = &step.action {
             let (promise, why) = self.delivery(sink);
             description["delivery"] = json!({ "promise": promise, "why": why });
+        }
+        if self.is_many_to_many(id) {
+            description["many_to_many"] = json!(true);
         }
         if let Some(join) = self.fused_into(id) {
             description["fused_into"] = json!(join);
@@ -638,10 +666,12 @@ fn kind(action: &Action) -> &'static str {
         Action::Sort(_) => "sort",
         Action::CurrentWatermark => "current watermark",
         Action::ProcessingTime => "processing time",
+        Action::TemporalFilter(_) => "temporal filter",
         Action::CollectionInput(_) => "keep",
         Action::Reduce(_) => "reduce",
         Action::EmitAtEnd | Action::EmitOnClose(_) => "settle",
         Action::Consolidate => "consolidate",
+        Action::DropClosed(_) => "open windows",
         Action::OfTouchedKeys => "touched keys",
         Action::Round => "round",
         Action::Recurse { .. } => "recurse",
@@ -741,6 +771,7 @@ fn retention_text(input_spec: &CollectionInputStep, schema: &Schema) -> Vec<Stri
     let (of, keep) = (schema.field(time).name(), span(keep));
     let mut text = match input_spec.presence {
         PresentEpochs::Before | PresentEpochs::Through => format!("rows of the last {keep} by {of}"),
+        PresentEpochs::WhileOpen => format!("rows of open windows by {of}"),
         PresentEpochs::Last => format!("rows whose {of} is {keep} behind"),
         PresentEpochs::Own => "rows of one epoch".into(),
     };
@@ -750,12 +781,17 @@ fn retention_text(input_spec: &CollectionInputStep, schema: &Schema) -> Vec<Stri
     vec![text]
 }
 
-fn reduce_text(reduce_spec: &ReduceStep, schema: &Schema) -> Vec<String> {
+fn reduce_text(reduce_spec: &ReduceStep, incremental: Option<Vec<IncrementalCall>>, schema: &Schema) -> Vec<String> {
     let mut lines: Vec<String> = keys_text(&reduce_spec.keys, schema).into_iter().collect();
     match &reduce_spec.reduction {
         Reduction::Aggregate(spec) => {
-            let calls: Vec<String> = spec.calls.iter().map(ToString::to_string).collect();
-            lines.push(format!("calls {}, over all rows of a key", calls.join(", ")));
+            let is_incremental =
+                |call: usize| incremental.as_ref().is_some_and(|calls| !calls[call].reads_all_values());
+            for (wanted, cost) in [(true, "incrementally"), (false, "over all rows of a key")] {
+                let calls = spec.calls.iter().enumerate().filter(|(call, _)| is_incremental(*call) == wanted);
+                let calls: Vec<String> = calls.map(|(_, call)| call.to_string()).collect();
+                lines.extend((!calls.is_empty()).then(|| format!("calls {}, {cost}", calls.join(", "))));
+            }
         }
         Reduction::First { order, skip, limit, .. } => {
             return first_text(&reduce_spec.keys, order, *skip, *limit, schema);
@@ -800,7 +836,7 @@ fn ranking_text(ranking: &Ranking, schema: &Schema) -> Vec<String> {
     lines
 }
 
-fn join_text(join: &JoinStep, schemas: &[&Schema]) -> Vec<String> {
+fn join_text(join: &JoinStep, schemas: &[&Schema], algorithm: Option<JoinAlgorithm>) -> Vec<String> {
     let name = |side: usize, column: usize| schemas[side].field(column).name().as_str();
     let [left, right] = &join.sides;
     let keys: Vec<String> = left
@@ -818,6 +854,9 @@ fn join_text(join: &JoinStep, schemas: &[&Schema]) -> Vec<String> {
         lines.push("NULL equals NULL".into());
     }
     match join.scope {
+        JoinScope::Always if algorithm == Some(JoinAlgorithm::Range) => {
+            lines.push("ordered index: reads only the rows between the old and the new bound".into())
+        }
         JoinScope::Always | JoinScope::Remembered if keys.is_empty() => {
             lines.push("compares each row with all rows of the other input".into())
         }

@@ -13,6 +13,7 @@
 mod cold;
 pub mod edge;
 mod join;
+mod large_groups;
 mod layout;
 pub mod recursion;
 mod reduce;
@@ -23,14 +24,18 @@ mod tactics;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::edge_schema;
 use crate::steps::{Pact, Rows, Site, routed};
-use arrow::datatypes::Schema;
+use arrow::array::{ArrayRef, UInt32Array};
+use arrow::compute::take_arrays;
+use arrow::datatypes::{Schema, SchemaRef};
 use cold::Cold;
 use edge::When;
 use highwater_core::batch::coder::Coder;
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Emit, JoinStep, ReduceStep, Route, SortColumn, StepId, compared};
 use layout::Indexed;
+use slab::Slice;
 use std::collections::HashMap;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
@@ -78,6 +83,20 @@ impl Split {
         let mut places = vec![0; self.width];
         encoded.enumerate().for_each(|(place, column)| places[*column] = place);
         places
+    }
+
+    /// Decodes the keys of an arrangement, which begin with the mark of [`Nulls`].
+    fn decode_keys(&self, keys: &[Slice]) -> Result<Vec<ArrayRef>> {
+        self.key.decode(keys.iter().map(|key| &key.0[1..]))
+    }
+
+    /// Decodes `rows` of an arrangement into a batch of `schema`. Row r has the key `keys[key_of_row[r]]`.
+    fn decode(&self, schema: &SchemaRef, keys: &[Slice], key_of_row: Vec<u32>, rows: &[Slice]) -> Result<Batch> {
+        let keys = self.decode_keys(keys)?;
+        let mut columns = take_arrays(&keys, &UInt32Array::from(key_of_row), None).map_err(from_arrow)?;
+        columns.extend(self.rest.decode(rows.iter().map(|row| row.0))?);
+        let columns = self.places().into_iter().map(|place| Arc::clone(&columns[place])).collect();
+        batch_of(Arc::clone(schema), columns, rows.len())
     }
 }
 
@@ -153,7 +172,7 @@ impl<'scope> Collections<'scope> {
         let append_only = step.inputs.iter().all(|input| local.plan.steps[input.from].emit != Emit::Updating);
         let when = if append_only { When::AtOnce } else { When::Complete };
         Ok(match shape.is_plain_equijoin() {
-            true => edge::leave(join::pairs(left, right), output, when, site),
+            true => edge::leave(join::pairs(&site, left, right), output, when, site),
             false => edge::leave(edge::gathered(join::join(shape, left, right)), output, When::Complete, site),
         })
     }

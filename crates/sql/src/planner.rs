@@ -40,13 +40,14 @@ use highwater_plan::Steps;
 use highwater_plan::{Action, Emit, Input, JoinScope, Plan, Rules, Step, StepId};
 use joins::lookup::LookupTable;
 pub(crate) use joins::lookup::collect_lookups;
+pub(crate) use joins::movable::{JoinNotes, JoinedRows};
 use joins::temporal;
 use requirements::{Carry, Findings};
 pub(crate) use requirements::{Requirements, Root, RootKind};
 use sqlparser::tokenizer::Location;
 pub(crate) use state::Environment;
 use state::{QueryState, SharedParts};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use stream::Stream;
@@ -57,9 +58,12 @@ use windows::NumberedWindows;
 use windows::late::PLACE;
 
 /// A query whose rows are written to a table.
+#[derive(Clone)]
 pub(crate) struct Query {
     /// The optimised plan; its columns are those of the table, in type and order.
     pub plan: LogicalPlan,
+    /// The plan to try if that one is refused. The two differ in whether EMIT CHANGES applies to their windows.
+    pub fallback: Option<LogicalPlan>,
     /// The table that takes its rows.
     pub table: Rc<connector::Table>,
     /// True if `table` is a materialized view, which is served.
@@ -82,6 +86,8 @@ pub(crate) struct Query {
     pub late: Option<Rc<connector::Table>>,
     /// ON CONFLICT: the row that is written if several have the same PRIMARY KEY.
     pub on_conflict: Option<OnConflict>,
+    /// True if a hint keeps its joins in the order of the text.
+    pub has_fixed_join_order: bool,
 }
 
 impl Query {
@@ -89,6 +95,7 @@ impl Query {
     pub fn at_end(plan: LogicalPlan, table: connector::Table, at: Location) -> Self {
         Query {
             plan,
+            fallback: None,
             table: Rc::new(table),
             serves: false,
             at,
@@ -100,6 +107,7 @@ impl Query {
             lateness: 0,
             late: None,
             on_conflict: None,
+            has_fixed_join_order: false,
         }
     }
 
@@ -164,6 +172,9 @@ pub(crate) struct Planner<'a> {
     mixed_unions: MixedUnions,
     requirements: Requirements,
     findings: Findings,
+    pub joins: JoinNotes,
+    /// The projections that give reordered joins their former columns.
+    reordered: HashSet<LogicalPlan>,
 }
 
 /// The tables and shared views that queries can read.
@@ -176,10 +187,8 @@ struct Tables {
 }
 
 impl<'a> Planner<'a> {
-    /// A planner without steps, for the queries and shared views `roots`.
-    pub fn new(env: &'a Environment<'a>, roots: &[Root]) -> Self {
-        let mut shared = SharedParts::default();
-        roots.iter().for_each(|root| shared.add_reader(root.plan));
+    /// A planner without steps.
+    pub fn new(env: &'a Environment<'a>) -> Self {
         Planner {
             env,
             steps: Steps::default(),
@@ -187,12 +196,22 @@ impl<'a> Planner<'a> {
             rules: Rules::default(),
             query: QueryState::default(),
             tables: Tables::default(),
-            shared,
+            shared: SharedParts::default(),
             windows: NumberedWindows::default(),
             mixed_unions: MixedUnions::default(),
             requirements: Requirements::default(),
             findings: Findings::default(),
+            joins: JoinNotes::default(),
+            reordered: HashSet::new(),
         }
+    }
+
+    /// Prepares to lower the queries and shared views `roots`, in which the projections `reordered` follow reordered joins.
+    /// All tables must have been added.
+    pub fn prepare(&mut self, roots: &[Root], reordered: HashSet<LogicalPlan>) {
+        roots.iter().for_each(|root| self.shared.add_reader(root.plan));
+        self.reordered = reordered;
+        self.derive_requirements(roots);
     }
 
     /// Begins a pass that meets `requirements`. All tables must have been added, and no view or query.
@@ -251,9 +270,15 @@ impl<'a> Planner<'a> {
     /// The finished plan, not yet checked.
     pub fn finish(mut self) -> Plan {
         self.apply_expression_errors();
-        self.begin_joined_aggregates_with_results();
+        self.choose_initial_results();
         self.bound_present_rows();
-        let warnings = [self.steps_beyond_state_ttl(), self.steps_beyond_ttl_of_union(), self.warnings].concat();
+        let warnings = [
+            self.steps_beyond_state_ttl(),
+            self.steps_beyond_ttl_of_union(),
+            self.steps_keeping_closed_windows(),
+            self.warnings,
+        ]
+        .concat();
         Plan {
             settings: self.env.settings.clone(),
             steps: self.steps,
@@ -282,6 +307,7 @@ impl<'a> Planner<'a> {
         };
         let lateness =
             inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.query.context.lateness, Micros::max);
+        let grace = Micros::from(self.emits_rows_at_watermark(&action, &inputs));
         self.steps.push(Step {
             name,
             action,
@@ -289,6 +315,7 @@ impl<'a> Planner<'a> {
             schema,
             emit,
             lateness,
+            grace,
             zone: None,
             expiry: None,
             begins_with_result: false,
@@ -364,8 +391,16 @@ impl<'a> Planner<'a> {
                 Ok(stream)
             }
             LogicalPlan::Projection(projection) => {
-                let mut stream = self.lower(&projection.input, emit_final)?;
-                self.project(&mut stream, &projection.expr, projection.input.schema(), plan.schema())?;
+                let rewritten = self.with_indexed_thresholds(projection, emit_final);
+                let rewritten = rewritten.or_else(|| self.with_narrow_temporal_filter(projection));
+                let input = rewritten.as_ref().unwrap_or(&projection.input);
+                let mut stream = self.lower(input, emit_final)?;
+                self.project(&mut stream, &projection.expr, input.schema(), plan.schema())?;
+                if self.reordered.contains(plan) && !stream.row_places().is_sorted() {
+                    // rankings break ties by the columns in their physical order
+                    stream.compact();
+                    stream.put_first(&stream.row_places());
+                }
                 Ok(stream)
             }
             LogicalPlan::Unnest(unnest) => {

@@ -49,13 +49,15 @@ mod pipelines {
 mod files {
     highwater_testkit::test_each_file! {
         "tests/suite/sql/scenarios", "sql", super::check_file:
-        arrival arrival_in_flink bounded_state changes columns deduplication_within_ttl empty_subqueries extremes
+        arrival arrival_in_flink bounded_state changes columns deduplication_within_ttl empty_subqueries empty_views empty_views_by_clock extremes
         failures first_rows float_keys forgetting forgetting_after_waiting forgetting_joins forgetting_joins_without_key
         forgotten_partners forgotten_rows_by_key held_watermark keys_in_flink keys_with_several_rows lateral_rows
+        open_windows open_windows_in_flink rows_at_the_watermark
         over_append_only over_time present_rows processing_time processing_time_of_joins
         processing_time_of_joins_that_forget processing_time_of_steps ranks_in_long_windows renewed_keyless_rows
         renewed_results repeated_join_keys retractions single_row summer_time tables_that_end tables_without_event_time
-        temporal temporal_changes temporal_filtered_versions ties_of_changes ties_of_keyless_changes time time_to_live
+        temporal temporal_changes temporal_filtered_versions temporal_filters
+        ties_of_changes ties_of_keyless_changes time time_to_live
         time_to_live_by_clock time_to_live_in_a_zone time_to_live_of_frames time_to_live_of_rows time_zone
         union_of_times_to_live volatile window_keys windows_of_expiring_rows windows_of_nested_rankings
     }

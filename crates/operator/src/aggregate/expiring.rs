@@ -58,6 +58,10 @@ pub struct ExpiringAggregate {
     emptied: Option<Vec<Batch>>,
     mark: Watermark,
     late_rows: u64,
+    /// True if it has a result before its first row.
+    begins_with_result: bool,
+    /// True for an aggregate without keys, until this run has added the pane that never expires.
+    needs_empty_pane: bool,
 }
 
 impl ExpiringAggregate {
@@ -76,10 +80,17 @@ impl ExpiringAggregate {
             emptied: None,
             mark: Watermark::NONE,
             late_rows: 0,
+            begins_with_result: false,
+            needs_empty_pane: spec.keys.is_empty(),
             partials,
             keep,
             spec,
         })
+    }
+
+    /// Lets a global aggregate emit its result for no rows in the first epoch. That must be set on one worker alone.
+    pub fn with_initial_result(self, begins_with_result: bool) -> Self {
+        ExpiringAggregate { begins_with_result, ..self }
     }
 
     /// The first column of a partial result with the state of a call.
@@ -99,8 +110,10 @@ impl ExpiringAggregate {
 
     /// Merges the partial results of the open epoch with the stored ones of their keys and panes.
     fn merge_arrived(&mut self) -> Result<Batch> {
-        if self.spec.keys.is_empty() && self.panes.is_empty() && !self.arrived.is_empty() {
-            // without keys the result outlives its rows, so there is an empty pane that never expires
+        let has_result = self.begins_with_result || !self.panes.is_empty() || !self.arrived.is_empty();
+        if has_result && std::mem::take(&mut self.needs_empty_pane) {
+            // Without keys the result outlives its rows, so there is an empty pane that never expires. It is also merged into a restored
+            // one, in which releases before 0.4.0 stored NULL for the counts of a changelog.
             let nothing = GroupedAccumulators::of_nothing(&self.spec)?.drain_states()?;
             self.arrived.push(partials_of(Span::ALL, nothing, true, &self.partials)?);
         }

@@ -49,7 +49,7 @@ impl GroupedAccumulators {
     pub fn of_nothing(spec: &Arc<Aggregation>) -> Result<Self> {
         let mut block = GroupedAccumulators::new(spec)?;
         block.groups.intern(&[], 1, &mut block.numbers)?;
-        block.accumulators.add_empty_group(&spec.input)?;
+        block.accumulators = spec.empty_group()?;
         Ok(block)
     }
 

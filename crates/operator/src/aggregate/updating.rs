@@ -19,9 +19,7 @@ use arrow::compute::kernels::cmp::distinct;
 use arrow::compute::{SortOptions, concat, concat_batches, take};
 use arrow::datatypes::{Decimal128Type, Int64Type, SchemaRef};
 use highwater_core::batch::changes::{consolidated, negated, weights, with_unit_weights};
-use highwater_core::batch::{
-    Batch, WEIGHT, batch_of, column_bytes, from_arrow, select_rows, take_rows, with_types, with_weight,
-};
+use highwater_core::batch::{Batch, batch_of, column_bytes, from_arrow, select_rows, take_rows, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::dirty::DirtySet;
 use highwater_core::state::{Delta, Table};
@@ -104,12 +102,8 @@ impl UpdatingAggregate {
     /// a changelog. `only` must be true on one worker alone.
     pub fn with_empty_result(self, only: bool, at_once: bool) -> Self {
         let has_result = only && self.spec.keys.is_empty() && self.spec.present.is_none();
-        let from = if at_once { Some(Watermark::NONE) } else { self.reads_changes().then_some(Watermark::END) };
+        let from = if at_once { Some(Watermark::NONE) } else { self.spec.reads_changes().then_some(Watermark::END) };
         UpdatingAggregate { empty_result_from: from.filter(|_| has_result), ..self }
-    }
-
-    fn reads_changes(&self) -> bool {
-        self.spec.input.index_of(WEIGHT).is_ok()
     }
 
     /// Writes the number of each of `rows` keys into `numbers`, and records the old results of those that change for the first time.
@@ -134,12 +128,8 @@ impl UpdatingAggregate {
     /// Gives the open epoch the one group of an aggregate without keys, with no rows.
     fn add_empty_group(&mut self) -> Result<()> {
         self.touch(&[], 1)?;
-        if !self.reads_changes() {
-            return self.accumulators.add_empty_group(&self.spec.input);
-        }
-        // all its calls are weighted sums
-        let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; self.partials.fields().len()];
-        self.accumulators.merge(&with_types(&zeros, &self.partials)?, &[0], 1)
+        self.accumulators = self.spec.empty_group()?;
+        Ok(())
     }
 
     /// Applies the changes that have waited for the end of the epoch.

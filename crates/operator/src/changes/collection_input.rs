@@ -6,9 +6,10 @@
 
 use super::changelog::ChangelogState;
 use crate::aggregate::panes::event_times;
+use crate::rows::partitions::sort_by_time;
 use crate::rows::segments::should_merge;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::changes::{added, consolidated, negated, present_rows};
+use highwater_core::batch::changes::{added, consolidated, negated, present_rows, weights};
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, bytes_of, select_rows, take_rows};
 use highwater_core::error::Result;
@@ -37,8 +38,68 @@ pub(crate) struct ExpiringRows {
     ttl: Ttl,
     pub mark: Watermark,
     /// Rows that have not expired, in buckets by event time; see [`PARTS`].
-    held: BTreeMap<Micros, Vec<Batch>>,
+    held: BTreeMap<Micros, Bucket>,
     late_rows: u64,
+}
+
+/// The changes in one span of event time.
+#[derive(Default)]
+struct Bucket {
+    unsorted: Vec<Batch>,
+    /// The number of unsorted changes, and of the retractions among them that came after their last consolidation.
+    rows: usize,
+    retractions: usize,
+    /// Runs in the order of time. Changes move here once the bucket has begun to expire, so that an epoch reads only expired ones.
+    sorted: Vec<Batch>,
+}
+
+impl Bucket {
+    /// Adds `changes`. Consolidates when half of all may cancel out, so that a row which is updated in every epoch does not leave all its
+    /// versions here.
+    fn push(&mut self, changes: Batch) -> Result<()> {
+        let schema = changes.schema();
+        self.rows += changes.num_rows();
+        self.retractions += weights(&changes).iter().filter(|weight| **weight < 0).count();
+        self.unsorted.push(changes);
+        if 4 * self.retractions >= self.rows {
+            let net = consolidated(&self.unsorted, &schema)?;
+            self.rows = net.num_rows();
+            self.retractions = 0;
+            self.unsorted = vec![net];
+        }
+        Ok(())
+    }
+
+    fn batches(&self) -> impl Iterator<Item = &Batch> {
+        self.sorted.iter().chain(&self.unsorted)
+    }
+
+    /// Removes and returns the changes that have expired at the watermark `mark`.
+    fn take_expired(&mut self, ttl: Ttl, mark: Micros, schema: &SchemaRef) -> Result<Vec<Batch>> {
+        if !self.unsorted.is_empty() {
+            let mut merged = std::mem::take(&mut self.unsorted);
+            self.rows = 0;
+            self.retractions = 0;
+            while let Some(run) =
+                self.sorted.pop_if(|run| should_merge(run.num_rows(), merged.iter().map(Batch::num_rows).sum()))
+            {
+                merged.push(run);
+            }
+            let rows = consolidated(&merged, schema)?;
+            let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
+            sort_by_time(&mut order, &event_times(rows.column(ttl.time))?);
+            self.sorted.push(take_rows(&rows, order)?);
+        }
+        let mut expired = Vec::new();
+        for run in &mut self.sorted {
+            let count =
+                event_times(run.column(ttl.time))?.partition_point(|time| mark >= time.saturating_add(ttl.keep));
+            expired.push(run.slice(0, count));
+            *run = run.slice(count, run.num_rows() - count);
+        }
+        self.sorted.retain(|run| run.num_rows() > 0);
+        Ok(expired)
+    }
 }
 
 impl CollectionInput {
@@ -49,7 +110,7 @@ impl CollectionInput {
             changelog: ChangelogState::new(with_weight(schema), keys),
             updating,
             expiring: input_spec.ttl.map(ExpiringRows::new),
-            delays_retraction: input_spec.presence == PresentEpochs::Through,
+            delays_retraction: matches!(input_spec.presence, PresentEpochs::Through | PresentEpochs::WhileOpen),
         }
     }
 
@@ -101,11 +162,10 @@ impl ExpiringRows {
             parts.entry(time.div_euclid(size)).or_default().push(row as u32);
         }
         for (part, rows) in parts {
-            let batches = self.held.entry(part).or_default();
-            batches.push(take_rows(changes, rows)?);
-            // only retractions remove the rows that never expire
-            if part >= Ttl::NEVER / size {
-                merge_last_batches(batches)?;
+            let bucket = self.held.entry(part).or_default();
+            bucket.push(take_rows(changes, rows)?)?;
+            if bucket.rows == 0 && bucket.sorted.is_empty() {
+                self.held.remove(&part);
             }
         }
         Ok(())
@@ -115,44 +175,29 @@ impl ExpiringRows {
     pub fn take_expired(&mut self, schema: &SchemaRef) -> Result<Vec<Batch>> {
         let size = (self.ttl.keep / PARTS).max(1);
         let mut dead = Vec::new();
-        while let Some(entry) = self.held.first_entry() {
+        while let Some(mut entry) = self.held.first_entry() {
             let start = entry.key().saturating_mul(size);
             if self.mark.micros() < start.saturating_add(self.ttl.keep) {
                 break;
             }
-            let part = *entry.key();
-            let rows = consolidated(&entry.remove(), schema)?;
-            let (expired, live) = self.split_expired(&rows)?;
-            dead.push(expired);
-            if live.num_rows() > 0 {
-                self.held.insert(part, vec![live]);
+            if self.mark.micros() < start.saturating_add(size).saturating_add(self.ttl.keep - 1) {
+                dead.push(consolidated(&entry.get_mut().take_expired(self.ttl, self.mark.micros(), schema)?, schema)?);
                 break;
             }
+            dead.push(consolidated(&Vec::from_iter(entry.remove().batches().cloned()), schema)?);
         }
         Ok(dead)
     }
 
     /// The rows that are held.
     pub fn rows(&self) -> Vec<Batch> {
-        self.held.values().flatten().cloned().collect()
+        self.held.values().flat_map(Bucket::batches).cloned().collect()
     }
 
     /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        bytes_of(self.held.values().flatten())
+        bytes_of(self.held.values().flat_map(Bucket::batches))
     }
-}
-
-/// Consolidates the last `batches` of changes until each is less than half as long as the one before it.
-fn merge_last_batches(batches: &mut Vec<Batch>) -> Result<()> {
-    while let Some(last @ [older, newer]) = batches.last_chunk()
-        && should_merge(older.num_rows(), newer.num_rows())
-    {
-        let merged = consolidated(last, &older.schema())?;
-        batches.truncate(batches.len() - 2);
-        batches.push(merged);
-    }
-    Ok(())
 }
 
 /// Splits `rows` into those whose column `time` is at least `keep` behind the watermark `mark`, and the others.

@@ -5,6 +5,7 @@ mod picks;
 mod sums;
 
 use crate::aggregate::panes::timestamps;
+use crate::float_sum::ExactFloatSum;
 use crate::rows::{prefetch, retain_flagged};
 use arrow::array::{Array, ArrayRef, Int8Array, Int64Array, UInt32Array};
 use arrow::compute::take;
@@ -18,7 +19,7 @@ use highwater_plan::expr::{Frame, FrameCall, FrameFunction, FrameStart, Totals};
 use picks::Picks;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use sums::{ExactFloatSum, ExactSum, NoSum, RunningSum, Sums};
+use sums::{ExactSum, NoSum, RunningSum, Sums};
 
 /// Consecutive rows of one key in a batch, as in run-end encoding: a run starts where the previous one ends.
 #[derive(Clone, Copy)]

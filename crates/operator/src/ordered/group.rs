@@ -4,13 +4,14 @@
 //! columns. Many keys are processed at once, and no state is kept.
 
 use crate::aggregate::grouped_accumulators::Drained;
+use crate::aggregate::summaries::Summarizer;
 use crate::aggregate::windowed::{Bounds, output_columns};
 use arrow::array::{Array, ArrayRef, UInt64Array};
 use arrow::compute::concat;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::Result;
-use highwater_plan::expr::{Accumulators, OverCall};
+use highwater_plan::expr::{Accumulators, IncrementalCall, OverCall};
 use highwater_plan::{Aggregation, ReduceStep, Reduction};
 use std::sync::Arc;
 
@@ -21,8 +22,18 @@ pub struct GroupFunction {
 }
 
 enum Kind {
-    Aggregate { spec: Arc<Aggregation>, accumulators: Accumulators },
-    First { skip: usize, limit: usize, numbered: bool },
+    /// `exact` computes the calls with the indices `exact_calls`, and `accumulators` the others.
+    Aggregate {
+        spec: Arc<Aggregation>,
+        accumulators: Accumulators,
+        exact: Summarizer,
+        exact_calls: Vec<usize>,
+    },
+    First {
+        skip: usize,
+        limit: usize,
+        numbered: bool,
+    },
     Over(Vec<OverCall>),
 }
 
@@ -30,15 +41,31 @@ impl GroupFunction {
     /// Makes the function of `spec`. The output has the columns of `output`.
     pub fn new(spec: &ReduceStep, output: SchemaRef) -> Result<Self> {
         let what = match &spec.reduction {
-            Reduction::Aggregate(spec) => {
-                Kind::Aggregate { spec: Arc::clone(spec), accumulators: Accumulators::new(&spec.calls)? }
-            }
+            Reduction::Aggregate(spec) => Kind::Aggregate {
+                spec: Arc::clone(spec),
+                accumulators: Accumulators::new(&spec.calls)?,
+                exact: Summarizer::default(),
+                exact_calls: Vec::new(),
+            },
             Reduction::First { skip, limit, numbered, .. } => {
                 Kind::First { skip: *skip, limit: limit.unwrap_or(usize::MAX), numbered: *numbered }
             }
             Reduction::Over { calls, .. } => Kind::Over(calls.clone()),
         };
         Ok(GroupFunction { what, output })
+    }
+
+    /// Gives an aggregate the precision of the incremental form of its `calls`.
+    pub fn with_precision_of(mut self, mut calls: Vec<IncrementalCall>) -> Result<Self> {
+        if let Kind::Aggregate { spec, accumulators, exact, exact_calls } = &mut self.what {
+            let (precise, others): (Vec<usize>, Vec<usize>) =
+                (0..calls.len()).partition(|call| calls[*call].is_more_precise);
+            *accumulators = Accumulators::new(&others.iter().map(|call| spec.calls[*call].clone()).collect())?;
+            calls.retain(|call| call.is_more_precise);
+            *exact = Summarizer::new(calls)?;
+            *exact_calls = precise;
+        }
+        Ok(self)
     }
 
     /// Evaluates the function for several keys. `rows` has the rows of one key after those of another, each key's in
@@ -52,7 +79,7 @@ impl GroupFunction {
         let starts = std::iter::once(0).chain(ends.iter().copied());
         let keys = starts.zip(ends.iter().copied());
         match &mut self.what {
-            Kind::Aggregate { spec, accumulators } => {
+            Kind::Aggregate { spec, accumulators, exact, exact_calls } => {
                 // a key without rows has no result and gets no group
                 let mut numbers = Vec::with_capacity(rows.num_rows());
                 let (mut first_rows, mut made) = (Vec::new(), Vec::with_capacity(ends.len()));
@@ -65,9 +92,14 @@ impl GroupFunction {
                 }
                 let count = first_rows.len();
                 accumulators.update(rows, &numbers, count)?;
+                let mut values = accumulators.results()?;
+                exact.open_empty(count);
+                exact.update(rows, &numbers, &vec![1; numbers.len()])?;
+                exact_calls.iter().zip(exact.results()?).for_each(|(call, results)| values.insert(*call, results));
+                exact.clear();
                 let first_rows = take_rows(rows, first_rows)?;
                 let keys = spec.evaluate_keys(&first_rows)?;
-                let drained = Drained { rows: count, keys, values: accumulators.results()? };
+                let drained = Drained { rows: count, keys, values };
                 Ok((batch_of(output, output_columns(spec, Bounds::None, drained), count)?, made))
             }
             Kind::First { skip, limit, numbered } => {

@@ -69,7 +69,7 @@ impl Encoder {
             function.is_distinct().to_string(),
             (function.ignore_nulls() && counts_null_handling).to_string(),
         ];
-        node("aggregate", operands)
+        node(if call.is_exact { "exact aggregate" } else { "aggregate" }, operands)
     }
 
     /// Encodes a window function with its order and frame, but without its PARTITION BY.

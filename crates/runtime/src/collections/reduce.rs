@@ -4,20 +4,22 @@
 //! decoded into columns, and passed to the function in one call. A key's rows are arranged in the order that the function asks
 //! for. So a function that needs only the first rows reads no others. In a recursion time has rounds besides epochs, and
 //! differential calls the function for one key at a time.
+//!
+//! An aggregate reads only its small groups in this way. The others have [summaries](super::large_groups), which get the changed rows.
 
+use super::large_groups::{LargeGroups, OpenGroups, SMALL_ROWS_MAX};
 use super::layout::{Indexed, KeyedBatch, KeyedBuilder, KeyedSpine, refill};
 use super::slab::Slice;
 use super::{Collected, Row, Split, tactics};
 use crate::steps::Site;
-use arrow::array::{ArrayRef, UInt32Array};
-use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
+use differential_dataflow::consolidation::consolidate;
 use differential_dataflow::lattice::Lattice;
 use differential_dataflow::operators::reduce::ReduceTactic;
-use differential_dataflow::trace::cursor::cursor_list;
-use differential_dataflow::trace::{Builder, Cursor, Description, Span};
+use differential_dataflow::trace::cursor::{CursorList, cursor_list};
+use differential_dataflow::trace::{Builder, Cursor, Description, Navigable, Span};
+use highwater_core::batch::BATCH_ROWS;
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{BATCH_ROWS, batch_of, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_operator::ordered::group::GroupFunction;
@@ -28,6 +30,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use timely::progress::{Antichain, Timestamp};
 
+type Batches = Vec<KeyedBatch<Epoch>>;
+
+/// A cursor over [`Batches`].
+type Cursors = CursorList<<KeyedBatch<Epoch> as Navigable>::Cursor>;
+
 /// The results of `spec` for each key. The rows must be arranged in [its order](Reducing::order).
 pub fn reduce<'scope>(
     spec: &ReduceStep,
@@ -36,8 +43,14 @@ pub fn reduce<'scope>(
     rows: Indexed<'scope, Epoch>,
     site: Site,
 ) -> Result<Collected<'scope, Epoch, Row>> {
-    let evaluator = Evaluator::new(spec, input, output)?;
-    let tactic = EpochReducer { evaluator, needs: spec.needs().unwrap_or(usize::MAX), site: site.clone() };
+    let calls = || site.local.plan.incremental_calls(site.id);
+    let mut evaluator = Evaluator::new(spec, input, output)?;
+    if let Some(calls) = calls() {
+        evaluator.function = evaluator.function.with_precision_of(calls)?;
+    }
+    let large = calls().map(|calls| LargeGroups::new(calls, &spec.keys, input, &site)).transpose()?;
+    let needs = if large.is_some() { SMALL_ROWS_MAX + 1 } else { spec.needs().unwrap_or(usize::MAX) };
+    let tactic = EpochReducer { evaluator, large, needs, site: site.clone() };
     let produced = tactics::reduce(rows, tactic, Some(&site));
     Ok(produced.as_collection(|_, row| row.0.into()))
 }
@@ -97,8 +110,6 @@ impl<'a> Keys<'a> {
 /// Decodes rows, calls the function and encodes its results.
 struct Evaluator {
     split: Split,
-    /// For each input column, its place in an encoded row: the key's columns come first, then the others.
-    places: Vec<usize>,
     input: SchemaRef,
     function: GroupFunction,
     coder: Coder,
@@ -108,7 +119,6 @@ impl Evaluator {
     fn new(spec: &ReduceStep, input: &SchemaRef, output: &SchemaRef) -> Result<Self> {
         let split = Split::ordered(input, &spec.keys, spec.order())?;
         Ok(Evaluator {
-            places: split.places(),
             split,
             input: Arc::clone(input),
             function: GroupFunction::new(spec, Arc::clone(output))?,
@@ -118,18 +128,11 @@ impl Evaluator {
 
     /// The results for all `keys`, and for each key the end of its results.
     fn make(&mut self, keys: &Keys<'_>) -> Result<(Vec<Row>, Vec<usize>)> {
-        let mut columns: Vec<ArrayRef> = Vec::new();
         let mut key_of = Vec::with_capacity(keys.rows.len());
         for (key, end) in keys.ends.iter().enumerate() {
             key_of.resize(*end, key as u32);
         }
-        let key_of = UInt32Array::from(key_of);
-        for column in self.split.key.decode(keys.keys.iter().map(|key| &key.0[1..]))? {
-            columns.push(take(&column, &key_of, None).map_err(from_arrow)?);
-        }
-        columns.extend(self.split.rest.decode(keys.rows.iter().map(|row| row.0))?);
-        let columns = self.places.iter().map(|place| Arc::clone(&columns[*place])).collect();
-        let rows = batch_of(Arc::clone(&self.input), columns, keys.rows.len())?;
+        let rows = self.split.decode(&self.input, &keys.keys, key_of, &keys.rows)?;
         let (produced, ends) = self.function.evaluate(&rows, &keys.ends)?;
         Ok((self.coder.encode_each(&produced)?, ends))
     }
@@ -138,9 +141,19 @@ impl Evaluator {
 /// Processes all keys that an epoch has changed together.
 struct EpochReducer {
     evaluator: Evaluator,
-    /// Maximum number of rows that are read of a key.
+    /// None unless the reduction is an incremental aggregate.
+    large: Option<LargeGroups>,
+    /// Maximum number of rows of a key that the evaluator gets. A key of an aggregate that reaches it is large.
     needs: usize,
     site: Site,
+}
+
+/// A change of the input. With a weight of 0 it only says that its key has changed.
+struct Change<'a> {
+    epoch: Epoch,
+    key: Slice<'a>,
+    row: Slice<'a>,
+    weight: i64,
 }
 
 /// A change of a key's results: key and row, epoch, weight.
@@ -178,78 +191,185 @@ impl EpochReducer {
         output: Vec<KeyedBatch<Epoch>>,
         input: Vec<KeyedBatch<Epoch>>,
     ) -> Result<Vec<Update>> {
-        let (mut fresh, fresh_rows) = cursor_list(input.clone());
-        let mut changed: Vec<(Epoch, Slice<'_>)> = Vec::new();
-        while let Some(key) = fresh.get_key(&fresh_rows) {
-            let first = changed.len();
-            while fresh.val_valid(&fresh_rows) {
-                fresh.map_times(&fresh_rows, |time, _| {
-                    if !changed[first..].iter().any(|(known, _)| known == time) {
-                        changed.push((*time, key));
-                    }
-                });
-                fresh.step_val(&fresh_rows);
-            }
-            fresh.step_key(&fresh_rows);
-        }
-        changed.sort_unstable();
+        let (fresh, fresh_rows) = cursor_list(input.clone());
+        let changes = self.list_changes(fresh, &fresh_rows);
         let (mut rows, all) = cursor_list(source.into_iter().chain(input).collect());
-        let (mut old_results, old_result_rows) = cursor_list(output);
-        let mut updates = Vec::new();
-        // changes of the results in earlier epochs of the interval, if it has several
-        let mut before: HashMap<Slice<'_>, Vec<(Row, i64)>> = HashMap::new();
-        let mut epochs = changed.chunk_by(|a, b| a.0 == b.0).peekable();
-        while let Some(of_epoch) = epochs.next() {
-            let epoch = of_epoch[0].0;
-            let last = epochs.peek().is_none();
+        let (cursor, batches) = cursor_list(output);
+        let last_epoch = changes.last().map_or(0, |change| change.epoch);
+        let mut results = Results { cursor, batches, last_epoch, earlier: HashMap::new(), updates: Vec::new() };
+        for of_epoch in changes.chunk_by(|a, b| a.epoch == b.epoch) {
+            let epoch = of_epoch[0].epoch;
             rows.rewind_keys(&all);
-            old_results.rewind_keys(&old_result_rows);
             let mut keys = Keys::default();
-            for (place, (_, key)) in of_epoch.iter().enumerate() {
-                rows.seek_key(&all, *key);
-                if rows.get_key(&all) == Some(*key) {
-                    let mut more = true;
-                    while let Some(row) = rows.get_val(&all).filter(|_| more) {
-                        let mut weight = 0;
-                        rows.map_times(&all, |time, diff| weight += if *time <= epoch { *diff } else { 0 });
-                        more = keys.add(row, weight, self.needs);
-                        rows.step_val(&all);
-                    }
+            let mut open = OpenGroups::default();
+            let mut by_key = of_epoch.chunk_by(|a, b| a.key == b.key).peekable();
+            while let Some(of_key) = by_key.next() {
+                self.read_key(of_key, &mut rows, &all, &mut keys, &mut open)?;
+                let is_last = by_key.peek().is_none();
+                if !keys.keys.is_empty() && (is_last || keys.rows.len() >= BATCH_ROWS) {
+                    let (produced, ends) = self.evaluator.make(&keys)?;
+                    results.replace(epoch, &std::mem::take(&mut keys).keys, produced, ends);
                 }
-                keys.end(*key);
-                if keys.rows.len() < BATCH_ROWS && place + 1 < of_epoch.len() {
-                    continue;
+                if let Some(large) = self.large.as_mut().filter(|_| is_last || open.is_full()) {
+                    let (closed, produced) = large.close(std::mem::take(&mut open))?;
+                    results.replace(epoch, &closed, produced, (1..=closed.len()).collect());
                 }
-                let Keys { keys: of, .. } = &keys;
-                let (produced, ends) = self.evaluator.make(&keys)?;
-                let mut produced = produced.into_iter();
-                let mut start = 0;
-                for (key, end) in of.iter().zip(ends) {
-                    let mut new_rows: Vec<Row> = produced.by_ref().take(end - start).collect();
-                    start = end;
-                    new_rows.sort_unstable();
-                    let mut old_rows: Vec<(&[u8], i64)> = Vec::new();
-                    old_results.seek_key(&old_result_rows, *key);
-                    if old_results.get_key(&old_result_rows) == Some(*key) {
-                        while let Some(row) = old_results.get_val(&old_result_rows) {
-                            let mut weight = 0;
-                            old_results.map_times(&old_result_rows, |_, diff| weight += diff);
-                            old_rows.push((row.0, weight));
-                            old_results.step_val(&old_result_rows);
-                        }
-                    }
-                    let earlier = before.get(key).into_iter().flatten();
-                    old_rows.extend(earlier.map(|(row, weight)| (row.as_ref(), *weight)));
-                    let changes = differences(old_rows, new_rows);
-                    updates.extend(changes.iter().map(|(row, weight)| ((key.0.into(), row.clone()), epoch, *weight)));
-                    if !last {
-                        before.entry(*key).or_default().extend(changes);
-                    }
-                }
-                keys = Keys::default();
             }
         }
-        Ok(updates)
+        Ok(results.updates)
+    }
+
+    /// The changes in `batches`, by epoch, key and row. The rows of a key's first epoch are listed only if it has a summary.
+    fn list_changes<'a>(&self, mut cursor: Cursors, batches: &'a Batches) -> Vec<Change<'a>> {
+        let mut changes = Vec::new();
+        while let Some(key) = cursor.get_key(batches) {
+            let mut unlisted_epoch = None;
+            let mut has_listed_rows = true;
+            if !self.large.as_ref().is_some_and(|large| large.contains(key)) {
+                let mut first = Epoch::MAX;
+                let mut last = Epoch::MIN;
+                while cursor.val_valid(batches) {
+                    cursor.map_times(batches, |time, _| (first, last) = (first.min(*time), last.max(*time)));
+                    cursor.step_val(batches);
+                }
+                changes.push(Change { epoch: first, key, row: Slice(&[]), weight: 0 });
+                unlisted_epoch = Some(first);
+                has_listed_rows = last > first;
+            }
+            if has_listed_rows {
+                cursor.rewind_vals(batches);
+                while let Some(row) = cursor.get_val(batches) {
+                    cursor.map_times(batches, |time, diff| {
+                        if unlisted_epoch != Some(*time) {
+                            changes.push(Change { epoch: *time, key, row, weight: *diff });
+                        }
+                    });
+                    cursor.step_val(batches);
+                }
+            }
+            cursor.step_key(batches);
+        }
+        changes.sort_by_key(|change| change.epoch);
+        changes
+    }
+
+    /// Prepares the new result of the key that has these `changes` in one epoch: either its rows go to `keys`, or its group is `open`
+    /// and large. The `batches` of the cursor include the changes.
+    fn read_key<'a>(
+        &mut self,
+        changes: &[Change<'a>],
+        cursor: &mut Cursors,
+        batches: &'a Batches,
+        keys: &mut Keys<'a>,
+        open: &mut OpenGroups<'a>,
+    ) -> Result<()> {
+        let Change { epoch, key, .. } = changes[0];
+        if let Some(large) = self.large.as_mut().filter(|large| large.contains(key)) {
+            large.open(key, open);
+            let mut weight_of = None;
+            for change in changes {
+                let mut after = change.weight;
+                // a retraction counts only if its row is there
+                if change.weight < 0 || open.has_unmatched_retractions() {
+                    after = weight_of.get_or_insert_with(|| weight_lookup(batches, key, epoch))(change.row);
+                }
+                large.change(change.row, after - change.weight, after, open)?;
+            }
+            if open.is_large() {
+                return Ok(());
+            }
+        }
+        cursor.seek_key(batches, key);
+        let start = keys.rows.len();
+        let mut has_room = true;
+        while let Some(row) = cursor.get_val(batches).filter(|_| has_room) {
+            has_room = keys.add(row, weight_at(cursor, batches, epoch), self.needs);
+            cursor.step_val(batches);
+        }
+        let Some(large) = self.large.as_mut().filter(|_| !has_room) else {
+            keys.end(key);
+            return Ok(());
+        };
+        keys.rows.truncate(start);
+        large.open(key, open);
+        cursor.rewind_vals(batches);
+        while let Some(row) = cursor.get_val(batches) {
+            large.change(row, 0, weight_at(cursor, batches, epoch), open)?;
+            cursor.step_val(batches);
+        }
+        Ok(())
+    }
+}
+
+/// The weight that the row at `cursor` has at the end of `epoch`.
+fn weight_at(cursor: &mut Cursors, batches: &Batches, epoch: Epoch) -> i64 {
+    let mut weight = 0;
+    cursor.map_times(batches, |time, diff| weight += if *time <= epoch { *diff } else { 0 });
+    weight
+}
+
+/// Looks up the weights that ascending rows of `key` have at the end of `epoch`. Each batch has its own cursor, because a list of cursors
+/// would also seek a row in the batches that lack its key.
+fn weight_lookup<'a>(batches: &'a Batches, key: Slice<'a>, epoch: Epoch) -> impl FnMut(Slice<'a>) -> i64 {
+    let mut cursors = Vec::new();
+    for batch in batches {
+        let mut cursor = batch.cursor();
+        cursor.seek_key(batch, key);
+        if cursor.get_key(batch) == Some(key) {
+            cursors.push((cursor, batch));
+        }
+    }
+    move |row| {
+        let mut weight = 0;
+        for &mut (ref mut cursor, batch) in &mut cursors {
+            cursor.seek_val(batch, row);
+            if cursor.get_val(batch) == Some(row) {
+                cursor.map_times(batch, |time, diff| weight += if *time <= epoch { *diff } else { 0 });
+            }
+        }
+        weight
+    }
+}
+
+/// The results before an interval of epochs, and their changes in it.
+struct Results<'a> {
+    cursor: Cursors,
+    batches: Batches,
+    last_epoch: Epoch,
+    /// The net changes of each key in the earlier epochs of the interval, if it has several.
+    earlier: HashMap<Slice<'a>, Vec<(Row, i64)>>,
+    updates: Vec<Update>,
+}
+
+impl<'a> Results<'a> {
+    /// Replaces the results of the ascending `keys` in `epoch`. Those of the n-th key end before `produced[ends[n]]`.
+    fn replace(&mut self, epoch: Epoch, keys: &[Slice<'a>], produced: Vec<Row>, ends: Vec<usize>) {
+        self.cursor.rewind_keys(&self.batches);
+        let mut produced = produced.into_iter();
+        let mut start = 0;
+        for (key, end) in keys.iter().zip(ends) {
+            let mut new_rows: Vec<Row> = produced.by_ref().take(end - start).collect();
+            start = end;
+            new_rows.sort_unstable();
+            let mut old_rows: Vec<(&[u8], i64)> = Vec::new();
+            self.cursor.seek_key(&self.batches, *key);
+            if self.cursor.get_key(&self.batches) == Some(*key) {
+                while let Some(row) = self.cursor.get_val(&self.batches) {
+                    let weight = weight_at(&mut self.cursor, &self.batches, Epoch::MAX);
+                    old_rows.extend((weight != 0).then_some((row.0, weight)));
+                    self.cursor.step_val(&self.batches);
+                }
+            }
+            let earlier = self.earlier.get(key).into_iter().flatten();
+            old_rows.extend(earlier.map(|(row, weight)| (row.as_ref(), *weight)));
+            let changes = differences(old_rows, new_rows);
+            if epoch < self.last_epoch {
+                let earlier = self.earlier.entry(*key).or_default();
+                earlier.extend_from_slice(&changes);
+                consolidate(earlier);
+            }
+            self.updates.extend(changes.into_iter().map(|(row, weight)| ((key.0.into(), row), epoch, weight)));
+        }
     }
 }
 

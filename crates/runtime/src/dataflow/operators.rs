@@ -9,6 +9,7 @@ use highwater_operator::aggregate::distinct::DistinctKeys;
 use highwater_operator::aggregate::expiring::ExpiringAggregate;
 use highwater_operator::aggregate::hop::HopAggregate;
 use highwater_operator::aggregate::late::late_rows;
+use highwater_operator::aggregate::open_windows::OpenWindows;
 use highwater_operator::aggregate::session::SessionAggregate;
 use highwater_operator::aggregate::session::assign::AssignSessions;
 use highwater_operator::aggregate::updating::UpdatingAggregate;
@@ -16,6 +17,7 @@ use highwater_operator::aggregate::windowed::{Aggregate, Feed};
 use highwater_operator::changes::changelog;
 use highwater_operator::changes::collection_input::CollectionInput;
 use highwater_operator::changes::consolidate::Consolidate;
+use highwater_operator::changes::drop_closed::DropClosed;
 use highwater_operator::changes::emit_at_end::EmitAtEnd;
 use highwater_operator::changes::emit_on_close::EmitOnClose;
 use highwater_operator::changes::expire::Expire;
@@ -50,6 +52,7 @@ use highwater_operator::ordered::updating_over::UpdatingOver;
 use highwater_operator::ordered::updating_rank::UpdatingRank;
 use highwater_operator::ordered::updating_top::UpdatingTop;
 use highwater_operator::processing_time::ProcessingTime;
+use highwater_operator::range_filter::RangeFilter;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
@@ -183,7 +186,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         }
         Action::Match(spec) => {
             let schema = input(0);
-            one(Box::new(MatchRecognize::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?), schema)
+            let operator = MatchRecognize::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?;
+            one(Box::new(operator.with_grace(step.grace)), schema)
         }
         Action::AssignSessions(spec) => {
             one(Box::new(AssignSessions::new(spec, input(0), Arc::clone(&step.schema))?), input(0))
@@ -205,16 +209,21 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(Box::new(TopWithinTtl::new(Arc::clone(spec), *ttl, input(0), &step.schema)?), input(0))
         }
         Action::Earliest(spec) if let Some(time) = spec.time => {
-            one(Box::new(EarliestByTime::new(spec, time, input(0), Arc::clone(&step.schema))?), input(0))
+            let operator = EarliestByTime::new(spec, time, input(0), Arc::clone(&step.schema))?;
+            one(Box::new(operator.with_grace(step.grace)), input(0))
         }
         Action::Earliest(spec) => one(Box::new(Earliest::new(spec, input(0), Arc::clone(&step.schema))?), input(0)),
         Action::OverTime(spec) => {
-            one(Box::new(OverTime::new(spec, step.row_ttl(), input(0), Arc::clone(&step.schema))?), input(0))
+            let operator = OverTime::new(spec, step.row_ttl(), input(0), Arc::clone(&step.schema))?;
+            one(Box::new(operator.with_grace(step.grace)), input(0))
         }
         Action::Sort(order) => one(Box::new(Sort::new(order, input(0))?), input(0)),
         Action::CurrentWatermark => one(Box::new(CurrentWatermark::new(Arc::clone(&step.schema))), input(0)),
         Action::ProcessingTime => {
             one(Box::new(ProcessingTime::new(edge_schema(plan, id), step.schema.fields().len() - 1)), input(0))
+        }
+        Action::TemporalFilter(spec) => {
+            Ok(Some(StepOperator { operator: Box::new(RangeFilter::temporal(spec, step)?), inputs: vec![input(0)] }))
         }
         Action::Join(spec) => join_operator(plan, id, spec),
         Action::CollectionInput(keeping) => {
@@ -247,6 +256,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::EmitOnClose(windows) => {
             one(Box::new(EmitOnClose::new(&step.schema, *windows, routed_by(step))), input(0))
         }
+        Action::DropClosed(spec) => one(Box::new(DropClosed::new(spec.clone())), input(0)),
         Action::EmitAtEnd => one(Box::new(EmitAtEnd::new(&step.schema, routed_by(step))), input(0)),
         Action::Upsert { key, every, stable_positions } => {
             let schema = input(0);
@@ -315,14 +325,18 @@ fn aggregate_operator(
             let Action::PreAggregate(in_panes) = &plan.steps[from].action else {
                 return Err(Error::internal("an aggregate has no partial half"));
             };
-            let operator = one(Box::new(ExpiringAggregate::new(Arc::clone(in_panes), keep, &output)?));
+            let aggregate = ExpiringAggregate::new(Arc::clone(in_panes), keep, &output)?;
+            let operator = one(Box::new(aggregate.with_initial_result(worker == 0 && step.begins_with_result)));
             return Ok(StepOperator { operator, inputs: vec![edge_schema(plan, from)] });
         }
         AggregateAlgorithm::Cumulate(windows) => {
             Box::new(CumulateAggregate::new(spec, windows, output).with_feed(feed))
         }
         AggregateAlgorithm::Hop(windows) => Box::new(HopAggregate::new(spec, windows, output).with_feed(feed)),
-        AggregateAlgorithm::Session => one(Box::new(SessionAggregate::new(spec, feed, output)?)),
+        AggregateAlgorithm::OpenWindows => Box::new(OpenWindows::new(spec, feed, &output)?),
+        AggregateAlgorithm::Session => {
+            one(Box::new(SessionAggregate::new(spec, feed, output)?.with_changes(step.updates_open_windows())))
+        }
         AggregateAlgorithm::DistinctKeys => one(Box::new(DistinctKeys::new(spec, feed, output)?)),
         AggregateAlgorithm::Updating => {
             let aggregate = UpdatingAggregate::new(spec, feed, &output)?
@@ -347,7 +361,9 @@ fn join_operator(plan: &Plan, id: StepId, spec: &Arc<JoinStep>) -> Result<Option
     let operator: Box<dyn MultiInputOperator> = match spec.scope {
         JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
         JoinScope::AsOf(as_of) => {
-            let mut join = TemporalJoin::new(spec, as_of, of_inputs, edge_schema(plan, id))?.with_ttl(step.row_ttl());
+            let mut join = TemporalJoin::new(spec, as_of, of_inputs, edge_schema(plan, id))?
+                .with_ttl(step.row_ttl())
+                .with_grace(step.grace);
             if step.joins_changes_with_versions() {
                 join = join.with_changing_rows(plan.key_of_updates(id).as_deref(), plan.version_history(step))?;
             }
@@ -357,6 +373,11 @@ fn join_operator(plan: &Plan, id: StepId, spec: &Arc<JoinStep>) -> Result<Option
         JoinScope::Always => match plan.join_algorithm(step) {
             Some(JoinAlgorithm::Append) => Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?),
             Some(JoinAlgorithm::Updating) => return updating_join_operator(plan, id),
+            Some(JoinAlgorithm::Range) => {
+                let condition = spec.range_condition().expect("the algorithm was chosen for this condition");
+                let rows = [0, 1].map(|side| &plan.steps[step.inputs[side].from].schema);
+                Box::new(RangeFilter::join(&spec, condition, rows, step)?)
+            }
             Some(JoinAlgorithm::Differential) | None => return Ok(None),
         },
         JoinScope::Interval(bounds) => Box::new(IntervalJoin::new(spec, bounds, of_inputs, output)?),

@@ -5,3 +5,4 @@ mod arrival;
 mod distinct;
 mod empty_result;
 mod extremes;
+mod initial_result;

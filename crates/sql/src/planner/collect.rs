@@ -8,6 +8,7 @@ use super::aggregates::aggregate::aggregate_name;
 use super::stream::{Place, ProjectBuilder, Role, Stream, called};
 use super::{Planner, unaliased};
 use crate::names::values::compile::{compile, compile_call};
+use crate::text::settings::Dialect;
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema};
 use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::expr::AggregateFunction;
@@ -20,8 +21,8 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{
-    Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, OutputColumn, PresentEpochs, ReduceStep,
-    Reduction, Route, StepId, TopStep, stateless_inputs, upstream,
+    Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, Old, OutputColumn, PresentEpochs, ReduceStep,
+    Reduction, Route, SourceStep, StepId, TopStep, stateless_inputs, upstream,
 };
 use std::sync::Arc;
 
@@ -188,6 +189,12 @@ impl Planner<'_> {
 
     /// Refuses to keep all rows of step `id` if they have no end, unless the settings allow it. `what` names the step that would.
     pub(super) fn refuse_unbounded(&self, id: StepId, what: &str) -> Result<()> {
+        let windows = "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = b.window_end AND …";
+        self.refuse_unbounded_with(id, what, windows)
+    }
+
+    /// As [`Planner::refuse_unbounded`]. The advice begins with `rewrite`, another form of the query.
+    pub(super) fn refuse_unbounded_with(&self, id: StepId, what: &str, rewrite: &str) -> Result<()> {
         // the inputs of collections have been checked already
         let unbounded = upstream(&self.steps, id, stateless_inputs)
             .filter(|part| {
@@ -201,11 +208,28 @@ impl Planner<'_> {
             Action::Source(source) => format!(" of table '{}', which is unbounded", source.table),
             _ => String::new(),
         };
-        Err(Error::invalid(format!("{what} has to keep all rows{table}")).help(
-            "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = \
-             b.window_end AND …; or SET 'state_ttl' to how long rows are kept, by event time; or allow it: SET \
-             'unbounded_state' = 'true'",
-        ))
+        let ttl = match &self.steps[source].action {
+            Action::Source(source) => format!("; or {}", self.ttl_advice(source)),
+            _ => String::new(),
+        };
+        Err(Error::invalid(format!("{what} has to keep all rows{table}"))
+            .help(format!("{rewrite}{ttl}; or allow it: SET 'unbounded_state' = 'true'")))
+    }
+
+    /// Says how to give the rows of `source` a time to live. The hint comes first, because the setting changes other queries, too.
+    fn ttl_advice(&self, source: &SourceStep) -> String {
+        let table = &source.table;
+        let hint = format!("SELECT /*+ STATE_TTL('{table}' = '1 day') */ …, with the table's alias if it has one");
+        // in Flink's dialect the hint goes by processing time
+        let lacks_time = source.time.is_none() && (self.env.dialect != Dialect::Flink || self.state_ttl().is_some());
+        match (lacks_time, self.state_ttl()) {
+            (true, Some(_)) => format!("declare a WATERMARK for table '{table}', since 'state_ttl' goes by event time"),
+            (true, None) => format!("declare a WATERMARK for table '{table}', and keep only its recent rows: {hint}"),
+            (false, Some(_)) => format!("keep only recent rows: {hint}"),
+            (false, None) => format!(
+                "keep only recent rows: {hint} (SET 'state_ttl' does so for all queries, and changes their results)"
+            ),
+        }
     }
 
     /// Sends the inputs of a UNION through collections, if one of them is part of a recursion: a recursion can read nothing else.
@@ -364,7 +388,7 @@ impl Planner<'_> {
         Ok(stream)
     }
 
-    /// An aggregate over a changelog that is computed from all rows of a key.
+    /// An aggregate over a changelog that keeps all its rows.
     pub(super) fn group_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
         let schema = aggregate.input.schema();
         stream.compact();
@@ -378,8 +402,11 @@ impl Planner<'_> {
             keys
         };
         let mut calls = Vec::new();
+        let is_exact =
+            !self.rules.has(Old::InexactAggregates) && !self.steps.properties(stream.base).recovery.is_in_recursion;
         for expr in &aggregate.aggr_expr {
-            calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
+            let call = compile_call(&self.ordered(expr, schema)?, &bound)?;
+            calls.push(if is_exact { call.with_exact_result(&stream.rows) } else { call });
         }
         self.materialize(&mut stream)?;
         let key = |key: &usize| {

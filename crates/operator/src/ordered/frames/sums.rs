@@ -1,12 +1,12 @@
 //! Counts and sums of frames: a value is added when its row enters, and subtracted when it leaves.
 
 use super::{Kernel, Move, Run, of_key, prefetch_queues};
+use crate::float_sum::ExactFloatSum;
 use crate::rows::retain_flagged;
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Int64Array, PrimitiveArray};
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, i256};
 use highwater_core::error::Result;
 use highwater_plan::expr::Totals;
-use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -199,76 +199,6 @@ impl Sum for RunningSum {
     }
 }
 
-/// A sum of DOUBLE values without rounding errors, which is rounded when it is read. So a value that has left the frame leaves no trace,
-/// be it huge or NaN, and a restored frame has the same sum as one that has moved all along.
-#[derive(Default)]
-pub struct ExactFloatSum {
-    parts: Expansion,
-    rare: Option<Box<RareValues>>,
-}
-
-#[derive(Default)]
-struct RareValues {
-    /// The values from [`HUGE`] on, divided by [`SCALE`] so that their sum cannot overflow.
-    huge: Expansion,
-    /// The numbers of infinities, negative infinities and NaNs.
-    not_finite: [i64; 3],
-}
-
-const HUGE: f64 = 1e280;
-const SCALE: f64 = (1_u128 << 64) as f64;
-
-/// An exact sum, as numbers of growing size whose bits do not overlap (Shewchuk, *Adaptive precision floating-point arithmetic*, 1997).
-#[derive(Default)]
-struct Expansion(SmallVec<[f64; 3]>);
-
-/// The rounded sum of two numbers, and its error.
-fn two_sum(one: f64, other: f64) -> (f64, f64) {
-    let sum = one + other;
-    let from_other = sum - one;
-    (sum, (one - (sum - from_other)) + (other - from_other))
-}
-
-impl Expansion {
-    fn add(&mut self, mut value: f64) {
-        self.0.retain(|part| {
-            (value, *part) = two_sum(value, *part);
-            *part != 0.0
-        });
-        if value != 0.0 {
-            self.0.push(value);
-        }
-    }
-
-    /// The nearest DOUBLE.
-    fn rounded(&self) -> f64 {
-        let mut parts = self.0.iter().rev();
-        let (mut sum, mut error) = (0.0, 0.0);
-        while let Some(part) = (error == 0.0).then(|| parts.next()).flatten() {
-            (sum, error) = two_sum(sum, *part);
-        }
-        // an error of exactly half a unit was rounded to even, but the smaller parts may tip it
-        let away = sum + 2.0 * error;
-        let tips = parts.next().is_some_and(|part| part.signum() == error.signum());
-        if tips && away - sum == 2.0 * error { away } else { sum }
-    }
-}
-
-impl ExactFloatSum {
-    fn change(&mut self, value: f64, sign: i8) {
-        if value.abs() < HUGE {
-            return self.parts.add(value * f64::from(sign));
-        }
-        let rare = self.rare.get_or_insert_default();
-        match value {
-            _ if value.is_finite() => rare.huge.add(value / SCALE * f64::from(sign)),
-            f64::INFINITY => rare.not_finite[0] += i64::from(sign),
-            f64::NEG_INFINITY => rare.not_finite[1] += i64::from(sign),
-            _ => rare.not_finite[2] += i64::from(sign),
-        }
-    }
-}
-
 impl Sum for ExactFloatSum {
     type Value = f64;
     type Total = Float64Type;
@@ -278,55 +208,20 @@ impl Sum for ExactFloatSum {
     }
 
     fn add(&mut self, value: f64) {
-        self.change(value, 1);
+        self.add_copies(value, 1);
     }
 
     fn subtract(&mut self, value: f64) {
-        self.change(value, -1);
+        self.add_copies(value, -1);
     }
 
     fn total(&self) -> f64 {
-        let Some(rare) = &self.rare else { return self.parts.rounded() };
-        match rare.not_finite {
-            [0, 0, 0] => self.parts.rounded() + rare.huge.rounded() * SCALE,
-            [_, 0, 0] => f64::INFINITY,
-            [0, _, 0] => f64::NEG_INFINITY,
-            _ => f64::NAN,
-        }
+        self.rounded()
     }
 
     fn of_total(total: f64) -> Self {
         let mut sum = ExactFloatSum::default();
         sum.add(total);
         sum
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use rand::prelude::*;
-
-    #[test]
-    fn a_value_that_has_left_leaves_no_trace() {
-        for gone in [1e17, f64::MAX, f64::INFINITY, f64::NEG_INFINITY, f64::NAN] {
-            let mut sum = ExactFloatSum::default();
-            [0.1, gone, gone, 0.25].into_iter().for_each(|value| sum.add(value));
-            sum.subtract(gone);
-            sum.subtract(gone);
-            assert_eq!(sum.total(), 0.1 + 0.25, "{gone}");
-        }
-    }
-
-    #[test]
-    fn the_sum_is_the_rounded_sum_of_integers() {
-        for seed in 0..2000 {
-            let mut random = StdRng::seed_from_u64(seed);
-            let values: Vec<i128> = (0..6).map(|_| random.random_range(-9..9) << random.random_range(0..110)).collect();
-            let mut sum = ExactFloatSum::default();
-            values.iter().for_each(|value| sum.add(*value as f64));
-            sum.subtract(values[0] as f64);
-            assert_eq!(sum.total(), values[1..].iter().sum::<i128>() as f64, "seed {seed}");
-        }
     }
 }

@@ -10,28 +10,11 @@ use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use datafusion_expr::{Expr as Logical, LogicalPlanBuilder, lit, when};
 use datafusion_functions_aggregate::expr_fn::count;
 use highwater_core::error::Result;
+use highwater_plan::Old;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Grouping, Old};
 use std::sync::Arc;
 
 impl Planner<'_> {
-    /// Makes global aggregates upstream of a join, such as scalar subqueries, emit a row before their first input. Otherwise the join
-    /// would have no match until then, as it has in Flink.
-    pub(in crate::planner) fn begin_joined_aggregates_with_results(&mut self) {
-        if self.env.dialect == Dialect::Flink {
-            return;
-        }
-        let mut is_joined = vec![false; self.steps.len()];
-        for (id, step) in self.steps.iter_mut().enumerate().rev() {
-            let joins = is_joined[id] || matches!(step.action, Action::Join(_));
-            step.inputs.iter().for_each(|input| is_joined[input.from] |= joins);
-            step.begins_with_result = is_joined[id]
-                && !step.rules.has(Old::NoEmptyResults)
-                && !step.forgets()
-                && matches!(&step.action, Action::Aggregate(spec) if spec.keys.is_empty() && spec.grouping == Grouping::Updating);
-        }
-    }
-
     /// True if `aggregate`, a reduction of `stream`, has a result without rows. In Flink it has none.
     pub(in crate::planner) fn needs_empty_result(&self, stream: &Stream, aggregate: &Aggregate) -> bool {
         aggregate.group_expr.is_empty()

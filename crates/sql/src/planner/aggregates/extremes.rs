@@ -1,8 +1,7 @@
 //! `min` and `max` over a changelog, as the first row in an order.
 //!
-//! An aggregate that is computed from all rows of a key reads all of them again for each change. The first row in an order is found in
-//! the arrangement, whichever row is retracted. So each `min` and `max` becomes a step of its own, joined to the other calls, which
-//! follow from the weights of changes alone.
+//! Each `min` and `max` becomes a Top-1, joined to the other calls, which follow from the weights of changes alone. That keeps only the
+//! compared values, whereas a reduction would keep the arguments of all calls.
 
 use crate::planner::collect::Linear;
 use crate::planner::stream::Stream;

@@ -1,4 +1,4 @@
-//! Materialized views: their rows are kept in memory and served to clients.
+//! Materialized views: their rows are kept and served to clients.
 
 use crate::planner::Planner;
 use crate::planner::stream::Stream;
@@ -7,8 +7,7 @@ use highwater_core::error::Result;
 use highwater_plan::{Action, Emit, Input, Route, StepId};
 
 /// Advice for a view whose rows would grow without bound.
-const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
-                      long rows are kept, by event time; or allow it: SET 'unbounded_state' = 'true'";
+const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key";
 
 impl Planner<'_> {
     /// Adds the step that serves `stream` as `view`. After a restart it gets its rows again if collections rebuild them; other rows are
@@ -30,7 +29,7 @@ impl Planner<'_> {
             return Ok(self.forgetting_input(stream, all));
         }
         if self.required_ttl(stream, what)?.is_none() {
-            self.refuse_unbounded(stream.base, what).map_err(|error| error.help(BOUNDS))?;
+            self.refuse_unbounded_with(stream.base, what, BOUNDS)?;
         }
         self.collection_input(stream, all, what, None)
     }
