@@ -1,11 +1,37 @@
-//! Cancel requests, which come over a connection of their own with the key of a session.
+//! The ways in which a client ends a statement: by a cancel request, which comes over a connection of its own, or by disconnecting.
 
 use crate::error::{Result, SqlError, code};
 use highwater_core::error::poison::lock;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
+use socket2::{SockRef, Socket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
+/// Interval at which a session that waits looks for a cancel request, and for the end of its connection.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Notices that a client has disconnected, without reading its messages. It notices nothing if no file descriptor was left for it.
+pub struct ClientWatch(Option<Socket>);
+
+impl ClientWatch {
+    pub fn of(socket: &TcpStream) -> Self {
+        ClientWatch(SockRef::from(socket).try_clone().ok())
+    }
+
+    /// Waits until the client has closed its connection.
+    pub async fn disconnected(&self) {
+        let register = |socket: &Socket| TcpStream::from_std(socket.try_clone().ok()?.into()).ok();
+        let Some(socket) = self.0.as_ref().and_then(register) else { return std::future::pending().await };
+        // unread messages keep the socket ready
+        while socket.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
 
 /// The key of a session.
 pub struct CancelKey {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 const MAINTENANCE_DATABASE: &str = "postgres";
 
 /// The SQLSTATE for a kind of problem and words of its message. The first match wins.
-const CODES: [(&str, &str, &str); 15] = [
+const CODES: &[(&str, &str, &str)] = &[
     ("invalid", "unknown column", code::UNDEFINED_COLUMN),
     ("invalid", "unknown table", code::UNDEFINED_TABLE),
     ("invalid", "no materialized views", code::UNDEFINED_TABLE),
@@ -31,6 +31,7 @@ const CODES: [(&str, &str, &str); 15] = [
     ("data", "Cannot cast string", code::INVALID_TEXT_REPRESENTATION),
     ("data", "", code::DATA_EXCEPTION),
     ("not_found", "", code::INVALID_CATALOG_NAME),
+    ("unavailable", "needs too much memory", code::OUT_OF_MEMORY),
     ("unavailable", "", code::OBJECT_NOT_IN_PREREQUISITE_STATE),
 ];
 
@@ -87,7 +88,7 @@ impl Database {
 
     /// Subscribes to the changes of `query`. Returns them with a result of its columns that has no rows.
     pub async fn subscribe(&self, query: Translation) -> Result<(Rows, Changes)> {
-        let stream = self.pipelines.subscribe(self.pipeline()?, &query.sql).await;
+        let stream = self.pipelines.subscribe(self.pipeline()?, &query.sql, &query.time_zone).await;
         let stream = stream.map_err(|error| error_of(error, &query))?;
         let mut changes = Changes { stream, query, memory: self.memory.clone() };
         let Update::Rows { mut rows, .. } = changes.next().await? else { return Err(unavailable("no columns came")) };
@@ -105,7 +106,8 @@ impl Database {
 
     async fn exchange(&self, wanted: ResultKind, query: &Translation) -> Result<(RecordBatch, Reservation)> {
         let failed = |error| error_of(error, query);
-        let mut chunks = self.pipelines.query(self.pipeline()?, wanted, &query.sql).await.map_err(failed)?;
+        let mut chunks =
+            self.pipelines.query(self.pipeline()?, wanted, &query.sql, &query.time_zone).await.map_err(failed)?;
         let (mut bytes, mut memory) = (Vec::new(), self.memory.reserve(0)?);
         while let Some(chunk) = chunks.next().await.transpose().map_err(failed)? {
             memory.merge(self.memory.reserve(chunk.len())?);

@@ -2,6 +2,7 @@
 //! the pipeline.
 
 use crate::Shared;
+use crate::cancel::{ClientWatch, POLL_INTERVAL};
 use crate::catalog::{self, Catalog};
 use crate::error::{Result, SqlError, code};
 use crate::interpreter::{self, Context};
@@ -15,15 +16,14 @@ use crate::syntax::{self, is_word};
 use crate::template::Template;
 use crate::types::{COLUMNS_MAX, Column, Type};
 use crate::value::Value;
+use futures_util::FutureExt;
+use highwater_pgtext::Zone;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
-
-/// Interval at which a waiting session looks for a cancel request.
-const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Limit for the evaluation of a catalog query, whatever the session's timeout.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,13 +48,19 @@ pub struct Engine {
     pub shared: Arc<Shared>,
     pub settings: RefCell<Settings>,
     login: Login,
+    client: ClientWatch,
     /// The monotonic time at which the current statement times out.
     deadline: Cell<Duration>,
 }
 
 impl Engine {
-    pub fn new(shared: Arc<Shared>, login: Login, settings: Settings) -> Engine {
-        Engine { shared, settings: RefCell::new(settings), login, deadline: Cell::default() }
+    pub fn new(shared: Arc<Shared>, login: Login, settings: Settings, client: ClientWatch) -> Engine {
+        Engine { shared, settings: RefCell::new(settings), login, client, deadline: Cell::default() }
+    }
+
+    /// The session's time zone.
+    pub fn zone(&self) -> Zone {
+        self.settings.borrow().zone()
     }
 
     /// The time of the monotonic clock.
@@ -91,13 +97,17 @@ impl Engine {
         self.check_canceled()
     }
 
-    /// Waits for `work`, unless the statement is canceled or times out first.
+    /// Waits for `work`, unless the statement is canceled, times out or loses its client first.
     fn wait<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = std::pin::pin!(work);
+        let mut disconnected = std::pin::pin!(self.client.disconnected());
         Handle::current().block_on(async {
             loop {
-                match tokio::time::timeout(CANCEL_POLL_INTERVAL, &mut work).await {
+                match tokio::time::timeout(POLL_INTERVAL, &mut work).await {
                     Ok(done) => return Ok(done),
+                    Err(_) if disconnected.as_mut().now_or_never().is_some() => {
+                        return Err(SqlError::new(code::CONNECTION_FAILURE, "the client has disconnected"));
+                    }
                     Err(_) => self.check_interrupts(self.deadline.get())?,
                 }
             }
@@ -119,6 +129,7 @@ impl Engine {
     }
 
     fn prepare_select(&self, tokens: &[TokenWithSpan], parameters: &mut [Type]) -> Result<Query> {
+        let tokens = &syntax::fetch_as_limit(tokens);
         let mut names = Vec::new();
         let described = self.interpret(&self.catalog(None), &[], |context| {
             let query = syntax::parse_query(tokens)?;
@@ -148,8 +159,9 @@ impl Engine {
         match query {
             Query::Catalog { columns, .. } => Ok(columns.clone()),
             Query::Views { template, names, subscribed } => {
-                let rows =
-                    self.wait(self.login.database.fetch(ResultKind::Columns, &template.fill(types, &[], 0)?))??;
+                let rows = self.wait(
+                    self.login.database.fetch(ResultKind::Columns, &template.fill(types, &[], 0, self.zone())?),
+                )??;
                 let columns = renamed(rows, names)?.columns;
                 Ok(subscribed.iter().fold(columns, |columns, options| options.columns(columns)))
             }
@@ -159,7 +171,7 @@ impl Engine {
     pub fn run(&self, query: &Query, types: &[Type], values: &[Value]) -> Result<Rows> {
         match query {
             Query::Views { template, names, subscribed } => {
-                let query = template.fill(types, values, self.login.database.clock().wall())?;
+                let query = template.fill(types, values, self.login.database.clock().wall(), self.zone())?;
                 let Some(options) = subscribed else {
                     return renamed(self.wait(self.login.database.fetch(ResultKind::Rows, &query))??, names);
                 };

@@ -29,7 +29,7 @@ mod wire;
 pub use pipelines::{ArrowStream, Change, ChangeStream, Pipelines, QueryError, ResultKind};
 
 use axum::serve::Listener;
-use cancel::CancelKeys;
+use cancel::{CancelKeys, ClientWatch};
 use error::{SqlError, code};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime_with_stack;
@@ -107,11 +107,11 @@ pub fn serve(pipelines: Arc<dyn Pipelines>, listener: std::net::TcpListener, acc
         TcpListener::from_std(listener).map_err(failed)?
     };
     let shared = Arc::new(Shared {
+        memory: MemoryPool::within(pipelines.memory_limit()),
         pipelines,
         access,
         connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         interpreters: Semaphore::new(INTERPRETERS_MAX),
-        memory: MemoryPool::default(),
         keys: CancelKeys::default(),
     });
     let accept = move || runtime.block_on(accept_all(listener, shared));
@@ -131,10 +131,11 @@ async fn accept_all(mut listener: TcpListener, shared: Arc<Shared>) {
         let shared = Arc::clone(&shared);
         tokio::spawn(async move {
             let _permit = permit;
+            let client = ClientWatch::of(&socket);
             let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, login::accept(socket, &shared)).await;
             if let Ok(Some((connection, login, settings))) = accepted {
                 tokio::task::spawn_blocking(move || {
-                    session::run(connection, &engine::Engine::new(shared, login, settings))
+                    session::run(connection, &engine::Engine::new(shared, login, settings, client))
                 });
             }
         });

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub trait Pipelines: Send + Sync {
     /// The clock for timeouts and for `now()`.
     fn clock(&self) -> &dyn Clock;
+    /// The memory in bytes that the server shares with its pipelines, if it is limited.
+    fn memory_limit(&self) -> Option<u64>;
     /// The names of all pipelines.
     fn names(&self) -> Vec<String>;
     /// Sends `sql` to the process of `pipeline`. Dropping the future or the stream cancels the query.
@@ -18,9 +20,15 @@ pub trait Pipelines: Send + Sync {
         pipeline: &'a str,
         wanted: ResultKind,
         sql: &'a str,
+        time_zone: &'a str,
     ) -> BoxFuture<'a, Result<ArrowStream, QueryError>>;
     /// Subscribes to the changes of the query `sql`. Dropping the stream ends the subscription.
-    fn subscribe<'a>(&'a self, pipeline: &'a str, sql: &'a str) -> BoxFuture<'a, Result<ChangeStream, QueryError>>;
+    fn subscribe<'a>(
+        &'a self,
+        pipeline: &'a str,
+        sql: &'a str,
+        time_zone: &'a str,
+    ) -> BoxFuture<'a, Result<ChangeStream, QueryError>>;
 }
 
 /// The messages of a subscription, until the pipeline's run ends. The first has no rows, and tells the columns.

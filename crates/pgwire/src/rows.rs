@@ -6,10 +6,10 @@ use crate::value::{Row, Value};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{
-    DataType, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
+    DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
 };
 use futures_util::future::LocalBoxFuture;
-use highwater_format::json::objects_of;
+use highwater_pgtext::json::json_of;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,22 +22,25 @@ const CHUNK_ROWS: usize = 256;
 
 /// Limits the memory that connections hold between statements.
 #[derive(Clone)]
-pub struct MemoryPool(Arc<Semaphore>);
+pub struct MemoryPool {
+    free: Arc<Semaphore>,
+    bytes: usize,
+}
 
 /// Memory of the pool, until it is dropped.
 pub type Reservation = OwnedSemaphorePermit;
 
-impl Default for MemoryPool {
-    fn default() -> Self {
-        MemoryPool(Arc::new(Semaphore::new(MEMORY_BYTES_MAX)))
-    }
-}
-
 impl MemoryPool {
+    /// The pool of a server that shares `limit` bytes with its pipelines.
+    pub fn within(limit: Option<u64>) -> Self {
+        let bytes = limit.map_or(MEMORY_BYTES_MAX, |limit| MEMORY_BYTES_MAX.min(limit as usize / 8));
+        MemoryPool { free: Arc::new(Semaphore::new(bytes)), bytes }
+    }
+
     pub fn reserve(&self, bytes: usize) -> Result<Reservation> {
-        Arc::clone(&self.0).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).map_err(|_| {
+        Arc::clone(&self.free).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).map_err(|_| {
             let message =
-                format!("open results and prepared statements take {} MiB, which is the limit", MEMORY_BYTES_MAX >> 20);
+                format!("open results and prepared statements take {} MiB, which is the limit", self.bytes >> 20);
             SqlError::new(code::OUT_OF_MEMORY, message).hint("close cursors, end transactions, or try again")
         })
     }
@@ -132,37 +135,14 @@ fn values_of(array: &ArrayRef) -> Result<Vec<Value>> {
                 micros: nanoseconds / 1000,
             },
         ),
-        (Type::JSON, _) => json_of(array)?,
+        (Type::JSON, _) => {
+            let texts = json_of(array).map_err(|error| SqlError::new(code::DATA_EXCEPTION, error.to_string()))?;
+            each(&texts, Value::from)
+        }
         (_, DataType::List(_)) => {
             let list = |list: Option<ArrayRef>| list.as_ref().map(values_of).transpose().map(Value::from);
             array.as_list::<i32>().iter().map(list).collect::<Result<_>>()?
         }
         _ => each(to(DataType::Utf8)?.as_string::<i32>(), Value::from),
     })
-}
-
-/// `data_type` with strings for the keys of its maps, as JSON has them.
-fn with_string_keys(data_type: &DataType) -> DataType {
-    let typed = |field: &FieldRef, data_type| Arc::new(field.as_ref().clone().with_data_type(data_type));
-    let inner = |field: &FieldRef| typed(field, with_string_keys(field.data_type()));
-    match data_type {
-        DataType::List(element) => DataType::List(inner(element)),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
-        DataType::Map(entry, sorted) => {
-            let DataType::Struct(sides) = entry.data_type() else { return data_type.clone() };
-            let sides = vec![typed(&sides[0], DataType::Utf8), inner(&sides[1])];
-            DataType::Map(typed(entry, DataType::Struct(sides.into())), *sorted)
-        }
-        other => other.clone(),
-    }
-}
-
-/// Nested values as the JSON that the HTTP API gives for them.
-fn json_of(array: &ArrayRef) -> Result<Vec<Value>> {
-    let objects = objects_of(&RecordBatch::try_from_iter([("v", cast(array, &with_string_keys(array.data_type()))?)])?);
-    let objects = objects.map_err(|error| SqlError::new(code::DATA_EXCEPTION, error.to_string()))?;
-    let value = |object: &str| {
-        object.strip_prefix("{\"v\":")?.strip_suffix('}').filter(|json| *json != "null").map(Value::from)
-    };
-    Ok(objects.iter().map(|object| value(object).into()).collect())
 }

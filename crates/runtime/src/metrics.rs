@@ -108,7 +108,7 @@ pub struct StepCounters {
     lookup_responses: AtomicU64,
     lookup_nanos: AtomicU64,
     lookup_keys: AtomicU64,
-    /// For materialized views only: their rows in memory.
+    /// For materialized views only: their rows.
     held_rows: AtomicU64,
     /// For sources only: the rows that were read again for new steps.
     reread_rows: AtomicU64,
@@ -328,13 +328,12 @@ impl StepCounters {
         self.lookup_keys.store(keys as u64, Relaxed);
     }
 
-    /// Records the size of a materialized view in memory.
-    pub(crate) fn set_view_size(&self, rows: usize, bytes: usize) {
+    /// Records the number of rows of a materialized view.
+    pub(crate) fn set_view_rows(&self, rows: usize) {
         self.held_rows.store(rows as u64, Relaxed);
-        self.held_bytes.store(bytes as u64, Relaxed);
     }
 
-    /// Rows of a materialized view in memory.
+    /// The number of rows of a materialized view.
     pub(crate) fn held_rows(&self) -> u64 {
         self.held_rows.load(Relaxed)
     }
@@ -491,10 +490,19 @@ impl Metrics {
         latencies.push_back(elapsed.as_micros().try_into().unwrap_or(u32::MAX));
     }
 
+    /// The size of the state that step `id` has in the memory of this process.
+    pub(crate) fn held_bytes(&self, id: usize) -> u64 {
+        self.steps[id].counters().map(|(_, cells)| cells.held_bytes.load(Relaxed)).sum()
+    }
+
+    /// The rows that step `id` has emitted in this process.
+    pub(crate) fn rows_out(&self, id: usize) -> u64 {
+        self.steps[id].counters().map(|(_, cells)| cells.rows_out.load(Relaxed)).sum()
+    }
+
     /// The step with the largest state in this process, and its size in bytes; `None` if no step has any.
     pub(crate) fn largest_state(&self) -> Option<(&str, u64)> {
-        let bytes = |step: &StepMetrics| step.counters().map(|(_, cells)| cells.held_bytes.load(Relaxed)).sum::<u64>();
-        let steps = self.steps.iter().map(|step| (step.name.as_str(), bytes(step)));
+        let steps = self.steps.iter().enumerate().map(|(id, step)| (step.name.as_str(), self.held_bytes(id)));
         steps.max_by_key(|(_, bytes)| *bytes).filter(|(_, bytes)| *bytes > 0)
     }
 

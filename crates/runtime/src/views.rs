@@ -8,28 +8,34 @@
 //! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
 //! the state.
 
+mod chunks;
+mod index;
 mod layer;
 pub(crate) mod partial_epochs;
 mod query;
-mod reading;
+mod scan;
 pub(crate) mod serve;
 mod subscription;
+mod usage;
+mod view_rows;
 mod view_store;
+mod view_writer;
 
-pub use query::Answer;
+pub use query::{Answer, QueryMemory, SizeCheck};
 pub use subscription::{Event, Subscription};
 pub use view_store::ViewInfo;
 
 pub(crate) use view_store::ViewStore;
 
 use crate::process::control::RunControl;
+use crate::spill::budget::Budget;
 use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Clock;
 use highwater_plan::Connectors;
 use highwater_plan::NoConnectors;
-use highwater_plan::views::ViewPlanner;
-use query::QueryConnectors;
+use highwater_plan::views::{QueryOptions, ViewPlanner};
+use query::PlanCache;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -44,22 +50,40 @@ pub struct Views {
     clock: Arc<dyn Clock>,
     planner: Option<&'static dyn ViewPlanner>,
     known: Known,
+    options: QueryOptions,
+    cache: Arc<PlanCache>,
+    budget: Arc<Budget>,
 }
 
 impl Views {
-    /// The views in `view_store`; `control` is that of their run.
+    /// The views in `view_store`; `control` and `budget` are those of their run.
     pub(crate) fn new(
         view_store: Arc<ViewStore>,
         control: Arc<RunControl>,
         clock: Arc<dyn Clock>,
         planner: Option<&'static dyn ViewPlanner>,
+        budget: Arc<Budget>,
     ) -> Self {
-        Views { view_store, control, clock, planner, known: Arc::new(NoConnectors) }
+        Views {
+            view_store,
+            control,
+            clock,
+            planner,
+            known: Arc::new(NoConnectors),
+            options: QueryOptions::default(),
+            cache: Arc::default(),
+            budget,
+        }
     }
 
     /// Lets queries also call the functions of `known`.
     pub fn knowing(self, known: Known) -> Self {
-        Views { known, ..self }
+        Views { known, cache: Arc::default(), ..self }
+    }
+
+    /// Plans queries and subscriptions with `options`.
+    pub fn with_options(self, options: QueryOptions) -> Self {
+        Views { options, ..self }
     }
 
     /// All views, in the order of the definition.
@@ -80,26 +104,37 @@ impl Views {
     /// # Errors
     /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a wrong query, with the place in its text; the pipeline's
     /// own error if that has failed; [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) on a process without
-    /// worker 0.
+    /// worker 0, and for a query that exceeds its share of the memory.
     pub fn query(&self, sql: &str) -> Result<Answer> {
         self.query_until(sql, &AtomicBool::new(false))
     }
 
     /// As [`Views::query`], but gives up when `canceled` is set.
     pub fn query_until(&self, sql: &str, canceled: &AtomicBool) -> Result<Answer> {
+        Ok(self.query_within(sql, canceled, |_, _| Ok(()))?.0)
+    }
+
+    /// As [`Views::query_until`], but also gives up when `check_size` fails. The result counts against the memory for queries for as
+    /// long as the caller keeps its [`QueryMemory`].
+    pub fn query_within(
+        &self,
+        sql: &str,
+        canceled: &AtomicBool,
+        check_size: SizeCheck,
+    ) -> Result<(Answer, QueryMemory)> {
         self.expect_views()?;
-        query::answer(self, sql, canceled)
+        query::answer(self, sql, canceled, check_size)
     }
 
     /// The columns of a query's result, without running it.
     pub fn describe(&self, sql: &str) -> Result<Schema> {
         self.expect_views()?;
-        QueryConnectors::new(self, &self.list())?.plan(sql)?.schema()
+        query::prepare(self, sql)?.0.query.schema()
     }
 
     /// A field for each placeholder of a query, such as `$1`, whose type follows from its context.
     pub fn parameters(&self, sql: &str) -> Schema {
-        QueryConnectors::new(self, &self.list()).map_or_else(|_| Schema::empty(), |given| given.parameters(sql))
+        query::parameters(self, sql).unwrap_or_else(|_| Schema::empty())
     }
 
     /// Subscribes to the changes of a view from now on, beginning with its current rows. `what` is the view's name, or a SELECT

@@ -20,6 +20,8 @@ use highwater_core::time::Clock;
 use highwater_pgwire::{
     ArrowStream, Change, ChangeStream, PasswordCheck, Pipelines, QueryError, ResultKind, TlsSource,
 };
+use highwater_plan::views::QueryOptions;
+use highwater_runtime::process::memory::container_limit;
 use serde::Serialize;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -53,6 +55,10 @@ impl Pipelines for ClusterPipelines {
         self.0.clock.as_ref()
     }
 
+    fn memory_limit(&self) -> Option<u64> {
+        container_limit()
+    }
+
     fn names(&self) -> Vec<String> {
         self.0.state().listed().map(|(name, _)| name.to_string()).collect()
     }
@@ -62,16 +68,26 @@ impl Pipelines for ClusterPipelines {
         pipeline: &'a str,
         wanted: ResultKind,
         sql: &'a str,
+        time_zone: &'a str,
     ) -> BoxFuture<'a, Result<ArrowStream, QueryError>> {
         Box::pin(async move {
-            let body = self.post(pipeline, "/arrow", ArrowQuery { wanted, sql: sql.to_owned() }).await?;
+            let options = QueryOptions { postgres_time_zone: Some(time_zone.to_owned()) };
+            let body = self.post(pipeline, "/arrow", ArrowQuery { wanted, sql: sql.to_owned(), options }).await?;
             Ok(body.into_data_stream().map_err(unanswered).boxed())
         })
     }
 
-    fn subscribe<'a>(&'a self, pipeline: &'a str, sql: &'a str) -> BoxFuture<'a, Result<ChangeStream, QueryError>> {
+    fn subscribe<'a>(
+        &'a self,
+        pipeline: &'a str,
+        sql: &'a str,
+        time_zone: &'a str,
+    ) -> BoxFuture<'a, Result<ChangeStream, QueryError>> {
         Box::pin(async move {
-            let body = self.post(pipeline, "/changes", SubscriptionQuery { sql: sql.to_owned() }).await?;
+            // nodes before 0.4.0 refuse unknown fields in the body
+            let time_zone: String = form_urlencoded::byte_serialize(time_zone.as_bytes()).collect();
+            let path = format!("/changes?postgres_time_zone={time_zone}");
+            let body = self.post(pipeline, &path, SubscriptionQuery { sql: sql.to_owned() }).await?;
             Ok(stream::try_unfold((body.into_data_stream(), BytesMut::new()), next_change).boxed())
         })
     }

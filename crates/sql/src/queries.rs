@@ -18,6 +18,7 @@ use crate::names::from::hints::HintFunction;
 use crate::names::from::match_recognize::MatchRecognize;
 use crate::names::from::temporal;
 use crate::names::from::windows::WindowFunctions;
+use crate::names::time::clock::temporal::{compares_on_arrival, mark_temporal_filters};
 use crate::names::values::value_passes;
 use crate::names::{error_texts, rephrase};
 use crate::text::place::Text;
@@ -32,7 +33,7 @@ use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Old, Rules};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use syntax_passes::repairs::{cast_labels, merged_names, row_wildcards};
 use syntax_passes::unnest::UnnestFunction;
 
@@ -41,9 +42,13 @@ pub(crate) const SINGLE_ROW: &str = "__single_row";
 
 /// A catalog with all functions, also the hidden ones that passes write, and without tables.
 pub(crate) fn new_catalog() -> Catalog {
-    Catalog::new(relation_planners, |name| {
-        temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
-    })
+    // registering the functions takes longer than planning a small query
+    static EMPTY: LazyLock<Catalog> = LazyLock::new(|| {
+        Catalog::new(relation_planners, |name| {
+            temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
+        })
+    });
+    EMPTY.clone()
 }
 
 /// The planners of the items in FROM.
@@ -91,13 +96,7 @@ impl<'a> Queries<'a> {
     /// # Errors
     /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
-        if !self.catalog.rules.has(Old::LooseBinding) {
-            merged_names::check_merged_names(query, &|query| self.bind(&self.with_rewritten_syntax(query)))
-                .map_err(|error| self.located(error, query, start))?;
-        }
-        let mut query = query.clone();
-        syntax_passes::rewrite_query_with_hints(&mut query, self.catalog, self.text)?
-            .resolve(&mut query, &|query| self.logical(&query));
+        let mut query = self.with_hints(query, start)?;
         let mut failure = match self.planned(&query, start) {
             Ok(plan) => return Ok(plan),
             Err(failure) => failure,
@@ -127,6 +126,27 @@ impl<'a> Queries<'a> {
         Err(Error::join(found).expect("the first mistake is among them"))
     }
 
+    /// As [`Queries::plan`] for a caller that optimises the plan at once, which checks its types. `None` for any error.
+    pub fn plan_unchecked(&self, query: &ast::Query, start: Location) -> Option<LogicalPlan> {
+        let query = self.with_hints(query, start).ok()?;
+        if refuse::refuse(&query, self.catalog, self.text).is_some() {
+            return None;
+        }
+        self.logical(&query).ok()
+    }
+
+    /// `query` after the [`syntax_passes`], with its hints.
+    fn with_hints(&self, query: &ast::Query, start: Location) -> Result<ast::Query> {
+        if !self.catalog.rules.has(Old::LooseBinding) {
+            merged_names::check_merged_names(query, &|query| self.bind(&self.with_rewritten_syntax(query)))
+                .map_err(|error| self.located(error, query, start))?;
+        }
+        let mut query = query.clone();
+        syntax_passes::rewrite_query_with_hints(&mut query, self.catalog, self.text)?
+            .resolve(&mut query, &|query| self.logical(&query));
+        Ok(query)
+    }
+
     /// `query` after the [`syntax_passes`], for [`Queries::logical`] and [`Queries::located`]. Its hints have no effect.
     pub fn with_rewritten_syntax(&self, query: &ast::Query) -> Box<ast::Query> {
         let mut query = Box::new(query.clone());
@@ -154,6 +174,12 @@ impl<'a> Queries<'a> {
     /// The plan of `query`, whose syntax must be rewritten already. It is not optimised.
     pub fn logical(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
         plan_passes::complete_plan(self.bind(query)?, self.catalog)
+    }
+
+    /// True if `query` chooses rows by `now()` in a form that cannot be a temporal filter.
+    pub fn has_other_comparisons(&self, query: &ast::Query) -> bool {
+        let marked = self.bind(&self.with_rewritten_syntax(query)).and_then(mark_temporal_filters);
+        marked.is_ok_and(|plan| compares_on_arrival(&plan))
     }
 
     /// Binds `query`: returns DataFusion's logical plan before decorrelation.

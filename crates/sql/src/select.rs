@@ -100,7 +100,7 @@ fn planned(text: Text, overrides: &[(String, String)], connectors: &dyn Connecto
                     let error = Error::invalid("this query gives its result once, when all rows are read");
                     return Err(text.error_at(error.help("leave out EMIT, ALLOWED LATENESS and LATE INTO"), start));
                 }
-                return session.query_at_end(&select.query, start, connectors, |_| Ok(()));
+                return Ok(session.query_at_end(&select.query, start, connectors, |_| Ok(()))?.query);
             }
             _ => {
                 let error = Error::invalid("only declarations can come before the one SELECT");

@@ -1,7 +1,9 @@
 //! Queries of the materialized views of a running pipeline: a SELECT over the rows of one epoch.
 //!
 //! A query is planned like those of a pipeline, with views as its tables, and emits once. As its input ends, it may have what a stream
-//! cannot: ORDER BY sorts the whole result, and LIMIT without ORDER BY takes the first rows in the order of their columns.
+//! cannot: ORDER BY sorts the whole result, and LIMIT needs no ORDER BY.
+
+mod keys;
 
 use crate::describe::console::view_name;
 use crate::names::errors::to_datafusion;
@@ -14,7 +16,9 @@ use crate::session::Session;
 use crate::session::casing::NameCasing;
 use crate::session::inserts::printed;
 use crate::session::views::all_rows;
+use crate::text::dialect::{DIALECT, PORT_DIALECT};
 use crate::text::place::Text;
+use crate::text::settings::Dialect;
 use crate::text::{Kind, nesting, statements};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
@@ -29,9 +33,10 @@ use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::DeclaredField;
 use highwater_functions::numeric::floats::{has_floats, normalized};
-use highwater_plan::Connectors;
+use highwater_pgtext::Zone;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::views::{ViewPlanner, ViewQuery};
+use highwater_plan::views::{PreparedQuery, QueryOptions, ViewPlanner, ViewQuery};
+use highwater_plan::{Connectors, Rules};
 use highwater_plan::{SortColumn, Tick};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
@@ -45,6 +50,9 @@ const VIEWS: &str = "memory";
 /// The name of a query's text in errors.
 const QUERY_NAME: &str = "question";
 
+/// A plan with more bytes in its constants is not cached: a short text can ask for a very long string.
+const CONSTANT_BYTES_MAX: usize = 64 << 10;
+
 /// Translates queries of views in SQL.
 pub const VIEW_PLANNER: &dyn ViewPlanner = &SqlViewPlanner;
 
@@ -56,7 +64,28 @@ impl ViewPlanner for SqlViewPlanner {
     }
 
     fn parameters(&self, sql: &str, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Schema {
-        view_query_parameters(Text { name: QUERY_NAME, sql }, views, connectors)
+        self.parameters_with(sql, views, connectors, &QueryOptions::default())
+    }
+
+    fn prepare(
+        &self,
+        sql: &str,
+        views: &[(String, SchemaRef)],
+        connectors: &dyn Connectors,
+        options: &QueryOptions,
+        extracts_keys: bool,
+    ) -> Result<PreparedQuery> {
+        prepare(Text { name: QUERY_NAME, sql }, views, connectors, options, extracts_keys)
+    }
+
+    fn parameters_with(
+        &self,
+        sql: &str,
+        views: &[(String, SchemaRef)],
+        connectors: &dyn Connectors,
+        options: &QueryOptions,
+    ) -> Schema {
+        view_query_parameters(Text { name: QUERY_NAME, sql }, views, connectors, options)
     }
 
     fn whole_view(&self, text: &str) -> Option<(String, String)> {
@@ -72,21 +101,43 @@ impl ViewPlanner for SqlViewPlanner {
 /// # Errors
 /// As [`plan`](crate::plan); any statement but a SELECT is refused.
 pub fn plan_view_query(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Result<ViewQuery> {
-    nesting::with_stack(|| {
-        with_query(text, views, connectors, |session, query, start| {
-            session.query_at_end(query, start, connectors, refuse_volatile_calls)
-        })
-    })
+    Ok(prepare(text, views, connectors, &QueryOptions::default(), false)?.query)
+}
+
+fn prepare(
+    text: Text,
+    views: &[(String, SchemaRef)],
+    connectors: &dyn Connectors,
+    options: &QueryOptions,
+    extracts_keys: bool,
+) -> Result<PreparedQuery> {
+    let prepare = |session: &Session, query: &ast::Query, start| {
+        let plan = |query: &ast::Query| session.query_at_end(query, start, connectors, refuse_volatile_calls);
+        let mut generic = query.clone();
+        if extracts_keys
+            && let Some(keys) = keys::extract_keys(&mut generic, text.sql, views).filter(|keys| !keys.is_empty())
+            && let Ok(prepared) = plan(&generic)
+        {
+            return Ok(PreparedQuery { keys, ..prepared });
+        }
+        plan(query)
+    };
+    nesting::with_stack(|| with_query(text, views, connectors, options, prepare))
 }
 
 /// A field for each placeholder in the SELECT `text` whose type follows from its context. A wrong query has none: its errors are reported
 /// when it is planned with values.
-fn view_query_parameters(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Schema {
+fn view_query_parameters(
+    text: Text,
+    views: &[(String, SchemaRef)],
+    connectors: &dyn Connectors,
+    options: &QueryOptions,
+) -> Schema {
     let infer = |session: &Session, query: &ast::Query, _| {
         let plan = session.queries().logical(&session.queries().with_rewritten_syntax(query));
         Ok(plan.and_then(|plan| placeholders(&plan)).unwrap_or_default())
     };
-    Schema::new(nesting::with_stack(|| with_query(text, views, connectors, infer)).unwrap_or_default())
+    Schema::new(nesting::with_stack(|| with_query(text, views, connectors, options, infer)).unwrap_or_default())
 }
 
 /// The placeholders of `plan` that have a type.
@@ -113,10 +164,16 @@ fn with_query<T>(
     text: Text,
     views: &[(String, SchemaRef)],
     connectors: &dyn Connectors,
+    options: &QueryOptions,
     work: impl FnOnce(&Session, &ast::Query, Location) -> Result<T>,
 ) -> Result<T> {
-    let statements = statements::parse(text);
+    let grammar = if options.postgres_time_zone.is_some() { &PORT_DIALECT } else { &DIALECT };
+    let statements = statements::parse_in(text, grammar, Rules::default());
     let mut session = Session::new(text, &statements, connectors);
+    if let Some(name) = &options.postgres_time_zone {
+        let zone = Zone::named(name).ok_or_else(|| Error::invalid(format!("'{name}' is not a time zone")))?;
+        session.catalog.set_dialect(Dialect::Postgres(zone));
+    }
     session.settings.tick = Tick::Rows(u64::MAX);
     session.settings.inflight_bytes = usize::MAX / 2;
     for (name, schema) in views {
@@ -216,13 +273,21 @@ impl Session<'_> {
         start: Location,
         connectors: &dyn Connectors,
         check: fn(&LogicalPlan) -> datafusion_common::Result<()>,
-    ) -> Result<ViewQuery> {
+    ) -> Result<PreparedQuery> {
         let mut query = query;
         while let ast::SetExpr::Query(inner) = query.body.as_ref()
             && query.with.is_none()
             && !has_order_or_limit(query)
         {
             query = inner; // parentheses around all of it
+        }
+        // a valid query is bound and optimised only once
+        if let Some(whole) = self.queries().plan_unchecked(query, start)
+            && check(&whole).is_ok()
+            && !has_ttl_hint(&whole)
+            && let Ok(prepared) = self.lower_query(whole, query, start, connectors)
+        {
+            return Ok(prepared);
         }
         // reports all errors but those in ORDER BY and LIMIT
         let bare = ast::Query { order_by: None, limit_clause: None, fetch: None, ..query.clone() };
@@ -235,13 +300,25 @@ impl Session<'_> {
                 .text
                 .error_at(error.help("leave it out, or give it to the query of the materialized view"), start));
         }
-        let mut arrangement = SortAndLimit::default();
         if has_order_or_limit(query) {
             let query = self.queries().with_rewritten_syntax(query);
-            let whole = self.queries().logical(&query);
-            let whole = whole.map_err(|error| self.queries().located(error, &query, start))?;
-            let split = SortAndLimit::split_off(whole).map_err(|error| self.queries().located(error, &query, start))?;
-            (plan, arrangement) = split;
+            plan = self.queries().logical(&query).map_err(|error| self.queries().located(error, &query, start))?;
+        }
+        self.lower_query(plan, query, start, connectors)
+    }
+
+    /// Optimises the logical `plan` of `query`, and plans its steps.
+    fn lower_query(
+        &self,
+        mut plan: LogicalPlan,
+        query: &ast::Query,
+        start: Location,
+        connectors: &dyn Connectors,
+    ) -> Result<PreparedQuery> {
+        let locate = |error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start);
+        let mut arrangement = SortAndLimit::default();
+        if has_order_or_limit(query) {
+            (plan, arrangement) = SortAndLimit::split_off(plan).map_err(locate)?;
         }
         let width = plan.schema().fields().len() - arrangement.sorted.len();
         let mut casing = self.casing.clone();
@@ -253,9 +330,9 @@ impl Session<'_> {
         let numbered = numbered.collect();
         let plan = project(plan, numbered)
             .and_then(|plan| self.queries().optimize_for(plan, true))
-            .and_then(with_empty_values);
-        let plan =
-            plan.map_err(|error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start))?;
+            .and_then(with_empty_values)
+            .map_err(locate)?;
+        let is_small = constant_bytes(&plan).is_ok_and(|bytes| bytes <= CONSTANT_BYTES_MAX);
         let table = printed(&plan, 0, &NameCasing::default());
         let plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
         let SortAndLimit { sorted, skip, limit } = arrangement;
@@ -264,8 +341,20 @@ impl Session<'_> {
             descending: !sort.asc,
             nulls_first: sort.nulls_first,
         });
-        Ok(ViewQuery { plan, columns, order: sorted.collect(), skip, limit })
+        let query = ViewQuery { plan, columns, order: sorted.collect(), skip, limit };
+        Ok(PreparedQuery { sql: self.text.sql.to_owned(), query, keys: Vec::new(), is_small })
     }
+}
+
+/// The size of all constants in `plan`.
+fn constant_bytes(plan: &LogicalPlan) -> datafusion_common::Result<usize> {
+    let mut bytes = 0;
+    let mut count = |expr: &Expr| {
+        bytes += expr.as_literal().map_or(0, ScalarValue::size);
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut count)))?;
+    Ok(bytes)
 }
 
 /// Views look append-only here, but a subscription applies the plan to their retractions, too.

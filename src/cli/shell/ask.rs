@@ -210,7 +210,10 @@ impl Session {
     }
 
     fn select(&self, statement: &str, format: Format) -> Result<()> {
-        let result = self.views.query(statement)?;
+        self.watch(true);
+        let result = self.views.query_until(statement, &self.control.interrupted);
+        self.watch(false);
+        let result = result?;
         let rows = result.rows();
         let last = format!("{rows} row{}, epoch {}, watermark {}", plural(rows), result.epoch, result.watermark);
         let batch = result.whole()?;
@@ -219,7 +222,7 @@ impl Session {
     }
 
     fn subscribe(&self, what: &str, format: Format) -> Result<()> {
-        let mut subscription = self.views.subscribe(what)?;
+        let mut subscription = self.views.subscribe(what)?.in_batches();
         if self.interactive {
             eprintln!("Ctrl-C ends this; the pipeline continues");
         }

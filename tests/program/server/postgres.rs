@@ -1,7 +1,9 @@
 //! `highwater server --postgres`: clients of PostgreSQL list and query materialized views.
 
 mod access;
+mod dashboards;
 mod oracle;
+mod readers;
 mod sessions;
 mod subscriptions;
 
@@ -23,14 +25,21 @@ struct Shop {
 impl Shop {
     /// Starts it, and waits until the views have all rows.
     async fn start() -> (Shop, Client) {
-        let machine =
-            Machine::with(&[("orders.jsonl", include_str!("postgres/orders.jsonl"))], &["--postgres", "0"], &[]);
+        Shop::with_pipeline("shop", "orders").await
+    }
+
+    /// The same for the fixture `pipeline`, whose `view` has a row for each line of the file with its name.
+    async fn with_pipeline(pipeline: &str, view: &str) -> (Shop, Client) {
+        let read = |file: &str| std::fs::read_to_string(fixtures().join(file)).unwrap();
+        let file = format!("{view}.jsonl");
+        let rows = read(&file);
+        let machine = Machine::with(&[(file.as_str(), rows.as_str())], &["--postgres", "0"], &[]);
         let address =
             wait_for("port", || Some(machine.said().split_once("postgresql://")?.1.split_once('/')?.0.to_owned()));
-        machine.submit("shop", include_str!("postgres/shop.sql"), &[]);
+        machine.submit(pipeline, &read(&format!("{pipeline}.sql")), &[]);
         let shop = Shop { machine, address };
-        let client = connect(&shop.url("shop")).await.unwrap();
-        wait_for_answer(&client, "SELECT count(*) FROM orders", "4").await;
+        let client = connect(&shop.url(pipeline)).await.unwrap();
+        wait_for_answer(&client, &format!("SELECT count(*) FROM {view}"), &rows.lines().count().to_string()).await;
         (shop, client)
     }
 

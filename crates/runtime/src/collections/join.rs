@@ -139,8 +139,15 @@ fn row(parts: &[&[u8]]) -> Row {
 }
 
 /// All pairs of rows with the same key. This is the result of a join that [gives nothing else](Shape::gives_all_pairs).
-pub fn pairs<'scope>(left: Indexed<'scope, Epoch>, right: Indexed<'scope, Epoch>) -> Stream<'scope, Epoch, Encoded> {
-    let pair = |key: Slice, l: Slice, r: Slice, epoch, a: &i64, b: &i64, pairs: &mut EncodedBuilder| {
+pub fn pairs<'scope>(
+    site: &Site,
+    left: Indexed<'scope, Epoch>,
+    right: Indexed<'scope, Epoch>,
+) -> Stream<'scope, Epoch, Encoded> {
+    let control = Arc::clone(&site.local.control);
+    let pair = move |key: Slice, l: Slice, r: Slice, epoch, a: &i64, b: &i64, pairs: &mut EncodedBuilder| {
+        // all pairs of a key are made in one call
+        control.unwind_if_failed();
         let key = unmarked(key);
         pairs.push(&[key, &l, key, &r], epoch, a * b);
     };
@@ -152,6 +159,7 @@ type Rest<'a, B> = <<B as Navigable>::Cursor as Cursor>::Val<'a>;
 
 /// The `result` of each pair of rows with the same key.
 fn join_map<'scope, T: Timestamp + Lattice, L, R, D: Data>(
+    site: &Site,
     left: Tiered<'scope, L>,
     right: Tiered<'scope, R>,
     result: impl Fn(Slice, Rest<L>, Rest<R>) -> D + 'static,
@@ -161,7 +169,9 @@ where
     R: Evictable<Time = T> + Navigable<Cursor: for<'a> Cursor<Key<'a> = Slice<'a>, Time = T, Diff = i64>>,
 {
     type Results<D, T> = ConsolidatingContainerBuilder<Vec<(D, T, i64)>>;
+    let control = Arc::clone(&site.local.control);
     let pair = move |key: Slice, l: Rest<L>, r: Rest<R>, time, a: &i64, b: &i64, results: &mut Results<D, T>| {
+        control.unwind_if_failed();
         results.push_into((result(key, l, r), time, a * b));
     };
     tactics::join(left, right, CursorJoin::<L, R, _, Results<D, T>>::new(pair)).as_collection()
@@ -185,7 +195,7 @@ pub fn join<'scope, T: Timestamp + Lattice + Ord>(
         return counted(kind, left, right, &site);
     }
     if kind == JoinKind::Inner && condition.is_none() {
-        return join_map(left, right, |key, l, r| {
+        return join_map(&site, left, right, |key, l, r| {
             let key = unmarked(key);
             row(&[key, &l, key, &r])
         });
@@ -194,7 +204,7 @@ pub fn join<'scope, T: Timestamp + Lattice + Ord>(
     let conditional = condition.is_some();
     // `None` if the result can be derived without the pairs
     let pairs = (kind.gives_pairs() || condition.is_some()).then(|| {
-        let pairs = join_map(left.clone(), right.clone(), |key, l, r| {
+        let pairs = join_map(&site, left.clone(), right.clone(), |key, l, r| {
             let key = unmarked(key);
             (row(&[key, &l]), row(&[key, &r]))
         });
@@ -209,11 +219,11 @@ pub fn join<'scope, T: Timestamp + Lattice + Ord>(
             Some(pairs) if conditional => {
                 let rows = pairs.clone().map(move |(l, r)| if side == 0 { l } else { r });
                 let in_pairs = keys_of(arranged(rows, &site), 1, Some(&site));
-                join_map(arranged(whole(own), &site), in_pairs, |row, _, _| Row::from(row.0))
+                join_map(&site, arranged(whole(own), &site), in_pairs, |row, _, _| Row::from(row.0))
             }
             _ => {
                 let keys = keys_of(other.clone(), 1, Some(&site));
-                join_map(own.clone(), keys, |key, rest, _| row(&[unmarked(key), &rest]))
+                join_map(&site, own.clone(), keys, |key, rest, _| row(&[unmarked(key), &rest]))
             }
         }
     };

@@ -25,6 +25,9 @@ pub struct RunControl {
     waiting: Mutex<Vec<Thread>>,
 }
 
+/// The payload with which a worker unwinds from work that is no longer needed.
+pub(crate) struct Abandoned;
+
 impl RunControl {
     /// Ends the run with `error`, unless it has failed already.
     pub fn fail(&self, error: Error) {
@@ -52,6 +55,14 @@ impl RunControl {
     /// True once the run has failed: every worker exits.
     pub fn failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
+    }
+
+    /// Unwinds the worker if the run has failed. This is the only way out of a library's loop that may take hours.
+    #[inline]
+    pub(crate) fn unwind_if_failed(&self) {
+        if self.failed() {
+            std::panic::resume_unwind(Box::new(Abandoned));
+        }
     }
 
     /// The error that ended the run.

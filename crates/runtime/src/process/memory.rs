@@ -16,6 +16,7 @@ use highwater_plan::Plan;
 use mimalloc as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
@@ -23,13 +24,18 @@ use std::time::Duration;
 const PURGE_PERCENT: u64 = 40;
 
 /// Percentages of the budget at which [`Pressure::Tight`] and [`Pressure::Short`] begin.
-pub(crate) const TIGHT_PERCENT: u64 = 60;
+const TIGHT_PERCENT: u64 = 60;
 const SHORT_PERCENT: u64 = 80;
 
 // mimalloc keeps freed pages for a second, in which a step that spills frees a large part of the limit. Its crate does not offer this call.
 #[expect(unsafe_code, reason = "the function has no preconditions")]
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+}
+
+/// Returns freed pages to the kernel.
+pub(crate) fn release_freed_memory() {
+    mi_collect(true);
 }
 
 /// Upper bound of the rate at which a worker gets new pages, in bytes a second. With it the next check comes in time.
@@ -45,6 +51,9 @@ const INTERVAL_TIGHT: f64 = 0.02;
 /// The interval while a process without huge pages grows by at least so many bytes between two checks.
 const INTERVAL_GROWING: f64 = 0.1;
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
+
+/// The number of checks within which the memory of a query that has ended is back with the kernel.
+const CHECKS_AFTER_QUERY: u32 = 10;
 
 /// Checks the budget until it is dropped.
 pub(crate) struct Watchdog {
@@ -70,6 +79,7 @@ impl Watchdog {
             budget: Arc::clone(budget),
             metrics: Arc::clone(metrics),
             has_warned: false,
+            checks_left: 0,
             last_bytes: 0,
         };
         // connectors ask for their allowances as soon as the workers start
@@ -77,7 +87,7 @@ impl Watchdog {
         let control = Arc::clone(control);
         let (running, dropped) = channel();
         let watch = move || loop {
-            match monitor.check().map(|pause| dropped.recv_timeout(pause)) {
+            match monitor.check_queries_first().map(|pause| dropped.recv_timeout(pause)) {
                 Ok(Err(RecvTimeoutError::Timeout)) => {}
                 Ok(_) => return,
                 Err(error) => return control.fail_out_of_memory(error),
@@ -100,6 +110,8 @@ struct Monitor {
     budget: Arc<Budget>,
     metrics: Arc<Metrics>,
     has_warned: bool,
+    /// The checks that may still find the process beyond its limit because of a query.
+    checks_left: u32,
     /// The size of the process at the last check.
     last_bytes: u64,
 }
@@ -116,6 +128,16 @@ impl Monitor {
         memory::set_part(Purpose::SinkQueue, Some(Part { bytes: parts.sink_queues, accounts: self.writers }));
     }
 
+    /// As [`Monitor::check`], but a process beyond its limit first ends its queries. No new ones begin meanwhile.
+    fn check_queries_first(&mut self) -> Result<Duration> {
+        let has_queries = self.budget.running_queries.load(SeqCst) > 0;
+        self.checks_left = if has_queries { CHECKS_AFTER_QUERY } else { self.checks_left.saturating_sub(1) };
+        let checked = self.check();
+        let waits = checked.is_err() && self.checks_left > 0;
+        self.budget.is_exceeded.store(waits, SeqCst);
+        if waits { Ok(Duration::from_secs_f64(INTERVAL_TIGHT)) } else { checked }
+    }
+
     /// Measures the process and adjusts the budget. Returns the time until the next check.
     fn check(&mut self) -> Result<Duration> {
         let bytes = self.budget_bytes();
@@ -124,7 +146,7 @@ impl Monitor {
         let mut own = usage::anonymous_memory();
         if own + children > percent(PURGE_PERCENT) {
             huge_pages::forbid();
-            mi_collect(true);
+            release_freed_memory();
             own = usage::anonymous_memory();
         }
         if own > self.limit {
@@ -160,6 +182,7 @@ impl Monitor {
     /// Describes the use of memory and its largest consumer.
     fn report(&self, used: u64, limit: u64, with_subprocesses: bool) -> String {
         let mut consumers = BTreeMap::from([("the staged output of sinks".to_owned(), self.budget.staged.used())]);
+        consumers.insert("the output of queries of views".to_owned(), self.budget.queries.used());
         consumers.extend(self.metrics.largest_state().map(|(step, bytes)| (format!("step \"{step}\""), bytes)));
         for (purpose, name, bytes) in memory::accounts() {
             *consumers.entry(name).or_default() +=

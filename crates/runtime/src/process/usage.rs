@@ -41,6 +41,11 @@ pub fn anonymous_memory_of(id: u32) -> u64 {
     status(&id.to_string(), "RssAnon:")
 }
 
+/// The memory that the machine can still give without swapping, in bytes; `None` if the system does not report it.
+pub(crate) fn available_memory() -> Option<u64> {
+    read_size("/proc/meminfo", "MemAvailable:")
+}
+
 /// Peak memory in bytes, since the process began or the kernel's counter was reset; 0 if the system does not report it.
 pub fn memory_peak() -> u64 {
     status("self", "VmHWM:")
@@ -57,7 +62,11 @@ pub fn of_process(id: u32) -> (Duration, u64) {
 
 /// A line of `/proc/process/status`, in bytes.
 fn status(process: &str, field: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).map_or(0, |kib| kib * 1024)
+    read_size(&format!("/proc/{process}/status"), field).unwrap_or(0)
+}
+
+fn read_size(path: &str, field: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }

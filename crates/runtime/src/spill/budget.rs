@@ -82,6 +82,12 @@ pub struct Budget {
     pub growth: Arc<Pool>,
     /// The records of exactly-once sinks that are not published yet.
     pub staged: Arc<Pool>,
+    /// Queries of views and their unsent results. They have a limit even without a budget, and check it themselves.
+    pub queries: Arc<Pool>,
+    /// The number of queries that are being planned or run.
+    pub running_queries: AtomicU64,
+    /// True while the process is beyond its limit, and waits for its queries to end.
+    pub is_exceeded: AtomicBool,
     /// Runs merges outside the workers.
     pub offload: Offload,
     /// The whole budget; `u64::MAX` without a limit.
@@ -107,6 +113,9 @@ impl Budget {
             in_flight: Arc::default(),
             growth: Arc::default(),
             staged: Arc::default(),
+            queries: Arc::default(),
+            running_queries: AtomicU64::default(),
+            is_exceeded: AtomicBool::default(),
             offload: offload.clone(),
             bytes: AtomicU64::default(),
             is_short: AtomicBool::default(),

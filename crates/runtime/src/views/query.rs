@@ -1,32 +1,50 @@
-//! A query: a SELECT over the views as of one epoch. It is planned and run like a pipeline, on a worker of its own.
+//! A query: a SELECT over the views as of one epoch. It is planned and run like a pipeline, by a worker on the caller's thread.
+//!
+//! After each turn of its operators the query collects its result, is charged for its memory, and ends if it is complete or canceled.
 
-use super::reading::read_view;
+mod cache;
+mod memory;
+mod result;
+mod source;
+
+pub(super) use cache::PlanCache;
+pub use memory::QueryMemory;
+
 use super::view_store::Snapshot;
-use super::{ViewInfo, Views};
-use crate::process::memory::TIGHT_PERCENT;
+use super::{ViewInfo, ViewStore, Views};
+use crate::metrics::Metrics;
+use crate::process::control::RunControl;
+use crate::process::memory::release_freed_memory;
 use crate::process::usage::anonymous_memory;
-use crate::{Workers, start};
+use crate::run_on_this_thread;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater_connector::memory::{self, MemorySink, MemorySource};
+use highwater_connector::memory::SPEC;
 use highwater_connector::{ConnectorSpec, Sink, SinkInput, Source, Table};
-use highwater_core::batch::{Batch, format_bytes, from_arrow};
-use highwater_core::error::{Error, Result};
-use highwater_core::memory::{Account, Purpose};
+use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::Connectors;
-use highwater_plan::views::{ViewPlanner, ViewQuery};
+use highwater_plan::expr::AllowedValues;
+use highwater_plan::views::{PreparedQuery, QueryOptions, ViewPlanner, ViewQuery};
+use highwater_plan::{Action, Connectors, Plan, StepId};
+use memory::{RunningQuery, bytes_of_steps, check_growth, check_limit, has_uncounted_memory};
+use result::{Collector, ResultSink};
+use source::{PlannedSource, read_view};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// Interval at which the end of the run is checked for during the wait for an epoch.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval at which a running query is checked for its end, and for being canceled.
-const CANCEL_POLL_INTERVAL: Duration = Duration::from_micros(500);
+/// Interval at which a query is checked within a long turn of an operator.
+const WATCH_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Refuses a result that has reached so many rows and bytes.
+pub type SizeCheck = fn(usize, usize) -> Result<()>;
 
 /// The result of a query.
 #[derive(Debug, Clone)]
@@ -58,69 +76,152 @@ impl Answer {
     }
 }
 
-pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<Answer> {
+pub(super) fn answer(
+    views: &Views,
+    sql: &str,
+    canceled: &AtomicBool,
+    check_size: SizeCheck,
+) -> Result<(Answer, QueryMemory)> {
     let snapshot = wait(views, |timeout| {
         let (snapshot, ended) = views.view_store.snapshot(timeout);
         (snapshot, ended || canceled.load(Ordering::Relaxed))
     })?;
+    let _running = RunningQuery::begin(&views.budget)?;
+    let (prepared, keys) = prepare(views, sql)?;
+    let answer = execute(views, &prepared.query, &keys, snapshot, canceled, check_size);
+    if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
+        release_freed_memory();
+    }
+    answer
+}
+
+/// The plan of `sql`, and the values that it has for the plan's keys.
+pub(super) fn prepare(views: &Views, sql: &str) -> Result<(Arc<PreparedQuery>, AllowedValues)> {
+    let bind = |prepared: &Arc<PreparedQuery>| prepared.bind(sql).map(|keys| (Arc::clone(prepared), keys));
+    if let Some(found) = views.cache.plans.find(&views.options, bind) {
+        return Ok(found);
+    }
+    let prepared = Arc::new(QueryConnectors::new(views, &views.list())?.prepare(sql, true)?);
+    // the order of joins follows the sizes of the views, which change
+    if prepared.is_small && prepared.query.plan.sources().count() <= 1 {
+        views.cache.plans.insert(sql, &views.options, Arc::clone(&prepared));
+    }
+    bind(&prepared).ok_or_else(|| Error::internal("a query does not match its own plan"))
+}
+
+/// See [`Views::parameters`].
+pub(super) fn parameters(views: &Views, sql: &str) -> Result<Schema> {
+    let cache = &views.cache.parameters;
+    if let Some(found) = cache.find(&views.options, |(known, types)| (known == sql).then(|| types.clone())) {
+        return Ok(found);
+    }
     let list = views.list();
     let given = QueryConnectors::new(views, &list)?;
-    let mut planned = given.plan(sql)?;
-    let read = given.read.borrow().clone();
-    let watermark = read.iter().map(|view| snapshot.views[*view].1).min().unwrap_or(Watermark::NONE);
-    let memory = views.view_store.memory_limit.map(QueryMemory::new);
-    let mut rows_read = 0;
-    for view in read {
-        let sources = planned.plan.sources().filter(|(_, source)| source.table == list[view].name);
-        for id in sources.map(|(id, _)| id).collect::<Vec<_>>() {
-            rows_read += read_view(&mut planned.plan, id, &list[view], &snapshot.views[view].0)?;
-        }
-    }
-    let running = start(planned.plan.clone(), Workers::Threads(1), None, Arc::clone(&views.clock))?;
-    while !running.finished() {
+    let types = given.planner.parameters_with(sql, &given.schemas(), &given, &views.options);
+    cache.insert(sql, &views.options, (sql.to_owned(), types.clone()));
+    Ok(types)
+}
+
+fn execute(
+    views: &Views,
+    query: &ViewQuery,
+    keys: &AllowedValues,
+    snapshot: Snapshot,
+    canceled: &AtomicBool,
+    check_size: SizeCheck,
+) -> Result<(Answer, QueryMemory)> {
+    let sink = ResultSink::default();
+    let mut plan = query.plan.clone();
+    let metrics = Arc::new(Metrics::new(&plan, 0, 1, Arc::clone(&views.clock)));
+    let scans = connect(&mut plan, &views.list(), &snapshot, keys, &sink, &metrics)?;
+    let scanned = || scans.iter().map(|(_, view)| &snapshot.views[*view]);
+    let watermark = scanned().map(|(_, mark)| *mark).min().unwrap_or(Watermark::NONE);
+    let is_stateless =
+        |action: &Action| matches!(action, Action::Source(_) | Action::Transform(_) | Action::Union | Action::Sink(_));
+    let has_state = !plan.steps.iter().all(|step| is_stateless(&step.action));
+    let is_long_scan = !has_state && scanned().any(|(rows, _)| rows.count() > BATCH_ROWS);
+    let epoch = snapshot.epoch;
+    // the other views may free their old rows
+    drop(snapshot);
+
+    let interrupt = || {
         if canceled.load(Ordering::Relaxed) {
-            running.control().fail(Error::unavailable("the query was canceled"));
-            break;
+            return Err(Error::unavailable("the query was canceled"));
         }
-        if let Some(Err(error)) = memory.as_ref().map(QueryMemory::check) {
-            running.control().fail(error);
-            break;
+        check_limit(&views.budget)
+    };
+    let control = Arc::new(RunControl::default());
+    let mut memory = QueryMemory::new(&views.budget);
+    let mut collector = Collector::new(query, is_long_scan, &interrupt);
+    let mut after_turn = || {
+        interrupt()?;
+        let state_bytes = bytes_of_steps(&query.plan, &metrics);
+        for rows in sink.take() {
+            collector.add(rows)?;
+            memory.resize(state_bytes + collector.bytes())?;
         }
-        std::thread::sleep(CANCEL_POLL_INTERVAL);
+        memory.resize(state_bytes + collector.bytes())?;
+        let (rows, bytes) = collector.result_size();
+        check_size(rows, bytes)?;
+        Ok(collector.is_complete())
+    };
+    let run = || run_on_this_thread(plan, &views.clock, &control, &metrics, &mut after_turn);
+    if has_uncounted_memory(&query.plan) {
+        let before = anonymous_memory();
+        run_watched(run, &control, || interrupt().and_then(|()| check_growth(&views.budget, before)))?;
+    } else {
+        run()?;
     }
-    running.wait().1?;
-    let rows = planned.arranged(&given.answer.batches(), true)?;
+
+    let rows = collector.finish()?;
+    memory.resize(rows.get_array_memory_size())?;
+    let rows_read = scans.iter().map(|(source, _)| metrics.rows_out(*source) as usize).sum();
     let schema = rows.schema();
     let batches = if rows.num_rows() == 0 { Vec::new() } else { vec![rows] };
-    Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches, rows_read })
+    Ok((Answer { epoch, watermark, schema, batches, rows_read }, memory))
 }
 
-/// Ends a query before it takes the pipeline down with it. A query is charged with all that the process has grown by since its start.
-struct QueryMemory {
-    limit: u64,
-    before: u64,
-    account: Account,
-}
-
-impl QueryMemory {
-    fn new(limit: u64) -> Self {
-        QueryMemory { limit, before: anonymous_memory(), account: Account::open(Purpose::Other, "a query of a view") }
+/// Lets `plan` read the rows of `snapshot` that have `keys`, and write to `sink`. Returns its sources with the indexes of their views.
+fn connect(
+    plan: &mut Plan,
+    views: &[ViewInfo],
+    snapshot: &Snapshot,
+    keys: &AllowedValues,
+    sink: &ResultSink,
+    metrics: &Arc<Metrics>,
+) -> Result<Vec<(StepId, usize)>> {
+    let index_of = |table: &str| views.iter().position(|view| view.name == table);
+    let scans: Vec<_> = plan.sources().filter_map(|(id, source)| Some((id, index_of(&source.table)?))).collect();
+    for (id, view) in &scans {
+        read_view(plan, *id, &views[*view], &snapshot.views[*view].0, keys, metrics)?;
     }
-
-    /// Fails once the query has half of the memory that was free: a hash table that doubles, or sorting the result, takes the other half.
-    fn check(&self) -> Result<()> {
-        let used = anonymous_memory();
-        let taken = used.saturating_sub(self.before);
-        self.account.set_used(taken);
-        if used < self.limit / 100 * TIGHT_PERCENT || taken < self.limit.saturating_sub(used) {
-            return Ok(());
+    for id in plan.sinks().map(|(id, _)| id).collect::<Vec<_>>() {
+        if let Action::Sink(step) = &mut plan.steps[id].action {
+            step.sink = Arc::new(sink.clone());
         }
-        let [taken, limit] = [taken, self.limit].map(format_bytes);
-        Err(Error::unavailable(format!(
-            "the query needs too much memory: it was canceled at {taken}, to keep the pipeline within {limit}"
-        ))
-        .help("select fewer rows or columns, or raise 'memory_limit'"))
     }
+    Ok(scans)
+}
+
+/// Calls `run`, while another thread fails it through `control` as soon as `check` fails.
+fn run_watched(
+    run: impl FnOnce() -> Result<()>,
+    control: &RunControl,
+    check: impl Fn() -> Result<()> + Send,
+) -> Result<()> {
+    std::thread::scope(|scope| {
+        let (_running, ended) = channel::<()>();
+        let watch = move || {
+            while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if let Err(error) = check() {
+                    return control.fail(error);
+                }
+            }
+        };
+        let watcher = std::thread::Builder::new().name("query watch".into()).spawn_scoped(scope, watch);
+        watcher.map_err(|error| Error::unavailable("no thread is left to watch the query").caused_by(error))?;
+        run()
+    })
 }
 
 /// Calls `take` until it returns a snapshot, which it does once an epoch is complete.
@@ -149,7 +250,8 @@ pub(super) struct QueryConnectors<'a> {
     planner: &'a dyn ViewPlanner,
     known: &'a dyn Connectors,
     views: &'a [ViewInfo],
-    answer: MemorySink,
+    store: &'a ViewStore,
+    options: &'a QueryOptions,
     /// The indexes of the views that the query reads.
     pub read: RefCell<BTreeSet<usize>>,
 }
@@ -161,19 +263,19 @@ impl<'a> QueryConnectors<'a> {
             planner: views.planner()?,
             known: views.known.as_ref(),
             views: list,
-            answer: MemorySink::new(),
+            store: &views.view_store,
+            options: &views.options,
             read: RefCell::default(),
         })
     }
 
     /// Plans the query `sql`.
     pub fn plan(&self, sql: &str) -> Result<ViewQuery> {
-        self.planner.plan(sql, &self.schemas(), self)
+        Ok(self.prepare(sql, false)?.query)
     }
 
-    /// See [`Views::parameters`].
-    pub fn parameters(&self, sql: &str) -> Schema {
-        self.planner.parameters(sql, &self.schemas(), self)
+    fn prepare(&self, sql: &str, extracts_keys: bool) -> Result<PreparedQuery> {
+        self.planner.prepare(sql, &self.schemas(), self, self.options, extracts_keys)
     }
 
     fn schemas(&self) -> Vec<(String, SchemaRef)> {
@@ -187,7 +289,7 @@ impl Connectors for QueryConnectors<'_> {
     }
 
     fn specs(&self) -> &[ConnectorSpec] {
-        &[memory::SPEC]
+        &[SPEC]
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
@@ -195,10 +297,11 @@ impl Connectors for QueryConnectors<'_> {
         let place = place.ok_or_else(|| Error::internal(format!("'{}' is no view", table.name)))?;
         self.read.borrow_mut().insert(place);
         let schema = Arc::new(self.views[place].schema.project(columns).map_err(from_arrow)?);
-        Ok(Arc::new(MemorySource::new(schema, Vec::new(), 1)))
+        let rows = self.store.snapshot(Duration::ZERO).0.map(|snapshot| snapshot.views[place].0.count() as u64);
+        Ok(Arc::new(PlannedSource { schema, rows }))
     }
 
     fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        Ok(Arc::new(self.answer.clone()))
+        Ok(Arc::new(ResultSink::default()))
     }
 }

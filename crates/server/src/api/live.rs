@@ -235,7 +235,10 @@ async fn query(
     request: JsonRequest<ViewQuery>,
 ) -> Result<Response, Failure> {
     let (path, body) = match parameters?.arrow {
-        true => ("/arrow", json(&ArrowQuery { wanted: ResultKind::Rows, sql: request.body.sql })?),
+        true => (
+            "/arrow",
+            json(&ArrowQuery { wanted: ResultKind::Rows, sql: request.body.sql, options: Default::default() })?,
+        ),
         false => ("/query", json(&request.body)?),
     };
     forward(&server, &name, Method::POST, path, body).await

@@ -10,12 +10,13 @@
 //! GET, POST /memory         the memory that this process uses, and its share of the node
 //! GET /views                the materialized views
 //! POST /query               {sql}: the rows of one epoch
-//! POST /arrow               {wanted, sql}: rows, or only their schema, as an Arrow IPC stream of one batch
+//! POST /arrow               {wanted, sql, options}: rows, or only their schema, as an Arrow IPC stream of one batch
 //! GET /subscribe?sql=…      the rows of a view and then its changes, as server-sent events
-//! POST /changes             {sql}: the same in Arrow's format, a ChangeLine on each line
+//! POST /changes             {sql}: the same in Arrow's format, a ChangeLine on each line; options are in the URL
 //! ```
 //! A run of several processes has an admin socket for each. The views are in process 0.
 
+mod connections;
 mod subscriptions;
 
 pub use subscriptions::ChangeLine;
@@ -37,13 +38,14 @@ use axum::routing::{get, post};
 use futures_util::future::join_all;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
-use highwater_core::tasks::local_runtime;
+use highwater_core::tasks::local_runtime_with_stack;
 use highwater_core::time::format_micros;
 use highwater_pgwire::ResultKind;
+use highwater_plan::views::QueryOptions;
 use highwater_runtime::Running;
 use highwater_runtime::metrics::Metrics;
 use highwater_runtime::metrics::facts::Facts;
-use highwater_runtime::views::Views;
+use highwater_runtime::views::{QueryMemory, Views};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
@@ -63,11 +65,17 @@ use utoipa::ToSchema;
 /// Queries that run at the same time; others wait.
 const QUERIES_MAX: usize = 4;
 
+/// The stack of the threads that run queries. With less, the planner would allocate one for each query.
+const STACK_BYTES: usize = 256 << 20;
+
 /// Largest number of rows in a response.
 const ROWS_MAX: usize = 100_000;
 
 /// Largest response in Arrow's format.
 const ARROW_BYTES_MAX: usize = 128 << 20;
+
+/// The expected size of rows in JSON, as a multiple of that in memory.
+const JSON_FACTOR: usize = 3;
 
 /// Timeout for facts and metrics, which a process has in memory.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,6 +99,9 @@ pub struct ArrowQuery {
     pub wanted: ResultKind,
     /// A SELECT over the materialized views.
     pub sql: String,
+    /// The settings of the client. Nodes before 0.4.0 neither send nor read them.
+    #[serde(default)]
+    pub options: QueryOptions,
 }
 
 /// Parameters of a subscription.
@@ -234,7 +245,9 @@ fn serve(path: &Path, router: Router) -> Result<()> {
     let _ = fs::remove_file(path);
     let listener = UnixListener::bind(path).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
-    let runtime = local_runtime()?;
+    let runtime = local_runtime_with_stack("query", STACK_BYTES)?;
+    // a plain router would be copied for each connection
+    let router = router.into_make_service();
     let serve = move || {
         let served =
             runtime.block_on(async { axum::serve(tokio::net::UnixListener::from_std(listener)?, router).await });
@@ -253,28 +266,29 @@ async fn list(State(admin): State<AdminState>) -> Json<Vec<View>> {
 
 async fn query(State(admin): State<AdminState>, request: JsonRequest<ViewQuery>) -> Result<Response, Failure> {
     let response = admin.run(move |views, canceled| {
-        let result = views.query_until(&request.body.sql, canceled)?;
-        if result.rows() > ROWS_MAX {
-            return Err(Error::invalid(format!(
-                "the answer has {} rows, and at most {ROWS_MAX} are sent",
-                result.rows()
-            ))
-            .help("add a WHERE or a LIMIT, or subscribe, which gives rows piece by piece"));
-        }
+        let (result, mut memory) = views.query_within(&request.body.sql, canceled, |rows, _| check_rows(rows))?;
+        memory.resize(result.batches.iter().map(|rows| rows.get_array_memory_size() * JSON_FACTOR).sum())?;
         let rows = rows_json(&result.whole()?, false)?;
         let columns = json(&columns_of(&result.schema))?;
         let watermark = json(&result.watermark.moment().map(format_micros))?;
-        Ok(format!("{{\"epoch\":{},\"watermark\":{watermark},\"columns\":{columns},\"rows\":{rows}}}", result.epoch))
+        let text =
+            format!("{{\"epoch\":{},\"watermark\":{watermark},\"columns\":{columns},\"rows\":{rows}}}", result.epoch);
+        UnsentResult::body(text.into_bytes(), memory)
     });
     Ok(([(CONTENT_TYPE, "application/json")], response.await?).into_response())
 }
 
 async fn query_arrow(State(admin): State<AdminState>, request: JsonRequest<ArrowQuery>) -> Result<Response, Failure> {
-    let ArrowQuery { wanted, sql } = request.body;
-    let empty = |schema: Schema| arrow_stream(&Batch::new_empty(Arc::new(schema)));
+    let ArrowQuery { wanted, sql, options } = request.body;
+    let admin = AdminState { views: admin.views.with_options(options), ..admin };
+    let empty = |schema: Schema| arrow_stream(&Batch::new_empty(Arc::new(schema))).map(Bytes::from);
     let bytes = match wanted {
         ResultKind::Rows => {
-            admin.run(move |views, canceled| arrow_stream(&views.query_until(&sql, canceled)?.whole()?)).await?
+            let response = admin.run(move |views, canceled| {
+                let (result, memory) = views.query_within(&sql, canceled, |_, bytes| check_arrow_bytes(bytes))?;
+                UnsentResult::body(arrow_stream(&result.whole()?)?, memory)
+            });
+            response.await?
         }
         ResultKind::Columns => admin.run(move |views, _| empty(views.describe(&sql)?)).await?,
         ResultKind::Parameters => admin.run(move |views, _| empty(views.parameters(&sql))).await?,
@@ -293,15 +307,46 @@ async fn query_arrow(State(admin): State<AdminState>, request: JsonRequest<Arrow
 fn arrow_stream(rows: &Batch) -> Result<Vec<u8>> {
     let mut writer = StreamWriter::try_new(Vec::new(), &rows.schema()).map_err(from_arrow)?;
     let bytes = writer.write(rows).and_then(|()| writer.into_inner()).map_err(from_arrow)?;
-    if bytes.len() > ARROW_BYTES_MAX {
-        let message = format!(
-            "the answer has {} MiB, and at most {} are sent",
-            bytes.len().div_ceil(1 << 20),
-            ARROW_BYTES_MAX >> 20
+    check_arrow_bytes(bytes.len())?;
+    Ok(bytes)
+}
+
+fn check_rows(rows: usize) -> Result<()> {
+    if rows > ROWS_MAX {
+        let message = format!("the answer has {rows} rows or more, and at most {ROWS_MAX} are sent");
+        return Err(
+            Error::invalid(message).help("add a WHERE or a LIMIT, or subscribe, which gives rows piece by piece")
         );
+    }
+    Ok(())
+}
+
+fn check_arrow_bytes(bytes: usize) -> Result<()> {
+    if bytes > ARROW_BYTES_MAX {
+        let [mebibytes, limit] = [bytes, ARROW_BYTES_MAX].map(|bytes| bytes.div_ceil(1 << 20));
+        let message = format!("the answer has {mebibytes} MiB or more, and at most {limit} are sent");
         return Err(Error::invalid(message).help("add a WHERE or a LIMIT, or select fewer columns"));
     }
-    Ok(bytes)
+    Ok(())
+}
+
+/// An encoded result. It counts against the memory for queries until its client has read it or has gone.
+struct UnsentResult {
+    bytes: Vec<u8>,
+    _memory: QueryMemory,
+}
+
+impl UnsentResult {
+    fn body(bytes: Vec<u8>, mut memory: QueryMemory) -> Result<Bytes> {
+        memory.resize(bytes.len())?;
+        Ok(Bytes::from_owner(UnsentResult { bytes, _memory: memory }))
+    }
+}
+
+impl AsRef<[u8]> for UnsentResult {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 fn json(value: &impl Serialize) -> Result<String> {
@@ -313,13 +358,11 @@ fn json(value: &impl Serialize) -> Result<String> {
 /// # Errors
 /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if the process does not respond.
 pub async fn send_request(path: &Path, request: Request<Body>) -> Result<Response> {
-    let unavailable = |error: &dyn std::fmt::Display| {
+    connections::send(path, request).await.map_err(|error| {
         tracing::debug!(%error, "{} does not answer", path.display());
         Error::unavailable("the pipeline's process does not answer")
             .help("it may be about to start or to end: try again, or look at `highwater ls`")
-    };
-    let connection = tokio::net::UnixStream::connect(path).await.map_err(|error| unavailable(&error))?;
-    exchange(connection, request).await.map_err(|error| unavailable(&error))
+    })
 }
 
 /// Sends a request over `connection`, and returns its response as a stream.
@@ -399,6 +442,7 @@ pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
 mod tests {
     use super::*;
     use highwater_builtin::Builtin;
+    use highwater_core::tasks::local_runtime;
     use highwater_core::time::SystemClock;
     use highwater_runtime::{self as runtime, Workers};
     use highwater_sql::{self as sql, Text};

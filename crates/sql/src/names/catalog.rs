@@ -8,6 +8,7 @@ use super::values::arithmetic::Arithmetic;
 use super::values::external_aggregates::ExternalAggregate;
 use super::values::flink::Precisions;
 use super::values::flink_casts;
+use super::values::postgres::{self, PostgresOperators};
 use crate::text::calls;
 use crate::text::reads::Reads;
 use crate::text::settings::Dialect;
@@ -30,16 +31,21 @@ use sqlparser::ast::{DataType as SqlType, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Everything that a statement can refer to by name.
+/// Everything that a statement can refer to by name. Clones share their functions until these change.
+#[derive(Clone)]
 pub(crate) struct Catalog {
     pub tables: BTreeMap<String, Arc<TableDef>>,
     pub views: BTreeMap<String, Arc<ViewDef>>,
     /// For views with old rules: the versions that queries with the current rules read instead.
     pub current_views: BTreeMap<String, Arc<ViewDef>>,
-    scalars: BTreeMap<String, Arc<ScalarUDF>>,
-    aggregates: BTreeMap<String, Arc<AggregateUDF>>,
-    windows: BTreeMap<String, Arc<WindowUDF>>,
-    higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
+    /// For plain views that compare with `now()` on arrival: the versions that queries with temporal filters read instead.
+    pub temporal_views: BTreeMap<String, Arc<ViewDef>>,
+    /// True if the statement that is being planned has temporal filters, unless its rules are too old.
+    pub wants_temporal_filters: bool,
+    scalars: Arc<BTreeMap<String, Arc<ScalarUDF>>>,
+    aggregates: Arc<BTreeMap<String, Arc<AggregateUDF>>>,
+    windows: Arc<BTreeMap<String, Arc<WindowUDF>>>,
+    higher_order: Arc<BTreeMap<String, Arc<HigherOrderUDF>>>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
     /// `user_relation_planners`, then those that `planners_of` gives for the rules.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
@@ -59,7 +65,7 @@ pub(crate) struct Catalog {
     /// Functions of the embedding program, which no dialect replaces.
     own: BTreeSet<String>,
     /// DataFusion's functions. The planner knows them by their names, so a text cannot replace them.
-    core: BTreeSet<String>,
+    core: Arc<BTreeSet<String>>,
     /// The precision of the times in the columns of the table that is being declared.
     pub precisions: Precisions,
     /// Those of all tables and views together, for [`Old::PrecisionsByName`].
@@ -113,6 +119,11 @@ impl Catalog {
         self.choose_relation_planners();
     }
 
+    /// True if comparisons with `now()` follow the clock in the statement that is being planned.
+    pub fn has_temporal_filters(&self) -> bool {
+        self.wants_temporal_filters && !self.rules.has(Old::NoTemporalFilters)
+    }
+
     fn choose_relation_planners(&mut self) {
         self.relation_planners =
             self.user_relation_planners.iter().cloned().chain((self.planners_of)(self.rules)).collect();
@@ -137,10 +148,12 @@ impl Catalog {
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
             current_views: BTreeMap::new(),
-            scalars: BTreeMap::new(),
-            aggregates: BTreeMap::new(),
-            windows: BTreeMap::new(),
-            higher_order: BTreeMap::new(),
+            temporal_views: BTreeMap::new(),
+            wants_temporal_filters: false,
+            scalars: Arc::default(),
+            aggregates: Arc::default(),
+            windows: Arc::default(),
+            higher_order: Arc::default(),
             expr_planners: vec![
                 // must be first: `set_dialect` replaces it
                 Arc::new(Arithmetic(Dialect::default())),
@@ -165,7 +178,7 @@ impl Catalog {
             rules: Rules::default(),
             failures_are_null: false,
             own: BTreeSet::new(),
-            core: BTreeSet::new(),
+            core: Arc::default(),
             precisions: Precisions::default(),
             precisions_by_name: Precisions::default(),
             precisions_of: BTreeMap::new(),
@@ -177,7 +190,7 @@ impl Catalog {
         catalog.add_scalars(scalars);
         let aggregates = datafusion_functions_aggregate::all_default_aggregate_functions().into_iter();
         catalog.add_aggregates(aggregates.map(functions::corrected));
-        catalog.core = catalog.scalars.keys().chain(catalog.aggregates.keys()).cloned().collect();
+        catalog.core = Arc::new(catalog.scalars.keys().chain(catalog.aggregates.keys()).cloned().collect());
         catalog.add_scalars(functions::all());
         catalog.add_aggregates(functions::all_aggregates());
         // additional names, as in PostgreSQL and Flink
@@ -185,15 +198,15 @@ impl Catalog {
             [("sign", "signum"), ("truncate", "trunc"), ("rand", "random"), ("gen_random_uuid", "uuid")]
         {
             if let Some(function) = catalog.scalars.get(original).cloned() {
-                catalog.scalars.insert(name.to_owned(), function);
+                Arc::make_mut(&mut catalog.scalars).insert(name.to_owned(), function);
             }
         }
         for function in datafusion_functions_window::all_default_window_functions() {
-            catalog.windows.insert(function.name().to_owned(), function);
+            Arc::make_mut(&mut catalog.windows).insert(function.name().to_owned(), function);
         }
         for function in datafusion_functions_nested::all_default_higher_order_functions() {
             for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
-                catalog.higher_order.insert(name.to_owned(), Arc::clone(&function));
+                Arc::make_mut(&mut catalog.higher_order).insert(name.to_owned(), Arc::clone(&function));
             }
         }
         catalog
@@ -203,7 +216,7 @@ impl Catalog {
         for function in functions {
             for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
                 if !self.own.contains(name) {
-                    self.scalars.insert(name.to_owned(), Arc::clone(&function));
+                    Arc::make_mut(&mut self.scalars).insert(name.to_owned(), Arc::clone(&function));
                 }
             }
         }
@@ -213,7 +226,7 @@ impl Catalog {
         for function in functions {
             for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
                 if !self.own.contains(name) {
-                    self.aggregates.insert(name.to_owned(), Arc::clone(&function));
+                    Arc::make_mut(&mut self.aggregates).insert(name.to_owned(), Arc::clone(&function));
                 }
             }
         }
@@ -253,8 +266,12 @@ impl Catalog {
         precisions
     }
 
-    /// Resolves names whose meaning differs between systems as `dialect` does. A switch to Flink's dialect cannot be undone.
+    /// Resolves names whose meaning differs between systems as `dialect` does. A switch to another dialect cannot be undone.
     pub fn set_dialect(&mut self, dialect: Dialect) {
+        if let Dialect::Postgres(_) = dialect {
+            self.dialect = dialect;
+            self.expr_planners.insert(0, Arc::new(PostgresOperators));
+        }
         if dialect != Dialect::Flink || self.dialect == dialect {
             return;
         }
@@ -290,18 +307,18 @@ impl Catalog {
 
     /// Adds a scalar function. It replaces any function with its name.
     pub fn add_function(&mut self, function: &ScalarFunction) {
-        self.aggregates.remove(function.name());
-        self.higher_order.remove(function.name());
+        Arc::make_mut(&mut self.aggregates).remove(function.name());
+        Arc::make_mut(&mut self.higher_order).remove(function.name());
         self.own.insert(function.name().to_owned());
-        self.scalars.insert(function.name().to_owned(), Arc::new(function.planned()));
+        Arc::make_mut(&mut self.scalars).insert(function.name().to_owned(), Arc::new(function.planned()));
     }
 
     /// Adds an aggregate function. It replaces any function with its name.
     pub fn add_aggregate(&mut self, function: &AggregateFunction) {
-        self.scalars.remove(function.name());
-        self.higher_order.remove(function.name());
+        Arc::make_mut(&mut self.scalars).remove(function.name());
+        Arc::make_mut(&mut self.higher_order).remove(function.name());
         self.own.insert(function.name().to_owned());
-        self.aggregates.insert(function.name().to_owned(), Arc::new(function.planned()));
+        Arc::make_mut(&mut self.aggregates).insert(function.name().to_owned(), Arc::new(function.planned()));
     }
 
     /// Adds an aggregate function whose results are those of `result` for its `states`.
@@ -369,7 +386,8 @@ impl ContextProvider for Catalog {
             return Ok(Arc::new(TableRead(Arc::clone(table))));
         }
         let current = self.current_views.get(name.table()).filter(|_| !self.rules.is_old());
-        match current.or_else(|| self.views.get(name.table())) {
+        let temporal = self.temporal_views.get(name.table()).filter(|_| self.has_temporal_filters());
+        match temporal.or(current).or_else(|| self.views.get(name.table())) {
             Some(view) => Ok(Arc::new(ViewRead(Arc::clone(view)))),
             None => Err(to_datafusion(self.unknown_table(name.table()))),
         }
@@ -392,7 +410,7 @@ impl ContextProvider for Catalog {
     }
 
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
-        Some(Arc::new(Types))
+        Some(Arc::new(Types(self.dialect)))
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
@@ -448,10 +466,15 @@ impl ContextProvider for Catalog {
 
 /// Gives type names in casts the same meaning as in CREATE TABLE.
 #[derive(Debug)]
-struct Types;
+struct Types(Dialect);
 
 impl TypePlanner for Types {
     fn plan_type_field(&self, sql_type: &SqlType) -> Result<Option<FieldRef>> {
+        if let Dialect::Postgres(_) = self.0
+            && let Some(target) = postgres::cast_target(sql_type)
+        {
+            return Ok(Some(Arc::new(target)));
+        }
         let data_type = arrow_type(sql_type).map_err(to_datafusion)?;
         Ok(Some(Arc::new(Field::new("", data_type, true))))
     }

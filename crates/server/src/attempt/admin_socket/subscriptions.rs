@@ -20,6 +20,7 @@ use futures_util::{Stream, StreamExt, stream};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch, SystemClock, format_micros};
+use highwater_plan::views::QueryOptions;
 use highwater_runtime::views::{Event, Subscription};
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
@@ -72,8 +73,10 @@ pub(super) async fn events(
 /// Serves `POST /changes`. A cursor may take longer for one event than any limit, so the SQL port decides when its client has stalled.
 pub(super) async fn lines(
     State(admin): State<AdminState>,
+    options: Result<Query<QueryOptions>, QueryRejection>,
     request: JsonRequest<SubscriptionQuery>,
 ) -> Result<Response, Failure> {
+    let admin = AdminState { views: admin.views.with_options(options?.0), ..admin };
     let (no_rows, events) = subscribe(AdminState { stall_max: Duration::MAX, ..admin }, request.body.sql).await?;
     let events = stream::iter([Ok(Event::Changes { epoch: 0, rows: no_rows })]).chain(events);
     let problem = |error| json(&ChangeLine::Problem(Problem::of(&error).into())).unwrap_or_default() + "\n";
@@ -129,7 +132,7 @@ async fn subscribe(admin: AdminState, sql: String) -> Result<(Batch, impl Stream
         ));
         failure(&error.help("close one, or query the view instead"), StatusCode::TOO_MANY_REQUESTS)
     })?;
-    let subscription = blocking(move || views.subscribe(&sql)).await?;
+    let subscription = blocking(move || views.subscribe(&sql)).await?.in_batches();
     let no_rows = Batch::new_empty(subscription.schema());
     let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
     let (report_end, end) = oneshot::channel();
