@@ -11,6 +11,7 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId};
 use highwater_sql::{has_decimals, table_of_source};
+use narrow::shapes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A plan, and how it fits the checkpoint.
@@ -36,7 +37,7 @@ impl Search<'_> {
     }
 
     fn candidate(&self, mut plan: Plan) -> Candidate {
-        if self.planner.settings.plan_revision.is_none() {
+        if plan.choices.oldest().demanded_by(&self.planner.settings).is_none() {
             // The old queries are stored by name, so that later ones get the current rules.
             let rules = outputs(&plan).map(|(id, name)| (name.to_owned(), plan.steps[id].rules));
             plan.choices.queries = rules.filter(|(_, rules)| rules.is_old()).collect();
@@ -68,6 +69,19 @@ impl Search<'_> {
         best
     }
 
+    /// The plan in which the queries of the checkpoint keep their join orders, and the rules of 0.3.0 if those make a difference.
+    /// It is tried first, because a query may fit its state by the current rules and yet have another meaning.
+    fn plan_as_released(&self) -> Result<Plan> {
+        let released = if self.checkpoint.lineages.is_empty() {
+            Choices { rules: Rules::OF_0_3, ..Choices::default() }
+        } else {
+            Choices { queries: self.listed_queries(|_| Rules::OF_0_3), ..Choices::default() }
+        };
+        let Some(released) = self.attempt(&released)? else { return self.planner.plan(&Choices::default()) };
+        let current = self.attempt(&released.plan.choices.with_current_rules())?;
+        Ok(current.filter(|current| shapes(&current.plan) == shapes(&released.plan)).unwrap_or(released).plan)
+    }
+
     /// The tables and views that the checkpoint lists as written, each with its `rules`. Before 0.3.0 it lists only exactly-once sinks.
     fn listed_queries(&self, rules: impl Fn(&str) -> Rules) -> BTreeMap<String, Rules> {
         let steps = self.checkpoint.lineages.keys().chain(self.checkpoint.sinks.iter().map(|sink| &sink.step));
@@ -95,19 +109,20 @@ pub(crate) fn can_follow(planner: &Planner, stored: &Choices) -> bool {
 pub(crate) fn search(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
     let search = Search { planner, checkpoint };
     let is_demanded = planner.settings.plan_revision.is_some();
-    let fresh = planner.plan(&Choices::default());
+    let first = search.plan_as_released();
     let mut rules = old_rules(planner);
     // An edited definition may fit rules by chance that are older than the checkpoint.
     rules.retain(|rules| is_demanded || checkpoint.revision.is_none_or(|stored| rules.revision.number() >= stored));
     let listed = search.listed_queries(|_| Rules::default());
-    let lists_all = fresh.as_ref().is_ok_and(|plan| outputs(plan).all(|(_, name)| listed.contains_key(name)));
-    let mut others = Vec::new();
+    let lists_all = first.as_ref().is_ok_and(|plan| outputs(plan).all(|(_, name)| listed.contains_key(name)));
+    // A query that the checkpoint does not list may have been renamed.
+    let mut others = Vec::from_iter((!lists_all).then(|| Choices { rules: Rules::OF_0_3, ..Choices::default() }));
     for rules in rules {
         others.push(Choices { queries: search.listed_queries(|_| rules), ..Choices::default() });
         others.extend((!lists_all).then(|| Choices { rules, ..Choices::default() }));
     }
-    others.extend(fresh.iter().flat_map(unbounded_choices));
-    let best = search.best(fresh, others, Candidate::only_continues)?;
+    others.extend(first.iter().flat_map(unbounded_choices));
+    let best = search.best(first, others, Candidate::only_continues)?;
     if best.plan.choices.queries.is_empty() {
         return Ok(best.plan);
     }
@@ -124,7 +139,7 @@ pub(crate) fn follow_edits(
     planned: Result<Plan>,
 ) -> Result<Plan> {
     let rules = stored.oldest();
-    if !rules.is_old() || planner.settings.plan_revision.is_some() {
+    if !rules.is_old() || rules.demanded_by(&planner.settings).is_some() {
         return planned;
     }
     let search = Search { planner, checkpoint };
@@ -137,7 +152,7 @@ pub(crate) fn follow_edits(
             choices
         };
         others.extend(stored.queries.keys().map(without));
-        others.push(Choices { unbounded: stored.unbounded.clone(), ..Choices::default() });
+        others.push(stored.with_current_rules());
     }
     if planned.as_ref().map_or(true, |plan| Fit::new(plan, checkpoint).misfit.dropped_states > 0) {
         // A query with a new name may be a renamed old one, or be unable to share an old view otherwise.
@@ -150,10 +165,10 @@ pub(crate) fn follow_edits(
     Ok(if best.plan.choices.queries == stored.queries { best.plan } else { search.update_relations(best)?.plan })
 }
 
-/// `plan` with a warning that names its queries with old rules, unless the definition asks for those.
+/// `plan` with a warning that names its queries with an old revision, unless the definition asks for that.
 pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
     let rules = plan.choices.oldest();
-    if !rules.is_old() || planner.settings.plan_revision.is_some() {
+    if rules.revision == Revision::Third || planner.settings.plan_revision.is_some() {
         return plan;
     }
     plan.settings.plan_revision = Some(rules.revision);
@@ -171,12 +186,18 @@ pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
     plan
 }
 
-/// True if other choices would give the definition other states than its `fresh` plan has.
-pub(crate) fn state_depends_on_choices(planner: &Planner, fresh: &Plan) -> bool {
+/// True if other choices would give the definition other states than its `fresh` plan has. The rules of 0.3.0 count only if that
+/// plan `may_run`.
+pub(crate) fn state_depends_on_choices(planner: &Planner, fresh: &Plan, may_run: bool) -> bool {
+    let released = planner.plan(&Choices { rules: Rules::OF_0_3, ..Choices::default() });
+    let released = released.as_ref().unwrap_or(fresh);
+    if may_run && shapes(released) != shapes(fresh) {
+        return true;
+    }
     let states = |plan: &Plan| plan.identities().iter().map(|identity| identity.stored()).collect::<Vec<_>>();
-    let own = states(fresh);
+    let own = states(released);
     let old = old_rules(planner).into_iter().map(|rules| Choices { rules, ..Choices::default() });
-    old.chain(unbounded_choices(fresh)).any(|choices| planner.plan(&choices).is_ok_and(|plan| states(&plan) != own))
+    old.chain(unbounded_choices(released)).any(|choices| planner.plan(&choices).is_ok_and(|plan| states(&plan) != own))
 }
 
 /// True if old rules may accept a definition that the current ones refuse with `error`.
@@ -194,9 +215,9 @@ pub(crate) fn may_accept(planner: &Planner, error: &Error) -> bool {
 fn old_rules(planner: &Planner) -> Vec<Rules> {
     let demanded = planner.settings.plan_revision;
     let revisions = [Revision::Second, Revision::First].into_iter().filter(|_| demanded.is_none());
-    let doubles = Rules { revision: demanded.unwrap_or(Revision::First), doubles: true };
+    let doubles = Rules { revision: demanded.unwrap_or(Revision::First), doubles: true, before_0_4: false };
     let doubles = (doubles.revision.is_first() && planner.sql.is_some_and(has_decimals)).then_some(doubles);
-    revisions.map(|revision| Rules { revision, doubles: false }).chain(doubles).collect()
+    revisions.map(|revision| Rules { revision, ..Rules::default() }).chain(doubles).collect()
 }
 
 /// The bounded tables of `plan` that may have been unbounded: each one before a join or an OVER, all of those, or those with event time.
@@ -211,7 +232,7 @@ fn unbounded_choices(plan: &Plan) -> Vec<Choices> {
     choices.extend([all, timed.collect()]);
     let with_unbounded = |tables: BTreeSet<&str>| Choices {
         unbounded: tables.into_iter().map(str::to_owned).collect(),
-        ..Choices::default()
+        ..plan.choices.clone()
     };
     choices.into_iter().filter(|tables| !tables.is_empty()).map(with_unbounded).collect()
 }

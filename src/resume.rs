@@ -1,7 +1,7 @@
 //! Plans a definition for the checkpoint that it resumes.
 //!
 //! The settings name the store, the checkpoint has the planner's [`Choices`], and the definition is planned once with them. The result
-//! follows from the definition and the checkpoint alone, so all processes of a run arrive at the same plan.
+//! follows from the definition and the checkpoint alone, except for the order of new joins, which depends on the sizes of files.
 
 pub(crate) mod fit;
 pub(crate) mod planner;
@@ -11,7 +11,7 @@ use fit::Fit;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_plan::{Choices, Connectors, Plan};
+use highwater_plan::{Choices, Connectors, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
 use planner::{Planner, all};
@@ -22,10 +22,21 @@ use std::cell::OnceCell;
 pub enum Purpose {
     /// To restore state. An unavailable store is an error.
     Restore,
-    /// To be checked or shown. An object store is read only if the state depends on choices, and an unavailable one is a warning.
+    /// As `Restore`, but for a start that computes changed results again, and so can afford other steps.
+    Recompute,
+    /// To be shown, or run by the caller. An object store is read only if the state depends on choices, and an unavailable one is a warning.
     Inspect,
+    /// As `Inspect`, but the plan never runs. An object store is not read merely for join orders or for the rules of 0.3.0.
+    Check,
     /// For a supervisor, which needs only settings and tables. The store is read only if the definition is refused without it.
     Supervise,
+}
+
+impl Purpose {
+    /// The purpose of a start with or without `--recompute`.
+    pub(crate) fn of_start(recompute: bool) -> Self {
+        if recompute { Purpose::Recompute } else { Purpose::Restore }
+    }
 }
 
 /// The pipeline that `text` describes. If it has checkpoints, it is planned so that they fit.
@@ -64,9 +75,14 @@ pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
         return fresh();
     };
     let is_remote = location.contains("://") && !location.starts_with("file://");
-    if purpose == Purpose::Supervise || (purpose == Purpose::Inspect && is_remote) {
+    let inspects = matches!(purpose, Purpose::Inspect | Purpose::Check);
+    let needs_store = |plan: &Plan| {
+        let may_run = purpose == Purpose::Inspect;
+        (may_run && plan.choices.has_new_join_orders) || legacy::state_depends_on_choices(planner, plan, may_run)
+    };
+    if purpose == Purpose::Supervise || (inspects && is_remote) {
         match fresh() {
-            Ok(plan) if purpose == Purpose::Supervise || !legacy::state_depends_on_choices(planner, &plan) => {
+            Ok(plan) if purpose == Purpose::Supervise || !needs_store(&plan) => {
                 return Ok(plan);
             }
             Err(error) if !legacy::may_accept(planner, &error) => return Err(error),
@@ -80,17 +96,20 @@ pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
         store => store,
     };
     let error = match store.and_then(|store| checkpoint_to_restore(&store, from)) {
+        Ok(Some(checkpoint)) if purpose == Purpose::Recompute => {
+            return replan_for_recomputing(planner, resume(planner, &checkpoint)?);
+        }
         Ok(Some(checkpoint)) => return resume(planner, &checkpoint),
         Ok(None) => return fresh(),
         Err(error) => error.within(format!("checkpoint store {}/{name}", location.trim_end_matches('/'))),
     };
-    if purpose != Purpose::Inspect && error.kind() == ErrorKind::Unavailable {
+    if !inspects && error.kind() == ErrorKind::Unavailable {
         return Err(error);
     }
     // Other errors are reported, with their advice, by the command that uses the store.
     let mut plan = fresh()?;
     plan.choices.is_guess = true;
-    if purpose == Purpose::Inspect {
+    if inspects {
         plan.warnings.push(format!("the pipeline is planned as if it had no state: {error}"));
     }
     Ok(plan)
@@ -109,6 +128,22 @@ fn resume(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
         None => legacy::search(planner, checkpoint)?,
     };
     Ok(legacy::with_warning(planner, plan))
+}
+
+/// Gives the current rules to the queries of `plan` that have those of 0.3.0, and orders joins of keyed tables anew. Other joins keep
+/// their orders, because their input may be gone, and the start would then be refused for a query that nobody has edited.
+fn replan_for_recomputing(planner: &Planner, plan: Plan) -> Result<Plan> {
+    let has_rows_in_state =
+        |table: &str| plan.sources().any(|(_, step)| step.table == table && step.source.gives().newest(&step.key));
+    let mut choices =
+        if plan.choices.oldest() == Rules::OF_0_3 { plan.choices.with_current_rules() } else { plan.choices.clone() };
+    choices
+        .join_orders
+        .retain(|order| !order.inputs.iter().flat_map(|tables| tables.split(' ')).all(has_rows_in_state));
+    if choices == plan.choices {
+        return Ok(plan);
+    }
+    planner.plan(&choices).map(|plan| legacy::with_warning(planner, plan))
 }
 
 /// Plans the tables that have become bounded as such, unless the state fits `planned` better, in which they are still unbounded.

@@ -22,7 +22,7 @@ impl Search<'_> {
 
     /// Updates the queries for which the current rules give the same steps.
     pub(super) fn update_unaffected_queries(&self, best: Candidate) -> Result<Candidate> {
-        let mut choices = Choices { unbounded: best.plan.choices.unbounded.clone(), ..Choices::default() };
+        let mut choices = best.plan.choices.with_current_rules();
         let Some(current) = self.attempt(&choices)? else { return Ok(best) };
         let old_shapes = shapes(&best.plan);
         let current_shapes = shapes(&current.plan);
@@ -67,7 +67,7 @@ fn steps_of_query(plan: &Plan, output: StepId) -> BTreeSet<StepId> {
 }
 
 /// For each sink and view, a text that differs between two plans if its results or its states do.
-fn shapes(plan: &Plan) -> BTreeMap<String, String> {
+pub(super) fn shapes(plan: &Plan) -> BTreeMap<String, String> {
     let states: BTreeMap<StepId, String> =
         plan.identities().iter().map(|identity| (identity.step, identity.stored())).collect();
     let lineages = plan.lineages(|step| step.name.clone());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Each crate with those that it may depend on, besides theirs. `sql`, `runtime` and the connectors are siblings: none names another.
-const CRATES: [(&str, &[&str]); 19] = [
+const CRATES: [(&str, &[&str]); 20] = [
     ("testkit", &[]),
     ("core", &[]),
     ("format", &["core"]),
@@ -16,13 +16,14 @@ const CRATES: [(&str, &[&str]); 19] = [
     ("databases", &["connector"]),
     ("plan", &["connector"]),
     ("builtin", &["kafka", "files", "databases", "plan"]),
-    ("functions", &["plan"]),
+    ("pgtext", &["format"]),
+    ("functions", &["plan", "pgtext"]),
     ("sql", &["functions"]),
     ("operator", &["plan"]),
     ("checkpoint", &["plan"]),
     ("runtime", &["operator", "checkpoint"]),
     ("broker", &["core"]),
-    ("pgwire", &["format"]),
+    ("pgwire", &["pgtext"]),
     ("server", &["runtime", "pgwire", "broker"]),
     ("bench", &["runtime", "sql", "builtin"]),
     ("fuzzing", &["runtime", "sql", "builtin", "broker"]),
@@ -30,7 +31,7 @@ const CRATES: [(&str, &[&str]); 19] = [
 
 /// The stages of crate `sql` in their order: each imports only from those before it. The other files of the crate are ways into it: they
 /// import from all stages, and no stage from them. The exception is `legacy`, which has old code of each stage.
-const STAGES: [&str; 6] = ["text", "names", "queries", "planner", "session", "describe"];
+const STAGES: [&str; 7] = ["text", "names", "queries", "planner", "join_order", "session", "describe"];
 
 /// A library and the only places that may name it, as [`place_of`] writes them.
 const OWNERS: &[(&str, &[&str])] = &[
@@ -53,6 +54,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "sql/names",
             "sql/queries",
             "sql/planner",
+            "sql/join_order",
             "sql/session",
             "sql/describe",
             "sql/scenario",

@@ -148,6 +148,10 @@ impl Source for Datagen {
         self.rows.is_some()
     }
 
+    fn estimated_rows(&self) -> Option<u64> {
+        self.rows
+    }
+
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
     }

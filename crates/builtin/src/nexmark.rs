@@ -250,6 +250,12 @@ impl Source for Nexmark {
         self.events.is_some()
     }
 
+    fn estimated_rows(&self) -> Option<u64> {
+        let shape = &self.generator.shape;
+        let rows_per_round = self.kind.map_or(shape.round(), |kind| shape.proportions[kind as usize]);
+        Some(self.events? / shape.round() * rows_per_round)
+    }
+
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
     }

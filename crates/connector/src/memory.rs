@@ -121,6 +121,10 @@ impl Source for MemorySource {
         true
     }
 
+    fn estimated_rows(&self) -> Option<u64> {
+        Some(self.batches.iter().map(|batch| batch.num_rows() as u64).sum())
+    }
+
     fn gives(&self) -> Gives {
         self.gives
     }

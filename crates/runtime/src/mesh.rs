@@ -42,6 +42,7 @@ use highwater_core::tls::Tls;
 use peers::Watch;
 use socket::Socket;
 use std::fmt;
+use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -163,6 +164,29 @@ impl Mesh {
     /// This process's index, the number of processes, and the workers in each.
     pub fn place(&self) -> (usize, usize, usize) {
         (self.guard.watch.process, self.sockets.len().max(1), self.threads)
+    }
+
+    /// Returns the `message` of process 0 in each process. Either all processes call it, or none.
+    ///
+    /// # Errors
+    /// `Unavailable` if a connection breaks, or if the message takes longer than the time limit for connecting.
+    pub fn broadcast(&self, message: Vec<u8>) -> Result<Vec<u8>> {
+        let exchange = || -> io::Result<Vec<u8>> {
+            let Some(mut first) = self.sockets.first().and_then(Option::as_ref) else {
+                let frame = [&(message.len() as u64).to_be_bytes(), &message[..]].concat();
+                self.sockets.iter().flatten().try_for_each(|mut socket| socket.write_all(&frame))?;
+                return Ok(message);
+            };
+            first.tcp().set_read_timeout(Some(self.guard.watch.deadlines.connect))?;
+            let mut length = [0; 8];
+            first.read_exact(&mut length)?;
+            let mut body = first.take(u64::from_be_bytes(length));
+            let mut received = Vec::new();
+            body.read_to_end(&mut received)?;
+            first.tcp().set_read_timeout(None)?;
+            if body.limit() == 0 { Ok(received) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+        };
+        exchange().map_err(|error| Error::unavailable(format!("a process was lost at the start of the run: {error}")))
     }
 
     /// Gives timely the data connections. All builders must be used together, as `initialize_from` does.

@@ -10,9 +10,10 @@
 //!                    looks names up in names::catalog; plan_passes rewrite
 //!                    and optimise the result                                 ─▶ LogicalPlan
 //! planner            lowers the logical plans of all queries                 ─▶ Plan
+//! join_order         reorders their joins, after which they are lowered again
 //! ```
 //!
-//! The folders are stages: `text`, `names`, `queries`, `planner`, `session`, and `describe` with descriptions for people and tools. Each
+//! The folders are stages: `text`, `names`, `queries`, `planner`, `join_order`, `session`, and `describe` with descriptions for people and tools. Each
 //! imports only from those before it, which `tests/suite/tidy.rs` checks. The files beside them are further entry points:
 //! [`relations`](mod@relations) and [`fragment`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of
 //! a running pipeline, `select` for one over tables that end.
@@ -23,6 +24,7 @@
 mod describe;
 pub mod fragment;
 pub mod graph;
+mod join_order;
 mod legacy;
 mod names;
 mod planner;
@@ -60,6 +62,7 @@ use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Choices, Plan, type_name};
 use names::values::compile;
 use session::steps::nothing_written;
+use session::temporal_filters::{Attempt, plan_with_fallback};
 use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
 use sqlparser::tokenizer::{Location, Span, Token};
@@ -132,6 +135,16 @@ fn planned(
     choices: &Choices,
     connectors: &dyn Connectors,
 ) -> Result<Script> {
+    plan_with_fallback(&|attempt| plan_statements(text, overrides, choices, connectors, attempt))
+}
+
+fn plan_statements(
+    text: Text,
+    overrides: &[(String, String)],
+    choices: &Choices,
+    connectors: &dyn Connectors,
+    attempt: &mut Attempt,
+) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
     let statements = mirrors::expand(text, statements::parse(text), connectors);
@@ -139,6 +152,7 @@ fn planned(
     session.choices.clone_from(choices);
     let mut wrong = session.set(&statements, overrides);
     let statements = session.prepare_old_rules(statements, connectors);
+    session.find_clock_views(&statements, attempt);
     let mut inserts = Vec::new();
     let mut explains = Vec::new();
     // Number of the next SELECT without an INSERT: each prints to a table of its own.
@@ -155,6 +169,7 @@ fn planned(
             continue;
         }
         session.catalog.set_rules(session.rules_of(&statement.kind, printed));
+        session.choose_meaning_of_clock(&statement.kind);
         session.check_lookup_hints(&statement.kind);
         let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
@@ -190,6 +205,7 @@ fn planned(
             wrong.push(error);
         }
     }
+    inserts.retain(|query| attempt.only.as_ref().is_none_or(|view| query.table.name == *view));
     let plan = match inserts.is_empty() {
         true => None,
         false => session.steps(&inserts, connectors).map_err(|error| wrong.push(error)).ok().map(with_view_planner),

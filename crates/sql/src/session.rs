@@ -2,6 +2,7 @@
 
 pub(crate) mod casing;
 mod copies;
+mod emit_changes;
 pub(crate) mod functions;
 pub(crate) mod inserts;
 pub(crate) mod mirrors;
@@ -9,6 +10,7 @@ mod python_functions;
 pub(crate) mod schema_inference;
 pub(crate) mod steps;
 pub(crate) mod tables;
+pub(crate) mod temporal_filters;
 pub(crate) mod views;
 
 use crate::names::catalog::Catalog;
@@ -70,6 +72,9 @@ pub(crate) struct Session<'a> {
     is_idle_timeout_set: bool,
     /// The names that queries with a hint STATE_TTL read, also through views.
     hinted: BTreeSet<String>,
+    clock_views: temporal_filters::ClockViews,
+    /// The views whose joins a hint keeps in the order of the text.
+    views_with_fixed_join_order: BTreeSet<String>,
 }
 
 impl<'a> Session<'a> {
@@ -123,6 +128,8 @@ impl<'a> Session<'a> {
             broken: BTreeSet::new(),
             is_idle_timeout_set: false,
             hinted: BTreeSet::new(),
+            clock_views: Default::default(),
+            views_with_fixed_join_order: BTreeSet::new(),
         }
     }
 
@@ -164,6 +171,14 @@ impl<'a> Session<'a> {
         wrong
     }
 
+    /// True if `query`, or a view that it reads, has the hint that fixes the order of joins.
+    fn has_fixed_join_order(&self, query: &sqlparser::ast::Query) -> bool {
+        let mut reads = Reads(BTreeMap::new());
+        let _ = walk(query, &mut reads);
+        hints::has_hint(query, hints::JOIN_FIXED_ORDER)
+            || self.views_with_fixed_join_order.iter().any(|view| reads.0.contains_key(view))
+    }
+
     /// Plans the statements to come by the present settings.
     pub fn follow_settings(&mut self) {
         if let Some(rules) = self.choices.oldest().demanded_by(&self.settings) {
@@ -171,6 +186,7 @@ impl<'a> Session<'a> {
             self.choices.queries.clear();
             self.choices.relations.clear();
         }
+        self.catalog.wants_temporal_filters = self.settings.temporal_filters;
         self.catalog.failures_are_null = self.settings.expression_errors == ExpressionErrors::Null;
         self.catalog.set_rules(self.choices.rules);
     }

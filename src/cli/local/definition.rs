@@ -10,7 +10,7 @@ use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed;
 use highwater_core::error::{Error, Result};
 use highwater_format::text;
-use highwater_plan::{Connectors, Plan};
+use highwater_plan::{Choices, Connectors, Plan};
 use highwater_runtime::StartFrom;
 use highwater_sql::{self as sql, graph};
 use std::io::Read;
@@ -51,19 +51,20 @@ impl Definition {
 
     /// Reads and plans the definition.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
-        self.planned_to(Purpose::Inspect, &StartFrom::Latest, connectors).map(|planned| planned.plan)
+        self.planned_to(Purpose::Check, &StartFrom::Latest, connectors).map(|planned| planned.plan)
     }
 
     /// Reads and plans the definition under the name that its checkpoints have.
     pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
-        let planned = self.planned_for(&StartFrom::Latest, connectors)?;
-        Ok(self.replanned_as_on_server(&planned, &StartFrom::Latest, connectors)?.unwrap_or(planned))
+        let planned = self.planned_to(Purpose::Restore, &StartFrom::Latest, connectors)?;
+        Ok(self.replanned_as_on_server(&planned, Purpose::Restore, &StartFrom::Latest, connectors)?.unwrap_or(planned))
     }
 
     /// `planned` under the name that a server has given it, if it has none of its own and that server has begun its checkpoints.
     pub fn replanned_as_on_server(
         &self,
         planned: &Planned,
+        purpose: Purpose,
         from: &StartFrom,
         connectors: &dyn Connectors,
     ) -> Result<Option<Planned>> {
@@ -72,16 +73,20 @@ impl Definition {
         let Some(name) = unnamed::name_from_server(location, &planned.origin)? else { return Ok(None) };
         let mut named = self.clone();
         named.set.push(("pipeline.name".to_owned(), name));
-        Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_for(from, connectors)? }))
+        Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_to(purpose, from, connectors)? }))
     }
 
-    /// Reads and plans the definition to restore the checkpoint `from`.
-    pub fn planned_for(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
-        self.planned_to(Purpose::Restore, from, connectors)
+    /// Reads and plans the definition with `choices`, whatever its checkpoints have.
+    pub fn plan_with(&self, choices: &Choices, connectors: &dyn Connectors) -> Result<Plan> {
+        self.planned_by(&|planner| planner.plan(choices), connectors).map(|planned| planned.plan)
     }
 
-    /// As [`Definition::planned_for`], for any `purpose`.
+    /// Reads and plans the definition for the checkpoint `from`.
     pub fn planned_to(&self, purpose: Purpose, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
+        self.planned_by(&|planner| plan_for(planner, from, purpose), connectors)
+    }
+
+    fn planned_by(&self, plan: &dyn Fn(&Planner) -> Result<Plan>, connectors: &dyn Connectors) -> Result<Planned> {
         let name = self.file.display().to_string();
         let text = read(&self.file)?;
         let text = sql::Text { name: &name, sql: &text };
@@ -90,7 +95,7 @@ impl Definition {
         } else {
             (Planner::of_sql(text, &self.set, connectors)?, sql::is_named(text))
         };
-        let plan = plan_for(&planner, from, purpose)?;
+        let plan = plan(&planner)?;
         let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
         Ok(Planned { plan, origin: self.origin(named) })
     }

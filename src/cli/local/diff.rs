@@ -7,6 +7,7 @@ use super::replay::{begin, refuse_embedded_broker};
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::submit;
 use crate::cli::{exit_code, print_data, print_error, print_line};
+use crate::resume::Purpose;
 use clap::Args;
 use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
@@ -135,7 +136,7 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
     let settings = &planned.plan.settings;
     new.set.push(("pipeline.name".to_owned(), settings.name.clone()));
     new.set.extend(settings.checkpoint_store.clone().map(|store| ("checkpoint_store".to_owned(), store)));
-    let new = checked(&new, connectors)?;
+    let new = checked(&new, Purpose::of_start(change.recompute), connectors)?;
     let spool = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary folder: {error}")))?;
     let within = |file: &Path| {
         let file = file.display().to_string();
@@ -152,21 +153,21 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
 
 /// Replays the old definition for a server.
 pub fn replay_old(OldArguments { side, epochs }: &OldArguments, connectors: &dyn Connectors) -> Result<()> {
-    let (plan, store) = side.open(connectors)?;
+    let (plan, store) = side.open(Purpose::Restore, connectors)?;
     write_spool(plan, &store, (epochs.from, epochs.until), &side.spool, &context())?;
     print_data(serde_json::Value::Null)
 }
 
 /// Replays the new definition for a server, and prints the difference, or null if both have to be replayed again.
 pub fn replay_new(NewArguments { side, change }: &NewArguments, connectors: &dyn Connectors) -> Result<()> {
-    let (plan, store) = side.open(connectors)?;
+    let (plan, store) = side.open(Purpose::of_start(change.recompute), connectors)?;
     print_data(serde_json::json!(change.compare(plan, &store, &side.spool)?))
 }
 
 impl Side {
-    fn open(&self, connectors: &dyn Connectors) -> Result<(Plan, Store)> {
+    fn open(&self, purpose: Purpose, connectors: &dyn Connectors) -> Result<(Plan, Store)> {
         watch_supervisor()?;
-        let plan = checked(&self.definition, connectors)?;
+        let plan = checked(&self.definition, purpose, connectors)?;
         let store =
             Store::existing(plan.settings.checkpoint_store.as_deref().unwrap_or_default(), &plan.settings.name)?;
         Ok((plan, store))
@@ -186,8 +187,8 @@ fn name_of(from: ReplayStart) -> String {
     if let ReplayStart::Checkpoint(epoch) = from { epoch.to_string() } else { "start".to_owned() }
 }
 
-fn checked(definition: &Definition, connectors: &dyn Connectors) -> Result<Plan> {
-    let plan = definition.planned_for(&StartFrom::Latest, connectors)?.plan;
+fn checked(definition: &Definition, purpose: Purpose, connectors: &dyn Connectors) -> Result<Plan> {
+    let plan = definition.planned_to(purpose, &StartFrom::Latest, connectors)?.plan;
     plan.check().map(|()| plan)
 }
 

@@ -1,6 +1,7 @@
 //! `highwater run`: a pipeline on threads, on processes of this machine, or on several machines.
 
 pub(in crate::cli) mod child_process;
+mod join_orders;
 pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
 mod stale_secrets;
@@ -14,6 +15,7 @@ use super::run::supervisor::supervise;
 use super::stop;
 use crate::cli::shell::ask::SessionThread;
 use crate::cli::signals::Signals;
+use crate::resume::Purpose;
 use clap::Args;
 use highwater_broker::{self as broker, Broker};
 use highwater_builtin::extensions::Extensions;
@@ -162,13 +164,14 @@ fn run_version(
     let supervised = assignment.is_none() && watch_supervisor()?;
     let standalone = assignment.is_none() && !supervised;
     let may_supervise = standalone && arguments.allows_restarts();
+    let purpose = Purpose::of_start(arguments.recompute);
     let planned = if may_supervise {
         version::plan_with_retries(&arguments.definition, &arguments.start_from(), connectors)?
     } else {
-        arguments.definition.planned_for(&arguments.start_from(), connectors)?
+        arguments.definition.planned_to(purpose, &arguments.start_from(), connectors)?
     };
     let (Planned { plan, origin }, name_found) =
-        match arguments.definition.replanned_as_on_server(&planned, &arguments.start_from(), connectors) {
+        match arguments.definition.replanned_as_on_server(&planned, purpose, &arguments.start_from(), connectors) {
             Ok(renamed) => (renamed.unwrap_or(planned), Ok(())),
             Err(error) => (planned, Err(error)),
         };
@@ -199,6 +202,7 @@ fn run_version(
         && std::io::stderr().is_terminal()
         && !(std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print"));
     let (workers, role) = join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock)?;
+    let plan = join_orders::agree(plan, &workers, &arguments.definition, connectors)?;
     // only process 0 looks for requests in the store: another one could pass a drain on only as a stop
     let store = match (&plan.settings.checkpoint_store, process) {
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
@@ -382,7 +386,7 @@ fn join(
         pipeline: plan.settings.name.clone(),
         // processes of two attempts never belong together
         generation: attempt.map_or(1, |attempt| attempt.number),
-        fingerprint: plan.fingerprint(),
+        fingerprint: join_orders::handshake_fingerprint(plan),
         secret,
     };
     let tls = arguments.tls.as_deref().map(Tls::open).transpose()?.map(Arc::new);

@@ -119,7 +119,7 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
 /// Compares a definition with the state that it would restore, and prints the result.
 pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Result<()> {
     let from = arguments.from_savepoint.clone().map_or(StartFrom::Latest, StartFrom::Savepoint);
-    let plan = arguments.inspected.planned(Purpose::Restore, &from, connectors)?.plan;
+    let plan = arguments.inspected.planned(Purpose::of_start(arguments.recompute), &from, connectors)?.plan;
     let store = Store::open(
         plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
         &plan.settings.name,

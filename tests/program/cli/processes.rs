@@ -272,6 +272,53 @@ fn hosts_find_each_other() {
 }
 
 #[test]
+fn hosts_that_see_other_sizes_agree_on_the_join_order_but_not_on_another_query() {
+    let numbers = |count: usize| (0..count).map(|n| format!("{n}\n")).collect::<String>();
+    let first = "CREATE TABLE a (n INT) WITH ('connector' = 'file', 'path' = 'small', 'format' = 'csv');
+                 CREATE TABLE b (n INT) WITH ('connector' = 'file', 'path' = 'medium', 'format' = 'csv');
+                 SELECT sum(a.n) AS total FROM a JOIN b ON a.n = b.n EMIT FINAL;";
+    // process 0 lists the files that are read, so the other path affects only the estimate
+    let grown = first.replace("small", "large");
+    let place = Place::new(&[("first.sql", first), ("grown.sql", &grown), ("other.sql", &grown.replace("sum", "max"))]);
+    for (name, rows) in [("small", 100), ("medium", 2000), ("large", 9000)] {
+        fs::write(place.path(name), numbers(rows)).unwrap();
+    }
+    assert_ne!(place.run(&["explain", "first.sql"]).1, place.run(&["explain", "grown.sql"]).1);
+    let secret = Secret::generate().unwrap();
+    let run_beside = |second: &'static str| {
+        fs::write(place.path("hosts"), free_hosts(2)).unwrap();
+        let hosts = [("0", "first.sql"), ("1", second)].map(|(process, pipeline)| {
+            let arguments = ["run", pipeline, "--hosts", "hosts", "--process", process];
+            place.start_with(process, &arguments, &[(SECRET_ENV, secret.reveal())])
+        });
+        hosts.map(|host| host.end())
+    };
+    let ends = run_beside("grown.sql");
+    assert!(ends.iter().all(|(code, ..)| *code == 0) && ends[0].1.contains("4950"), "{ends:?}");
+    let ends = run_beside("other.sql");
+    assert!(ends.iter().all(|(code, ..)| *code != 0) && ends[1].2.contains("another plan"), "{ends:?}");
+}
+
+#[test]
+fn recompute_orders_the_joins_of_keyed_tables_again() {
+    let rows = (0..60).map(|id| format!("{{\"op\":\"c\",\"after\":{{\"id\":{id},\"a\":{}}}}}\n", id % 3));
+    let hinted = "SET 'checkpoint_store' = 'store'; SET 'tick' = '10 rows'; SET 'checkpoint_interval' = '1 epochs';
+        CREATE TABLE t (id INT, a INT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'file', 'path' = 't', 'format' = 'debezium-json');
+        SELECT /*+ JOIN_FIXED_ORDER() */ sum(z.id) AS total FROM t x, t y, t z WHERE x.a = y.a AND z.id = x.id AND z.a = y.id;";
+    let place = Place::new(&[("p.sql", hinted), ("t", &rows.collect::<String>())]);
+    let mut killed = Command::new(env!("CARGO_BIN_EXE_highwater"));
+    killed.args(["run", "p.sql", "--no-restart"]).env("HIGHWATER_FAIL", "commit.recorded@1:kill");
+    assert_eq!(killed.current_dir(&place.0).output().unwrap().status.code(), None);
+
+    fs::write(place.path("p.sql"), hinted.replace("/*+ JOIN_FIXED_ORDER() */", "")).unwrap();
+    let has_written_order = || place.run(&["explain", "p.sql"]).1.contains("many-to-many");
+    assert!(has_written_order());
+    let (code, out, err) = place.run(&["run", "p.sql", "--recompute"]);
+    assert!(code == 0 && out.trim_end().ends_with("[1770]"), "{out}{err}");
+    assert!(!has_written_order());
+}
+
+#[test]
 fn a_stranger_among_the_hosts_is_told_so() {
     let (place, _) = words();
     fs::write(place.path("hosts"), free_hosts(2)).unwrap();

@@ -1,7 +1,7 @@
 //! Compares the plans of the repository's definitions with the golden files in golden_plans/.
 //!
 //! A checkpoint finds each step's state by digests of the plan, so a planner that gives other digests loses the state of running
-//! pipelines. [`summary`] describes the lines of a golden file.
+//! pipelines. The plans are those of queries that were restored from a release. [`summary`] describes the lines of a golden file.
 //!
 //! | variable | effect |
 //! |---|---|

@@ -4,8 +4,8 @@ use super::Properties;
 use super::copied_keys::CopiedKeys;
 use crate::expr::Expr;
 use crate::{
-    Action, Emit, JoinKind, JoinScope, JoinStep, OutputColumn, Reduction, RetractionMatching, Stage, Step, StepId,
-    Transform,
+    Action, Emit, Grouping, JoinKind, JoinScope, JoinStep, OutputColumn, Reduction, RetractionMatching, Stage, Step,
+    StepId, Transform, WindowShape, Windows, upstream,
 };
 
 /// The known keys of a step's output.
@@ -14,6 +14,8 @@ pub struct Keys {
     /// The unique keys, including those that have lost a column.
     traced: Vec<Key>,
     declared: CopiedKeys,
+    /// The keys that are unique if the PRIMARY KEYs of append-only tables are. No result may depend on them.
+    presumed: Vec<Key>,
     /// True if the rows are results of a GROUP BY.
     pub comes_from_groups: bool,
     /// True if they come straight from an [`Action::Aggregate`], and still have all columns of its GROUP BY.
@@ -42,14 +44,16 @@ impl Keys {
             Action::Source(source) if source.key.is_empty() => CopiedKeys::default(),
             Action::Source(source) => CopiedKeys::new([source.key.clone()]),
             Action::Transform(stages) => inputs[0].keys.declared.after(stages),
-            Action::ProcessingTime => inputs[0].keys.declared.clone(),
+            Action::ProcessingTime | Action::TemporalFilter(_) => inputs[0].keys.declared.clone(),
             _ => CopiedKeys::new(whole(&traced)),
         };
         let comes_from_groups = match action {
             Action::Aggregate(_) => true,
             Action::Reduce(spec) => matches!(spec.reduction, Reduction::Aggregate(_)),
             Action::OfTouchedKeys
+            | Action::DropClosed(_)
             | Action::KeptResults(_)
+            | Action::TemporalFilter(_)
             | Action::ProcessingTime
             | Action::MatchRetractions(_)
             | Action::Transform(_)
@@ -62,7 +66,8 @@ impl Keys {
             Action::Transform(_) => inputs[0].keys.has_group_key && !whole(&traced).is_empty(),
             _ => false,
         };
-        Keys { traced, declared, comes_from_groups, has_group_key }
+        let presumed = presumed_keys(steps, id, inputs).unwrap_or_else(|| traced.clone());
+        Keys { traced, declared, presumed, comes_from_groups, has_group_key }
     }
 
     /// The sets of columns in which no two rows are equal.
@@ -100,6 +105,51 @@ impl Keys {
     pub fn is_declared(&self, columns: &[usize]) -> bool {
         self.declared.any_within(columns)
     }
+
+    /// As [`Keys::is_declared`], but also behind joins and for final results.
+    pub(crate) fn is_presumed(&self, columns: &[usize]) -> bool {
+        self.is_declared(columns) || whole(&self.presumed).iter().any(|key| key.iter().all(|n| columns.contains(n)))
+    }
+}
+
+/// The presumed keys of step `id`. None if they are its unique keys.
+fn presumed_keys(steps: &[Step], id: StepId, inputs: &[&Properties]) -> Option<Vec<Key>> {
+    let step = &steps[id];
+    let of_input = |side: usize| inputs[side].keys.presumed.clone();
+    Some(match &step.action {
+        Action::Source(source) if !source.key.is_empty() => vec![source.key.iter().copied().map(Some).collect()],
+        Action::Aggregate(spec) if !spec.windowed() => {
+            let place = |key| spec.output.iter().position(|column| *column == OutputColumn::Key(key));
+            vec![(0..spec.keys.len()).map(place).collect()]
+        }
+        Action::Transform(stages) => transformed_keys(of_input(0), &steps[step.inputs[0].from], stages),
+        Action::CollectionInput(_) => of_input(0),
+        Action::Join(join) => presumed_keys_of_join(join, inputs),
+        _ => return None,
+    })
+}
+
+/// The presumed keys of each side whose rows have at most one partner, also in terms of the equal columns of the other side.
+fn presumed_keys_of_join(join: &JoinStep, inputs: &[&Properties]) -> Vec<Key> {
+    let place = |side: usize, column: usize| {
+        Some(side * join.sides[0].output.len() + join.sides[side].output.iter().position(|own| *own == column)?)
+    };
+    let mut keys: Vec<Key> = Vec::new();
+    for (side, other) in [(0, 1), (1, 0)] {
+        let pairs = join.kind.gives_pairs();
+        let keeps_keys = if pairs { inputs[other].keys.is_presumed(&join.sides[other].keys) } else { side == 0 };
+        let equal = |column: &usize| {
+            let pair = join.sides[side].keys.iter().position(|key| key == column)?;
+            place(other, join.sides[other].keys[pair])
+        };
+        for key in whole(&inputs[side].keys.presumed).iter().filter(|_| keeps_keys) {
+            keys.push(key.iter().map(|column| place(side, *column)).collect());
+            keys.push(key.iter().map(|column| equal(column).or_else(|| place(side, *column))).collect());
+        }
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 /// The unique keys that the rows of step `id` are known to have.
@@ -114,14 +164,17 @@ fn unique_keys(steps: &[Step], id: StepId, inputs: &[&Properties]) -> Vec<Key> {
     let written = |keys: &[usize]| before_normalizing(steps, step.inputs[0].from, keys);
     match &step.action {
         Action::Aggregate(spec) if step.emit == Emit::Updating => {
-            let place = |key| spec.output.iter().position(|column| *column == OutputColumn::Key(key));
-            vec![(0..spec.keys.len()).map(place).collect()]
+            let place = |wanted: OutputColumn| spec.output.iter().position(|column| *column == wanted);
+            let with_keys = |bounds: &&[OutputColumn]| -> Key {
+                (0..spec.keys.len()).map(OutputColumn::Key).chain(bounds.iter().copied()).map(place).collect()
+            };
+            identifying_bounds(steps, id, spec.grouping).iter().map(with_keys).collect()
         }
         Action::Source(source) if step.emit == Emit::Updating && !source.key.is_empty() => all(&source.key),
         Action::Upsert { key, .. } => all(key),
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
-        Action::OfTouchedKeys | Action::KeptResults(_) => of_input(),
-        Action::ProcessingTime | Action::MatchRetractions(_) => of_input(),
+        Action::OfTouchedKeys | Action::KeptResults(_) | Action::DropClosed(_) => of_input(),
+        Action::ProcessingTime | Action::MatchRetractions(_) | Action::TemporalFilter(_) => of_input(),
         Action::Lookup(lookup) if lookup.is_unique => passed_on(&lookup.output[0]),
         Action::Join(join) if step.joins_changes_with_versions() => passed_on(&join.sides[0].output),
         // a row may lie in several windows
@@ -144,6 +197,37 @@ fn unique_keys(steps: &[Step], id: StepId, inputs: &[&Properties]) -> Vec<Key> {
         Action::Transform(stages) => transformed_keys(of_input(), &steps[step.inputs[0].from], stages),
         _ => Vec::new(),
     }
+}
+
+/// The sets of bounds that tell the windows of one key apart, in the aggregate `id`.
+fn identifying_bounds(steps: &[Step], id: StepId, grouping: Grouping) -> &'static [&'static [OutputColumn]] {
+    use OutputColumn::{WindowEnd, WindowStart, WindowTime};
+    let shape = match grouping {
+        Grouping::Final | Grouping::Updating => return &[&[]],
+        Grouping::Windowed { windows, .. } => Some(windows.shape),
+        Grouping::Attached { .. } => assigned_windows(steps, id).map(|windows| windows.shape),
+        // like hopping windows, the sessions of a key differ in each bound
+        Grouping::Session { .. } => Some(WindowShape::Hop),
+    };
+    match shape {
+        Some(WindowShape::Hop) => &[&[WindowStart, WindowEnd], &[WindowStart], &[WindowEnd], &[WindowTime]],
+        Some(WindowShape::Cumulate) => &[&[WindowStart, WindowEnd], &[WindowEnd], &[WindowTime]],
+        None => &[&[WindowStart, WindowEnd], &[WindowStart, WindowTime]],
+    }
+}
+
+/// The windows that are assigned to rows upstream of step `id`, if they are all the same.
+fn assigned_windows(steps: &[Step], id: StepId) -> Option<Windows> {
+    let stages = upstream(steps, id, |step| &step.inputs).flat_map(|before| match &steps[before].action {
+        Action::Transform(stages) => stages.as_slice(),
+        _ => &[],
+    });
+    let mut assigned = stages.filter_map(|stage| match stage.transform {
+        Transform::AssignWindows { windows, .. } => Some(windows),
+        _ => None,
+    });
+    let first = assigned.next()?;
+    assigned.all(|windows| windows == first).then_some(first)
 }
 
 /// The unique `keys` of `input` in the output of `stages`.

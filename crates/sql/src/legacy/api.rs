@@ -26,6 +26,7 @@ pub fn sets_revision(text: Text) -> bool {
 /// # Errors
 /// As [`plan_with`].
 pub fn plan_with_doubles(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
-    let rules = Rules { revision: settings_of(text, overrides, connectors)?.revision(), doubles: true };
+    let rules =
+        Rules { revision: settings_of(text, overrides, connectors)?.revision(), doubles: true, before_0_4: false };
     plan_with(text, overrides, &Choices { rules, ..Choices::default() }, connectors)
 }

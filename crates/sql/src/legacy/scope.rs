@@ -112,7 +112,7 @@ impl Session<'_> {
                 let rules = self.choices.of_relation(&name);
                 let kind = match self.catalog.tables.get(&name) {
                     Some(table) if self.is_read_differently(table, rules) => "table",
-                    None if rules.is_old() => "view",
+                    None if rules.is_old() && rules != Rules::OF_0_3 => "view",
                     _ => continue,
                 };
                 warnings.insert(format!(

@@ -65,6 +65,16 @@ pub(crate) struct Root<'a> {
     pub kind: RootKind<'a>,
 }
 
+impl Root<'_> {
+    /// The name of the view, or of the table that the query writes.
+    pub fn name(&self) -> &str {
+        match self.kind {
+            RootKind::View { name, .. } => name,
+            RootKind::Query(query) => &query.table.name,
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum RootKind<'a> {
     /// A shared view, whose plan gives the `needed` columns.

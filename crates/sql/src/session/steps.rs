@@ -1,11 +1,13 @@
 //! Plans the steps of all queries: the sources first, then what is required of them, then shared views, queries and sinks.
 
+mod reordering;
+
 use super::Session;
 use crate::names::tables::{TableDef, name_by_clock, table_of_source};
 use crate::names::time::{clock, processing_time, time_zone};
 use crate::planner::tables::dead_letters::DeadLetters;
 use crate::planner::{
-    Environment, Needs, Planner, Query, Requirements, Root, RootKind, Target, collect_lookups, collect_needs,
+    Environment, JoinNotes, Needs, Planner, Query, Requirements, Root, RootKind, Target, collect_lookups, collect_needs,
 };
 use crate::queries::plan_passes::optimize_plan;
 use crate::queries::{columns_of, project};
@@ -23,7 +25,7 @@ use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Action, Choices, Plan, Zone};
 use sqlparser::tokenizer::Location;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -52,13 +54,43 @@ impl Session<'_> {
         };
         let mut sources = Steps::new(self, &env, &roots, queries);
         sources.read_tables(&read.columns, queries);
-        sources.planner.derive_requirements(&roots);
+        let lower = |views: &[SharedView], queries: &[Query], reordered, refused: &mut BTreeSet<String>| {
+            let mut sources = sources.clone();
+            sources.planner.prepare(&self.roots(views, queries), reordered);
+            self.lower_all(sources, &env, &read.columns, views, queries, refused)
+        };
+        let mut refused = BTreeSet::new();
+        let written = match lower(&views, queries, HashSet::new(), &mut refused) {
+            Ok(written) => written,
+            Err(error) => return self.plan_fallbacks(queries, &refused, error, connectors),
+        };
+        let mut plan = self.order_joins(written, &views, queries, &|views, queries, reordered| {
+            lower(views, queries, reordered, &mut BTreeSet::new()).ok()
+        });
+        plan.warnings.extend(self.shared_old_relations(queries));
+        plan.warnings.extend(self.warn_of_closed_windows(queries));
+        plan.warnings.extend(plan.ignored_retractions());
+        plan.warnings.extend(plan.unbounded_histories());
+        plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
+        Ok(plan)
+    }
 
+    /// Lowers `views` and `queries` on top of `sources`. If that fails, `refused` has the tables that cannot be written.
+    fn lower_all(
+        &self,
+        mut sources: Steps,
+        env: &Environment,
+        read: &Needs,
+        views: &[SharedView],
+        queries: &[Query],
+        refused: &mut BTreeSet<String>,
+    ) -> Result<Lowered> {
+        let roots = self.roots(views, queries);
         let mut append_only = BTreeSet::new();
         let mut requirements = sources.planner.first_requirements(&roots, BTreeSet::new());
         // The first pass is the last, unless its steps reveal a requirement. A pipeline has only so many of these.
-        let mut plan = loop {
-            let (mut steps, written) = sources.lower(requirements, &views, queries)?;
+        loop {
+            let (mut steps, written) = sources.lower(requirements, views, queries)?;
             if let Some(corrected) = steps.planner.corrected_requirements(&roots) {
                 requirements = corrected;
                 continue;
@@ -68,23 +100,20 @@ impl Session<'_> {
                 "a derived requirement is not needed"
             );
             let mut failed = BTreeSet::new();
-            let plan = steps.finish(&read.columns, &written, &mut failed);
+            let joins = std::mem::take(&mut steps.planner.joins);
+            let plan = steps.finish(read, &written, &mut failed);
+            refused.clone_from(&failed);
             // Only a query that fails is planned as append-only. One that runs as it is keeps its steps, and so its state.
             failed.retain(|table| {
                 !append_only.contains(table)
-                    && queries.iter().any(|query| query.table.name == *table && may_need_append_only(query, &env))
+                    && queries.iter().any(|query| query.table.name == *table && may_need_append_only(query, env))
             });
             if failed.is_empty() {
-                break plan?;
+                return plan.map(|plan| Lowered { plan, joins });
             }
             append_only.append(&mut failed);
-            requirements = sources.planner.first_requirements(&roots, with_their_views(&append_only, queries, &views));
-        };
-        plan.warnings.extend(self.shared_old_relations(queries));
-        plan.warnings.extend(plan.ignored_retractions());
-        plan.warnings.extend(plan.unbounded_histories());
-        plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
-        Ok(plan)
+            requirements = sources.planner.first_requirements(&roots, with_their_views(&append_only, queries, views));
+        }
     }
 
     /// The plans of `views` and `queries`, in the order in which they are lowered.
@@ -212,6 +241,12 @@ fn with_their_views(tables: &BTreeSet<String>, queries: &[Query], views: &[Share
     names
 }
 
+/// A plan, and what lowering has found out about its joins.
+struct Lowered {
+    plan: Plan,
+    joins: JoinNotes,
+}
+
 /// The tables and views that queries and shared views read.
 #[derive(Default)]
 struct Reading {
@@ -234,6 +269,7 @@ impl Reading {
 }
 
 /// A view that is planned once for all its readers.
+#[derive(Clone)]
 pub(super) struct SharedView<'a> {
     pub name: &'a str,
     /// The view's optimised plan, which gives the needed columns.
@@ -268,7 +304,7 @@ impl<'a> Steps<'a> {
         let mut steps = Steps {
             session,
             connectors: env.connectors,
-            planner: Planner::new(env, roots),
+            planner: Planner::new(env),
             targets: Vec::new(),
             wrong: Vec::new(),
             broken: BTreeSet::new(),

@@ -6,14 +6,14 @@ use super::inserts::printed;
 use crate::names::from::keyed::KeyedCall;
 use crate::names::from::temporal;
 use crate::names::tables::ViewDef;
-use crate::names::time::{clock, time_zone};
+use crate::names::time::time_zone;
 use crate::planner::Query;
 use crate::queries::multiset::Multiset;
 use crate::queries::{arrival, columns_of, has_deferred_columns, project};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use crate::text::walk::walk;
-use crate::text::{CreateView, nesting};
+use crate::text::{CreateView, EmitClause, nesting};
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -41,12 +41,7 @@ impl Session<'_> {
         self.casing.note_query(&view.query);
         view.columns.iter().for_each(|name| self.casing.note(name));
         let name = normal(&view.name);
-        if clock::filters_by_clock(&view.query, &|name| self.catalog.has_window_function(name)) {
-            self.warnings.push(format!(
-                "view '{name}' compares a column with now(), which is the time at which a row is read: no row leaves the view as time \
-                 passes. For the rows of the last hour SET 'state_ttl' = '1 hour', which retracts older ones by event time, or use HOP windows"
-            ));
-        }
+        self.add_temporal_version(&view, start);
         let mut precisions = self.catalog.precisions_for(&view.query);
         let _ = walk(&view.query, &mut precisions);
         precisions.note_column_list(view.columns.iter(), &view.query);
@@ -72,6 +67,9 @@ impl Session<'_> {
             && !self.catalog.rules.has(Old::RepeatedRandomCalls)
             && (has_random_values(&plan) || calls_external(&plan));
         self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
+        if self.has_fixed_join_order(&view.query) {
+            self.views_with_fixed_join_order.insert(name.clone());
+        }
         self.views.retain(|known| *known != name);
         self.views.push(name);
         Ok(view.materialized.then_some(view.name))
@@ -80,6 +78,10 @@ impl Session<'_> {
     /// The plan of `view`, not yet optimised, and its columns.
     pub fn plan_view(&self, view: &CreateView, start: Location) -> Result<(LogicalPlan, SchemaRef)> {
         let mut plan = self.queries().plan(&view.query, start)?;
+        // early fire reaches a plain view through its readers, which may have another clause
+        if view.emit_changes || view.materialized {
+            plan = self.apply_emit(plan, view.emit_changes.then_some(EmitClause::Changes))?.data;
+        }
         if !view.columns.is_empty() {
             let width = plan.schema().fields().len();
             if width != view.columns.len() {

@@ -2,7 +2,7 @@
 
 use super::connectors::PlanningConnectors;
 use highwater::error::{Error, Result};
-use highwater::plan::Plan;
+use highwater::plan::{Choices, Plan, Rules};
 use highwater_sql::scenario::{Pipeline, StatementKind, scenario};
 use highwater_sql::{self as sql, RelationKind, Text, graph};
 use std::collections::BTreeSet;
@@ -24,14 +24,16 @@ impl Definition {
         Text { name: &self.path, sql: &self.source }
     }
 
-    /// Plans it by the rules of `revision`, by default the newest.
+    /// Plans it as a restored query of 0.3.0 with the rules of `revision`, by default the newest.
     pub fn plan(&self, revision: Option<&str>) -> Result<Plan> {
         let connectors = PlanningConnectors::for_file(&self.path);
         let settings = Vec::from_iter(revision.map(revision_setting));
+        let choices = Choices { rules: Rules::OF_0_3, ..Choices::default() };
         if graph::is_graph(&self.path) {
-            graph::plan(self.text(), &settings, &connectors).map_err(|errors| Error::join(errors).unwrap())
+            graph::plan_with(self.text(), &settings, &choices, &connectors)
+                .map_err(|errors| Error::join(errors).unwrap())
         } else {
-            sql::plan(self.text(), &settings, &connectors)
+            sql::plan_with(self.text(), &settings, &choices, &connectors)
         }
     }
 

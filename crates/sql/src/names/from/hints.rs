@@ -145,6 +145,9 @@ impl Visitor for HintSearch {
 /// The name of the hint for [lookups](lookup_hint).
 pub(crate) const LOOKUP: &str = "LOOKUP";
 
+/// The name of the hint that keeps the joins of a statement in the order of its text, as in MySQL.
+pub(crate) const JOIN_FIXED_ORDER: &str = "JOIN_FIXED_ORDER";
+
 /// Flink's hints for join strategies, which do not change the result.
 const OF_JOINS: [&str; 5] = ["BROADCAST", "SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN"];
 
@@ -203,8 +206,11 @@ impl Hints<'_> {
     fn read(&mut self, hint: &str, start: Location, select: &mut Select) -> ControlFlow<Error, Vec<(String, String)>> {
         let wrong = |error: Error| ControlFlow::Break(self.text.error_at(error, start));
         let malformed = || {
-            Error::invalid(format!("this hint cannot be read: {}", hint.trim()))
-                .help(format!("write /*+ {STATE_TTL}('table' = '1 day', 'other' = 'off') */"))
+            let error = Error::invalid(format!("this hint cannot be read: {}", hint.trim()));
+            if ["ORDERED", JOIN_FIXED_ORDER].contains(&hint.trim().to_uppercase().as_str()) {
+                return error.help(format!("write /*+ {JOIN_FIXED_ORDER}() */"));
+            }
+            error.help(format!("write /*+ {STATE_TTL}('table' = '1 day', 'other' = 'off') */"))
         };
         let Ok(mut parser) = Parser::new(&DIALECT).try_with_sql(hint) else { return wrong(malformed()) };
         let mut named = Vec::new();
@@ -223,12 +229,12 @@ impl Hints<'_> {
                 }
                 continue;
             }
-            if OF_JOINS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
+            if OF_JOINS.iter().chain(&[JOIN_FIXED_ORDER]).any(|known| name.eq_ignore_ascii_case(known)) {
                 continue;
             }
             if !name.eq_ignore_ascii_case(STATE_TTL) {
                 let error = Error::invalid(format!("unknown hint '{name}'"));
-                return wrong(match nearest(&name.to_uppercase(), [STATE_TTL]) {
+                return wrong(match nearest(&name.to_uppercase(), [STATE_TTL, JOIN_FIXED_ORDER]) {
                     Some(near) => error.help(format!("did you mean {near}?")),
                     None => error.help(format!("the hint is {STATE_TTL}('table' = '1 day')")),
                 });
