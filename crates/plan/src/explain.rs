@@ -1,6 +1,5 @@
 //! EXPLAIN: a plan as a tree from each sink down to its sources, as JSON, and as a Mermaid diagram.
 
-use crate::expr::IncrementalCall;
 use crate::{
     Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinAlgorithm,
     JoinScope, JoinStep, KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position,
@@ -25,6 +24,9 @@ impl Plan {
             if self.grouping_sets(id).is_some() {
                 shown.notes.push(format!("step \"{}\" computes its grouping sets from the finest one", step.name));
             }
+            if let Some(calls) = self.incremental_calls_text(id) {
+                shown.notes.push(format!("step \"{}\" updates {calls} incrementally", step.name));
+            }
             if self.is_many_to_many(id) {
                 let reason = "its key is not known to be unique on either side";
                 shown.notes.push(format!("step \"{}\" is a many-to-many join: {reason}", step.name));
@@ -34,6 +36,15 @@ impl Plan {
             }
         }
         shown.draw_tree()
+    }
+
+    /// The calls of reduction `id` for which a change does not read its whole group, if there are any.
+    fn incremental_calls_text(&self, id: StepId) -> Option<String> {
+        let Action::Reduce(reduce) = &self.steps[id].action else { return None };
+        let Reduction::Aggregate(spec) = &reduce.reduction else { return None };
+        let calls = spec.calls.iter().zip(self.incremental_calls(id)?).filter(|(_, form)| !form.reads_all_values());
+        let calls: Vec<String> = calls.map(|(call, _)| call.to_string()).collect();
+        (!calls.is_empty()).then(|| calls.join(", "))
     }
 
     /// True for a regular join, or one with a bounded table, in which a row of either side may have several partners.
@@ -233,10 +244,8 @@ impl Plan {
                 vec!["each row once, round by round until there are no new ones".into()]
             }
             Action::Recurse { .. } => vec!["round by round until there are no new rows".into()],
-            Action::OverWithinTtl(spec) => reduce_text(&spec.reduce, None, &step.schema),
-            Action::Reduce(reduce_spec) => {
-                reduce_text(reduce_spec, self.incremental_calls(id), &self.steps[step.inputs[0].from].schema)
-            }
+            Action::OverWithinTtl(spec) => reduce_text(&spec.reduce, &step.schema),
+            Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
             Action::Upsert { key, every, .. } => {
                 let rows = if *every { "every new row" } else { "newest row" };
                 let kept =
@@ -781,17 +790,12 @@ fn retention_text(input_spec: &CollectionInputStep, schema: &Schema) -> Vec<Stri
     vec![text]
 }
 
-fn reduce_text(reduce_spec: &ReduceStep, incremental: Option<Vec<IncrementalCall>>, schema: &Schema) -> Vec<String> {
+fn reduce_text(reduce_spec: &ReduceStep, schema: &Schema) -> Vec<String> {
     let mut lines: Vec<String> = keys_text(&reduce_spec.keys, schema).into_iter().collect();
     match &reduce_spec.reduction {
         Reduction::Aggregate(spec) => {
-            let is_incremental =
-                |call: usize| incremental.as_ref().is_some_and(|calls| !calls[call].reads_all_values());
-            for (wanted, cost) in [(true, "incrementally"), (false, "over all rows of a key")] {
-                let calls = spec.calls.iter().enumerate().filter(|(call, _)| is_incremental(*call) == wanted);
-                let calls: Vec<String> = calls.map(|(_, call)| call.to_string()).collect();
-                lines.extend((!calls.is_empty()).then(|| format!("calls {}, {cost}", calls.join(", "))));
-            }
+            let calls: Vec<String> = spec.calls.iter().map(ToString::to_string).collect();
+            lines.push(format!("calls {}, over all rows of a key", calls.join(", ")));
         }
         Reduction::First { order, skip, limit, .. } => {
             return first_text(&reduce_spec.keys, order, *skip, *limit, schema);

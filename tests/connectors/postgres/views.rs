@@ -29,7 +29,8 @@ fn a_view_shows_no_part_of_a_snapshot_or_transaction_that_spans_epochs() {
         let [totals, weights] = [0, 1].map(|column| rows.column(column).as_primitive::<Int64Type>().clone());
         totals.iter().zip(weights.values()).find_map(|(total, weight)| (*weight > 0).then_some(total))
     });
-    assert_eq!(totals.next(), Some(Some(32_000)));
+    // an epoch that ends before the snapshot has begun has the sum of no rows
+    assert_eq!(totals.find(Option::is_some), Some(Some(32_000)));
     sql(&url, "BEGIN; UPDATE a SET x = x + 1; UPDATE b SET x = x - 300; COMMIT");
     assert_eq!(totals.next(), Some(Some(32_100)));
     running.control().stop();

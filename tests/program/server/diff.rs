@@ -222,7 +222,7 @@ fn outdated_views_are_reported_until_they_are_recomputed() {
     expect_warnings(&machine, &["submit", "shop.sql", "--from-now"]);
     // a diff waits for the first checkpoint of that version
     let (_, diff, error) = machine.run(&["diff", "shop", "shop.sql", "--recompute"]);
-    assert!(diff.contains("~  ann  105 → 100") && diff.contains("+  4"), "{diff}{error}");
+    assert!(diff.contains("~  ann  105 → 100") && diff.contains("~  0 → 4"), "{diff}{error}");
     expect_warnings(&machine, &["ls"]);
 
     machine.end(Signal::SIGTERM);

@@ -195,7 +195,7 @@ fn a_query_of_an_earlier_release_keeps_its_rounding_only_where_results_are_store
         let text = Text { name: "p.sql", sql: &format!("{TABLE} {target} {query};") };
         let found = [Rules::OF_0_3, Rules::default()].map(|rules| {
             let plan = sql::plan_with(text, &[], &Choices { rules, ..Choices::default() }, &Builtin::default());
-            plan.unwrap().explain_text().contains(", incrementally")
+            plan.unwrap().explain_text().contains(" incrementally")
         });
         assert_eq!(found, [is_incremental, true], "{target} {query}");
     }
