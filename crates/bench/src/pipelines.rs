@@ -239,6 +239,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         schema: Arc::clone(&schema),
         emit: Emit::Append,
         lateness: 0,
+        grace: 0,
         zone: None,
         begins_with_result: false,
         rules: Default::default(),

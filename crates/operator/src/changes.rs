@@ -3,6 +3,7 @@
 pub mod changelog;
 pub mod collection_input;
 pub mod consolidate;
+pub mod drop_closed;
 pub mod emit_at_end;
 pub mod emit_on_close;
 pub mod expire;

@@ -27,6 +27,9 @@ pub enum PresentEpochs {
     Before,
     /// Also in that epoch: the row is joined with all of its rows. No result is retracted then, because no match can come any more.
     Through,
+    /// As `Through`, where the retention ends when the row's window closes. An [`Action::DropClosed`](crate::Action::DropClosed) hides the
+    /// effect of the retraction.
+    WhileOpen,
     /// Only that epoch. Whether the row has found a match is final then.
     Last,
     /// Only the epoch in which the row comes. It has no time to live.
@@ -38,7 +41,7 @@ pub enum PresentEpochs {
 pub struct Ttl {
     /// The event-time column.
     pub time: usize,
-    /// Time to live in microseconds; above 0.
+    /// Time to live in microseconds; above 0, unless it counts from the end of an open window.
     pub keep: Micros,
     /// Lateness limit in microseconds: a row that is this far behind the watermark at its arrival is late, and dropped. Above 0, and in a
     /// collection at most `keep`.

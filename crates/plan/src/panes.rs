@@ -30,7 +30,7 @@ impl Windows {
 
     /// The windows that cover `pane`, in the order of their ends.
     #[inline]
-    pub fn covering(&self, pane: Span) -> impl Iterator<Item = Span> + use<> {
+    pub fn covering(&self, pane: Span) -> impl DoubleEndedIterator<Item = Span> + use<> {
         let Windows { shape, size, slide, .. } = *self;
         // the latest start of a window at or before the pane
         let (last, count) = match shape {

@@ -35,7 +35,7 @@ impl Plan {
     pub fn key_of_updates(&self, id: StepId) -> Option<Vec<usize>> {
         let has_windows = |step: &Step| match &step.action {
             Action::Aggregate(spec) => spec.grouping.windowed(),
-            action => matches!(action, Action::Rank(_) | Action::EmitOnClose(_)),
+            action => matches!(action, Action::Rank(_) | Action::EmitOnClose(_) | Action::DropClosed(_)),
         };
         let follows = |later: StepId| upstream(&self.steps, later, |step| &step.inputs).any(|before| before == id);
         if (id..self.steps.len()).any(|later| has_windows(&self.steps[later]) && follows(later)) {

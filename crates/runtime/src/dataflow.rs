@@ -417,10 +417,13 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
         let sources = if is_sink { self.reports.keys().copied().collect() } else { self.plan.watermark_sources(id) };
-        let live = sources.iter().filter_map(|source| self.reports.get(source).cloned());
+        let mut followed = self.plan.clock_sources(id);
+        followed.retain(|source| !sources.contains(source));
+        followed.extend(&sources);
+        let live = followed.iter().filter_map(|source| self.reports.get(source).cloned());
         let past = (self.local.backfill().takers.contains(&id) && !is_sink).then(|| self.past_reports_of(&sources));
         let reports = self.scope.concatenate(live.chain(past));
-        let feed = Feed { rows, reports, watermarks: self.watermarks(id, &sources).from(mark) };
+        let feed = Feed { rows, reports, watermarks: self.watermarks(id, &followed).from(mark) };
         // a sink has nothing to replay, and its corrections come before those rounds
         let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };
         let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(rounds));
@@ -434,7 +437,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
         let timed: Vec<u32> = self.plan.event_time_sources(id).iter().map(|&source| source as u32).collect();
         let stays_finite = step.retracts_expired_rows() && !step.rules.has(Old::FewerTtls);
-        Watermarks::new(&followed, self.scope.peers(), step.lateness).timed_by(&timed).staying_finite(stays_finite)
+        Watermarks::new(&followed, self.scope.peers(), step.lateness)
+            .timed_by(&timed)
+            .staying_finite(stays_finite)
+            .with_grace(step.grace)
     }
 
     /// Builds an operator for step `id`.

@@ -191,6 +191,7 @@ impl<'a> Relations<'a> {
             query,
             if_not_exists: false,
             or_replace: false,
+            emit_changes: false,
         };
         let (called, start) = (normal(&view.name), name.start().into());
         with_stack(|| self.session.create_view(view, start)).map_err(one)?;
@@ -239,8 +240,13 @@ impl<'a> Relations<'a> {
     pub(crate) fn plan_with(mut self, overrides: &[(String, String)], choices: &Choices) -> Result<Plan> {
         self.session.choices.clone_from(choices);
         let mut dialect = self.session.catalog.dialect();
+        let temporal_filters = self.session.settings.temporal_filters;
         settings::set_all(&mut self.session.settings, &mut dialect, overrides)?;
         self.session.follow_settings();
+        if temporal_filters != self.session.settings.temporal_filters {
+            return Err(Error::invalid("'temporal_filters' cannot be overridden for an operator graph")
+                .help("write `temporal_filters: …` below `pipeline:` in the file"));
+        }
         if dialect != self.session.catalog.dialect() {
             return Err(Error::invalid("the dialect of an operator graph cannot be overridden")
                 .help("write `dialect: …` below `pipeline:` in the file"));

@@ -83,7 +83,7 @@ impl Kind {
     }
 }
 
-/// `CREATE [OR REPLACE] [MATERIALIZED] VIEW name [(columns)] AS query`.
+/// `CREATE [OR REPLACE] [MATERIALIZED] VIEW name [(columns)] AS query [EMIT CHANGES]`.
 #[derive(Debug)]
 pub(crate) struct CreateView {
     pub name: Ident,
@@ -94,6 +94,7 @@ pub(crate) struct CreateView {
     pub if_not_exists: bool,
     /// True if the view takes the place of an earlier one with its name, for the statements that follow.
     pub or_replace: bool,
+    pub emit_changes: bool,
 }
 
 /// `INSERT INTO table [(columns)] query [EMIT …] [ALLOWED LATENESS …] [LATE INTO …]`. A SELECT without INSERT has no table.

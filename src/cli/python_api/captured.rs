@@ -39,6 +39,7 @@ fn append(plan: &mut Plan, name: String, action: Action, input: Input) -> StepId
         emit: Emit::Updating,
         lateness: 0,
         expiry: None,
+        grace: 0,
         zone: None,
         begins_with_result: false,
         rules: Default::default(),

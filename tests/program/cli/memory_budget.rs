@@ -23,6 +23,9 @@ const GENERATOR: &str = "(k BIGINT, ts TIMESTAMP(6), WATERMARK FOR ts AS ts) WIT
 /// Runs the program in `folder`, and returns its output and its messages.
 fn highwater(folder: &Path, arguments: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
+    if arguments.contains("--ask") {
+        command.stdin(std::fs::File::open(folder.join("ask.sql")).unwrap());
+    }
     let output = command.args(arguments.split(' ')).current_dir(folder).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{arguments}: {text}");
@@ -32,21 +35,38 @@ fn highwater(folder: &Path, arguments: &str) -> String {
 /// Checks that `query` over `keys` keys gives a tenth as many rows within `limit`, also from an earlier checkpoint on other workers.
 /// Returns the log of the first run.
 fn check(query: &str, keys: u64, limit: &str) -> String {
+    check_statements(&format!("CREATE VIEW result AS {query}; {COUNT};"), None, keys, limit)
+}
+
+/// As [`check`], for a materialized view with the columns `k` and `v`. It is scanned, indexed and subscribed to.
+fn check_view(query: &str, keys: u64, limit: &str) -> String {
+    let ask = format!(
+        "\\wait\nSUBSCRIBE (SELECT 'sent ' || CAST(k AS STRING) FROM result WHERE v = {keys});
+         SELECT 'newest ' || CAST(max(v) AS STRING) FROM result WHERE k = 0; {COUNT} WHERE v >= {keys};"
+    );
+    let log = check_statements(&format!("CREATE MATERIALIZED VIEW result AS {query};"), Some(&ask), keys, limit);
+    assert!(log.contains("+I[sent 0]") && log.contains(&format!("newest {keys}")), "{log}");
+    log
+}
+
+const COUNT: &str = "SELECT 'found ' || CAST(count(*) AS STRING) || ' rows' AS answer FROM result";
+
+fn check_statements(statements: &str, ask: Option<&str>, keys: u64, limit: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let rows = keys + keys / 10;
-    let text = format!(
-        "{TABLES} CREATE VIEW result AS {query}; SELECT 'found ' || CAST(count(*) AS STRING) || ' rows' FROM result EMIT CHANGES;"
-    );
+    std::fs::write(folder.path().join("ask.sql"), ask.unwrap_or_default()).unwrap();
+    let mode = if ask.is_some() { "--ask" } else { "--no-restart" };
+    let text = format!("{TABLES} {statements}");
     let text =
         text.replace("{generator}", GENERATOR).replace("{n}", &keys.to_string()).replace("{n+}", &rows.to_string());
     std::fs::write(folder.path().join("p.sql"), text).unwrap();
-    if query.contains("changes") {
+    if statements.contains("changes") {
         let mut lines = String::new();
         (0..rows).for_each(|v| writeln!(lines, r#"{{"op":"c","after":{{"k":{},"v":{v}}}}}"#, v % keys).unwrap());
         std::fs::write(folder.path().join("changes.json"), lines).unwrap();
     }
     let run = |arguments: &str| {
-        let text = highwater(folder.path(), &format!("run p.sql --no-restart --set memory_limit={limit} {arguments}"));
+        let text = highwater(folder.path(), &format!("run p.sql {mode} --set memory_limit={limit} {arguments}"));
         let last = text.lines().rfind(|line| line.contains("found ")).unwrap_or_default();
         assert!(last.contains(&format!("found {} rows", keys / 10)), "{arguments}: {text}");
         text
@@ -66,20 +86,37 @@ fn a_backlog_spills_before_it_outgrows_the_limit() {
     assert!(check(LEFT_JOIN, 200_000, "128MiB").contains("state moves to disk"));
 }
 
+#[test]
+fn a_view_may_be_larger_than_the_limit() {
+    // the budget cannot foresee that an expression makes rows a hundred times as wide, so the epochs are kept small
+    let query = "SELECT k, v, repeat(CAST(1000000 + v AS STRING), 400) AS text FROM again";
+    let log = check_view(query, 50_000, "128MiB --set tick=500rows --set state_memory=8MiB");
+    assert!(log.lines().any(|line| line.contains("state moves to disk") && line.contains("view result")), "{log}");
+}
+
 macro_rules! ten_million_keys_in_a_gibibyte {
-    ($($name:ident: $query:expr,)*) => {$(
+    ($check:ident; $($name:ident: $query:expr,)*) => {$(
         #[test]
         #[ignore = "a measurement that needs an optimized build"]
         fn $name() {
-            check($query, 10_000_000, "1GiB");
+            $check($query, 10_000_000, "1GiB");
         }
     )*};
 }
 
 ten_million_keys_in_a_gibibyte! {
+    check_view;
+    view_of_an_aggregate: "SELECT k, max(v) AS v, count(*) AS c, min(ts) AS ts FROM again GROUP BY k",
+    view_of_a_keyed_table: "SELECT k, v FROM changes",
+    view_of_appended_rows: "SELECT k, v, ts, lpad(CAST(v AS STRING), 40) AS text FROM again",
+}
+
+ten_million_keys_in_a_gibibyte! {
+    check;
     aggregate: "SELECT k FROM again GROUP BY k HAVING count(*) = 2",
     distinct: "SELECT * FROM (SELECT DISTINCT k FROM again) WHERE k % 10 + random() < 1",
     window: "SELECT k FROM tumble(again, ts, INTERVAL '1' DAY) GROUP BY window_start, k HAVING count(*) = 2",
+    open_window: "SELECT k FROM tumble(again, ts, INTERVAL '1' DAY) GROUP BY window_start, k HAVING count(*) = 2 EMIT CHANGES",
     hopping_window: "SELECT k FROM hop(again, ts, INTERVAL '1' DAY, INTERVAL '2' DAY) GROUP BY window_start, k HAVING count(*) = 2 AND min(v) % 2 = 0",
     session: "SELECT k FROM session(again, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end, k HAVING count(*) = 2",
     deduplication: "SELECT k FROM (SELECT k, v, row_number() OVER (PARTITION BY k ORDER BY ts) AS r FROM again) WHERE r = 1 AND v % 10 = 0",

@@ -371,21 +371,20 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
             ),
             "does not bound step \"join by k as of event time\"",
         ),
-        (format!("CREATE MATERIALIZED {recent};"), "no row leaves the view as time passes"),
         (
             "CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FILTER (WHERE CAST(ts AS DATE) = current_date) AS n FROM a GROUP BY k;".into(),
-            "no row leaves the view",
+            "no row enters or leaves",
         ),
         (
             "CREATE MATERIALIZED VIEW v AS SELECT k, count(CASE WHEN ts > now() THEN 1 END) AS n FROM a GROUP BY k;".into(),
-            "no row leaves the view",
+            "no row enters or leaves",
         ),
         (
             "SET 'dialect' = 'flink'; SET 'unbounded_state' = 'true'; CREATE MATERIALIZED VIEW j AS
              SELECT /*+ STATE_TTL('g' = '1 h') */ n, v FROM (SELECT k, count(*) AS n FROM a GROUP BY k) AS g JOIN b ON g.k = b.k;".into(),
             "forgets rows that may still change",
         ),
-        (format!("CREATE {recent}; SELECT n FROM v;"), "SET 'state_ttl'"),
+        (format!("CREATE {recent}; SELECT n FROM v;"), "SET 'temporal_filters'"),
     ] {
         let said = plan(&(tables("") + &sql)).map_or_else(|error| error.to_string(), |plan| plan.warnings.concat());
         assert!(said.contains(expected), "{sql}: {said}");
@@ -397,7 +396,7 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
         "SELECT a.k FROM a JOIN b ON a.k = b.k AND a.ts > now()",
     ] {
         let sql = format!("SET 'unbounded_state' = 'true'; {} CREATE MATERIALIZED VIEW r AS {query};", tables(""));
-        assert!(plan(&sql).unwrap().warnings.concat().contains("no row leaves the view"), "{query}");
+        assert!(plan(&sql).unwrap().warnings.concat().contains("no row enters or leaves"), "{query}");
     }
     let quiet = "SET 'state_ttl' = '1 h'; CREATE MATERIALIZED VIEW v AS SELECT k, now() AS seen FROM a WHERE ts > TIMESTAMP '2026-01-01 00:00:00';";
     assert_eq!(plan(&(tables("") + quiet)).unwrap().warnings, [""; 0]);
@@ -513,7 +512,6 @@ fn settings_of_watermarks_reach_the_source() {
 #[test]
 fn keys_of_flink_that_change_results_are_taken_only_with_their_defaults() {
     for (key, default, other) in [
-        ("emit.early-fire.enabled", "false", "true"),
         ("emit.late-fire.enabled", "false", "true"),
         ("emit.allow-lateness", "0 ms", "1 h"),
         ("legacy-cast-behaviour", "DISABLED", "ENABLED"),

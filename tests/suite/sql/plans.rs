@@ -179,10 +179,10 @@ INSERT INTO counts SELECT bidder, count(*) FROM spent GROUP BY bidder;",
     let plan = sql::plan(Text { name: "p.sql", sql: &sql }, &[], &Stub).unwrap();
     plan.check().unwrap();
     let text = plan.explain_text();
-    assert!(text.contains("state the rows of the last 1day by event time, in memory"), "{text}");
+    assert!(text.contains("state the rows of the last 1day by event time, on one worker"), "{text}");
     let sql = sql.replace("'state_ttl' = '1 day'", "'unbounded_state' = 'true'");
     let text = sql::plan(Text { name: "p.sql", sql: &sql }, &[], &Stub).unwrap().explain_text();
-    assert!(text.contains("state unbounded: all rows of its query, in memory"), "{text}");
+    assert!(text.contains("state unbounded: all rows of its query, on one worker"), "{text}");
 }
 
 #[test]
@@ -866,12 +866,6 @@ fn mistakes_have_a_place_and_advice() {
         "1:1",
         "EMIT ON WINDOW CLOSE needs windows, and nothing here waits for one to close",
         "leave it out",
-    );
-    check_error(
-        "SELECT window_start, count(*) FROM tumble(bids, ts, INTERVAL '1' MINUTE) GROUP BY window_start EMIT CHANGES",
-        "1:1",
-        "EMIT CHANGES needs results that change, but those of step \"count in windows of 1m\" leave when their window closes",
-        "leave EMIT CHANGES out",
     );
     check_error(
         "CREATE TABLE t (a TIMESTAMP(12)) WITH ('connector' = 'x')",

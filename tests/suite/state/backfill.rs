@@ -2,6 +2,7 @@
 
 mod edits;
 mod keyed_sinks;
+mod open_windows;
 mod projections;
 
 use crate::support::landing::{Run, net_rows, newest_manifest};

@@ -4,7 +4,7 @@
 //! windows are those of [`Aggregate`](super::windowed::Aggregate). A delta has the partial results that came since the last delta. Each has
 //! the start of its pane and the end of its first open window, at which spilled state is due.
 
-mod two_stacks;
+pub(super) mod two_stacks;
 
 use super::cumulate::TABLE;
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
@@ -98,9 +98,7 @@ impl HopAggregate {
 
     /// The stacks with all panes of `window`, except for late rows that go to `copies`.
     fn stacks_of(&mut self, window: Span) -> Result<TwoStacks> {
-        // Boundaries are on a grid, so that a restart does not change the order in which floating-point numbers are added.
-        let to_grid = self.windows.offset.saturating_sub(window.start).rem_euclid(self.windows.size);
-        let boundary = window.start.saturating_add(to_grid);
+        let boundary = TwoStacks::boundary_in(window, self.windows);
         let mut stacks = match self.stacks.take().filter(|stacks| stacks.boundary() == boundary) {
             Some(stacks) => stacks,
             None => {

@@ -5,8 +5,11 @@
 //! session's results are emitted in the epoch whose watermark reaches its end. [`open`] decides which spans are one session, and which are
 //! late. State: the span and the accumulators of each open session. A delta has the present state of the sessions that changed since the
 //! last delta. It does not list closed ones; [`open`] explains why.
+//!
+//! With `EMIT CHANGES` each epoch updates the results of the sessions that it touches, and closing a session emits nothing.
 
 pub mod assign;
+mod changes;
 pub mod open;
 
 use super::grouped_accumulators::{Drained, restored_partials};
@@ -14,6 +17,7 @@ use super::panes::{Span, event_times};
 use super::windowed::{Bounds, Feed, RESULT_ROWS, keys_and_states, output_columns, push_sliced};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
+use changes::SessionChanges;
 use highwater_core::batch::{Batch, batch_of, select_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
@@ -42,6 +46,8 @@ struct Sessions {
     deferred: Vec<Batch>,
     /// The key and the span of each deferred row.
     items: Vec<Item>,
+    /// Set if the results of open sessions are emitted.
+    changes: Option<SessionChanges>,
 }
 
 impl Sessions {
@@ -53,6 +59,7 @@ impl Sessions {
             accumulators: Accumulators::new(&spec.calls)?,
             deferred: Vec::new(),
             items: Vec::new(),
+            changes: None,
             spec,
         })
     }
@@ -94,6 +101,7 @@ impl Sessions {
             let (rows, others) = (0..sessions.len() as u32).partition(|row| sessions[*row as usize].is_some());
             (select_rows(batch, rows)?, Some(select_rows(batch, others)?))
         };
+        self.touch(&numbers, &numbers)?;
         match self.feed {
             _ if numbers.is_empty() => {}
             Feed::Rows => self.accumulators.update(&rows, &numbers, self.open.numbers())?,
@@ -102,6 +110,12 @@ impl Sessions {
             }
         }
         Ok(others)
+    }
+
+    /// See [`SessionChanges::touch`].
+    fn touch(&mut self, numbers: &[usize], survivors: &[usize]) -> Result<()> {
+        let Some(changes) = &mut self.changes else { return Ok(()) };
+        changes.touch(numbers, survivors, &self.open, &mut self.accumulators)
     }
 
     /// Adds the deferred rows, and returns the number of those that are late.
@@ -116,6 +130,8 @@ impl Sessions {
             }
         }
         if !absorbed.is_empty() {
+            self.touch(&survivors, &survivors)?;
+            self.touch(&absorbed, &survivors)?;
             let states = self.accumulators.states_of(&absorbed)?;
             self.accumulators.clear(&absorbed)?;
             self.accumulators.merge(&states, &survivors, self.open.numbers())?;
@@ -180,6 +196,13 @@ impl SessionAggregate {
     pub fn new(spec: Arc<Aggregation>, feed: Feed, schema: SchemaRef) -> Result<Self> {
         Ok(SessionAggregate { schema, sessions: Sessions::new(spec, feed)?, late_rows: 0 })
     }
+
+    /// If it `emits_changes`, its output is a changelog that includes the results of open sessions.
+    pub fn with_changes(mut self, emits_changes: bool) -> Self {
+        self.sessions.changes =
+            emits_changes.then(|| SessionChanges::new(Arc::clone(&self.sessions.spec), &self.schema));
+        self
+    }
 }
 
 /// Makes a delta of the open sessions `numbers`: their starts, their ends, their keys and their `states`.
@@ -217,7 +240,13 @@ impl Operator for SessionAggregate {
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
         self.late_rows += self.sessions.add_deferred()?;
-        let Sessions { spec, open, accumulators, .. } = &mut self.sessions;
+        let Sessions { spec, open, accumulators, changes, .. } = &mut self.sessions;
+        if let Some(changes) = changes {
+            changes.emit(open, accumulators, out)?;
+            let closed = Vec::from_iter(open.close(mark)?.iter().map(|(number, _)| *number as usize));
+            changes.close(&closed);
+            return accumulators.clear(&closed);
+        }
         let ended = open.advance(mark);
         for sessions in ended.chunks(RESULT_ROWS) {
             let (numbers, spans): (Vec<usize>, Vec<Span>) =
@@ -264,6 +293,9 @@ impl Operator for SessionAggregate {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         let closed = self.sessions.open.close(mark)?;
+        if let Some(changes) = &mut self.sessions.changes {
+            changes.restored(&self.sessions.open);
+        }
         self.sessions.accumulators.clear(&Vec::from_iter(closed.iter().map(|(number, _)| *number as usize)))
     }
 
@@ -271,7 +303,13 @@ impl Operator for SessionAggregate {
         self.sessions.delta_of(&self.sessions.open.all())
     }
 
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        let Sessions { open, accumulators, changes, .. } = &mut self.sessions;
+        changes.as_ref().map_or(Ok(()), |changes| changes.emit_results(open, accumulators, out))
+    }
+
     fn state_bytes(&self) -> usize {
-        self.sessions.open.bytes() + self.sessions.accumulators.bytes()
+        let changes = self.sessions.changes.as_ref().map_or(0, SessionChanges::bytes);
+        self.sessions.open.bytes() + self.sessions.accumulators.bytes() + changes
     }
 }

@@ -349,6 +349,11 @@ impl Bounds<'_> {
         self.column(rows, |span| span.end)
     }
 
+    /// The column of the windows' last microseconds.
+    pub fn times(self, rows: usize) -> ArrayRef {
+        self.column(rows, |span| span.end - 1)
+    }
+
     fn column(self, rows: usize, bound: impl Fn(Span) -> Micros) -> ArrayRef {
         match self {
             Bounds::None => constant(0, rows),
@@ -368,7 +373,7 @@ pub(crate) fn output_columns(spec: &Aggregation, bounds: Bounds, drained: Draine
         OutputColumn::Call(n) => Arc::clone(&values[n]),
         OutputColumn::WindowStart => bounds.starts(rows),
         OutputColumn::WindowEnd => bounds.ends(rows),
-        OutputColumn::WindowTime => bounds.column(rows, |span| span.end - 1),
+        OutputColumn::WindowTime => bounds.times(rows),
     };
     spec.output.iter().map(column).collect()
 }

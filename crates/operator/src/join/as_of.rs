@@ -31,7 +31,7 @@ use super::window_join::SLICES;
 use crate::aggregate::panes::event_times;
 use crate::rows::FastMap;
 use crate::rows::partitions::Partitions;
-use crate::rows::waiting::{Waiting, pending_rows};
+use crate::rows::waiting::{Waiting, earlier_by, pending_rows};
 use arrow::array::{ArrayRef, AsArray, UInt32Array, new_null_array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{concat_batches, take};
@@ -79,6 +79,7 @@ pub struct TemporalJoin {
     settled: bool,
     /// Changes since the last delta; None if the pipeline takes no deltas.
     unsaved: Option<Unsaved>,
+    grace: Micros,
     late_rows: u64,
 }
 
@@ -108,6 +109,7 @@ impl TemporalJoin {
             mark: Watermark::NONE,
             settled: true,
             unsaved: None,
+            grace: 0,
             late_rows: 0,
         })
     }
@@ -116,6 +118,11 @@ impl TemporalJoin {
     pub fn with_ttl(mut self, ttl: Option<Micros>) -> Self {
         self.versions.ttl = ttl;
         self
+    }
+
+    /// Accepts rows that are up to `grace` microseconds behind the watermark: see [`Step::grace`](highwater_plan::Step::grace).
+    pub fn with_grace(self, grace: Micros) -> Self {
+        Self { grace, ..self }
     }
 
     /// Enables tombstones in the versioned input, whose changes must arrive in order for each key.
@@ -134,7 +141,7 @@ impl TemporalJoin {
 
     /// The earliest time whose versions are all kept at the watermark `mark`.
     fn horizon(&self, mark: Watermark) -> Micros {
-        mark.micros().saturating_sub(self.version_retention)
+        earlier_by(mark, self.grace).micros().saturating_sub(self.version_retention)
     }
 
     /// The column by which rows of the first input wait.
@@ -309,7 +316,8 @@ impl MultiInputOperator for TemporalJoin {
             self.waiting.arrived.push(batch);
             return Ok(());
         }
-        let late = |time: &Micros| *time < self.mark.micros();
+        let on_time_from = earlier_by(self.mark, self.grace).micros();
+        let late = |time: &Micros| *time < on_time_from;
         let times = event_times(batch.column(self.as_of.times[0]))?;
         let count = times.iter().filter(|time| late(time)).count();
         self.late_rows += count as u64;

@@ -7,12 +7,12 @@
 
 use super::earliest::Earliest;
 use crate::aggregate::panes::event_times;
-use crate::rows::waiting::{TrackedWaiting, without_late_rows};
+use crate::rows::waiting::{TrackedWaiting, earlier_by, without_late_rows};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
-use highwater_core::time::{Epoch, Watermark};
+use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{EarliestStep, Position};
 use std::sync::Arc;
@@ -33,6 +33,7 @@ pub struct EarliestByTime {
     waiting: TrackedWaiting,
     /// The watermark of the last complete epoch.
     mark: Watermark,
+    grace: Micros,
     late_rows: u64,
 }
 
@@ -48,8 +49,14 @@ impl EarliestByTime {
             time,
             waiting: TrackedWaiting::default(),
             mark: Watermark::NONE,
+            grace: 0,
             late_rows: 0,
         })
+    }
+
+    /// Accepts rows that are up to `grace` microseconds behind the watermark: see [`Step::grace`](highwater_plan::Step::grace).
+    pub fn with_grace(self, grace: Micros) -> Self {
+        Self { grace, ..self }
     }
 
     fn with_positions(&self, rows: &Batch) -> Result<Batch> {
@@ -73,7 +80,7 @@ impl EarliestByTime {
 
 impl Operator for EarliestByTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        let (timely, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
+        let (timely, late_rows) = without_late_rows(&batch, earlier_by(self.mark, self.grace), self.time)?;
         self.late_rows += late_rows;
         self.waiting.push(self.first.without_duplicates(&timely)?);
         Ok(())

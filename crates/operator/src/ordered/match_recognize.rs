@@ -24,7 +24,7 @@ use crate::aggregate::windowed::push_sliced;
 use crate::rows::key_table::columns_of;
 use crate::rows::partitions::Partitions;
 use crate::rows::prefetch;
-use crate::rows::waiting::{DueRows, TrackedWaiting, without_late_rows};
+use crate::rows::waiting::{DueRows, TrackedWaiting, earlier_by, without_late_rows};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_core::batch::coder::Coder;
@@ -62,6 +62,7 @@ pub struct MatchRecognize {
     /// The rows that are not mapped yet. After a restore these include the rows of all attempts.
     waiting: TrackedWaiting,
     mark: Watermark,
+    grace: Micros,
     late_rows: u64,
 }
 
@@ -96,11 +97,17 @@ impl MatchRecognize {
             order: Coder::ordered(&input, compared(&spec.order, input.fields().len(), &same))?,
             waiting: TrackedWaiting::default(),
             mark: Watermark::NONE,
+            grace: 0,
             late_rows: 0,
             spec,
             input,
             schema,
         })
+    }
+
+    /// Accepts rows that are up to `grace` microseconds behind the watermark: see [`Step::grace`](highwater_plan::Step::grace).
+    pub fn with_grace(self, grace: Micros) -> Self {
+        Self { grace, ..self }
     }
 
     /// Maps the `due` rows, and adds their matches to `found`.
@@ -132,9 +139,11 @@ impl MatchRecognize {
         let may_start = |row: &u32| Thread::may_start(&self.spec.pattern, met[*row as usize] | !known);
         let has_attempts: Vec<bool> =
             sorted.rows_by_key().map(|(key, _)| self.keys.table.values[key as usize].begin.is_some()).collect();
+        let on_time_from = earlier_by(self.mark, self.grace).micros();
         let mut indices: Vec<u32> = Vec::new();
         for ((key, of_key), has_attempts) in sorted.rows_by_key().zip(has_attempts) {
-            if has_attempts || of_key.iter().any(may_start) {
+            let may_get_peers = of_key.last().is_some_and(|row| times[*row as usize] >= on_time_from);
+            if has_attempts || may_get_peers || of_key.iter().any(may_start) {
                 ranges.push((key, indices.len()..indices.len() + of_key.len()));
                 indices.extend_from_slice(of_key);
             }
@@ -189,7 +198,7 @@ impl MatchRecognize {
         out: &mut Output,
     ) -> Result<()> {
         partition.expire(self.mark.micros(), &self.spec, found)?;
-        self.keys.put_back(key, partition);
+        self.keys.put_back(key, partition, earlier_by(self.mark, self.grace).micros());
         if found.len() >= BATCH_ROWS { self.report(found, out) } else { Ok(()) }
     }
 
@@ -291,7 +300,7 @@ impl MatchRecognize {
 
 impl Operator for MatchRecognize {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        let (batch, late_rows) = without_late_rows(&batch, self.mark, self.spec.time)?;
+        let (batch, late_rows) = without_late_rows(&batch, earlier_by(self.mark, self.grace), self.spec.time)?;
         self.late_rows += late_rows;
         self.waiting.push(batch);
         Ok(())

@@ -17,7 +17,7 @@ use crate::aggregate::windowed::push_sliced;
 use crate::changes::changelog::TABLE;
 use crate::rows::key_table::columns_of;
 use crate::rows::partitions::Partitions;
-use crate::rows::waiting::{DueRows, TrackedWaiting, without_late_rows};
+use crate::rows::waiting::{DueRows, TrackedWaiting, earlier_by, without_late_rows};
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
@@ -75,6 +75,7 @@ pub struct OverTime {
     swept_at: Micros,
     /// The watermark of the last complete epoch.
     mark: Watermark,
+    grace: Micros,
     late_rows: u64,
 }
 
@@ -108,9 +109,15 @@ impl OverTime {
             unsaved_totals: None,
             swept_at: Micros::MIN,
             mark: Watermark::NONE,
+            grace: 0,
             late_rows: 0,
             input,
         })
+    }
+
+    /// Accepts rows that are up to `grace` microseconds behind the watermark: see [`Step::grace`](highwater_plan::Step::grace).
+    pub fn with_grace(self, grace: Micros) -> Self {
+        Self { grace, ..self }
     }
 
     /// Sorts the due rows, and calls `process` with chunks of whole keys. Rows beyond `horizon` are left out.
@@ -210,7 +217,7 @@ impl OverTime {
     /// The past rows that frames may contain once the watermark is at `mark`.
     fn horizon(&self, mark: Watermark) -> Horizon {
         // a stopped pipeline may go on after the end of its input
-        let now = (mark != Watermark::END).then_some(mark.micros());
+        let now = (mark != Watermark::END).then_some(mark.micros().saturating_sub(self.grace));
         Horizon {
             rows: self.kept.rows,
             earliest: self
@@ -269,7 +276,7 @@ impl OverTime {
     /// The watermark from which no frame contains any of `rows`, if that depends only on their times.
     fn expiry_of(&self, rows: &Batch) -> Result<Option<Micros>> {
         let newest = event_times(rows.column(self.time))?.iter().copied().max().filter(|_| self.kept.rows == 0);
-        Ok(newest.and_then(|newest| newest.checked_add(self.kept.span.unwrap_or(0))?.checked_add(1)))
+        Ok(newest.and_then(|newest| newest.checked_add(self.kept.span.unwrap_or(0))?.checked_add(1 + self.grace)))
     }
 
     /// The table [`TOTALS`] for the keys with these `numbers`.
@@ -319,7 +326,7 @@ impl OverTime {
 
 impl Operator for OverTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        let (batch, late_rows) = without_late_rows(&batch, self.mark, self.time)?;
+        let (batch, late_rows) = without_late_rows(&batch, earlier_by(self.mark, self.grace), self.time)?;
         self.late_rows += late_rows;
         self.waiting.push(batch);
         Ok(())

@@ -34,6 +34,14 @@ pub fn pending_rows(batches: &[Batch], mark: Micros, time: usize) -> Result<Vec<
     Ok(waiting)
 }
 
+/// The watermark that is `micros` before `mark`. The end of the input stays the end.
+pub fn earlier_by(mark: Watermark, micros: Micros) -> Watermark {
+    match mark {
+        Watermark::NONE | Watermark::END => mark,
+        _ => Watermark::at(mark.micros().saturating_sub(micros)),
+    }
+}
+
 /// The rows of `batch` whose time `mark` has not passed, and the number of the others.
 pub fn without_late_rows(batch: &Batch, mark: Watermark, time: usize) -> Result<(Batch, u64)> {
     let times = event_times(batch.column(time))?;

@@ -139,6 +139,9 @@ impl Plan {
                 let dense = |place: usize| read.iter().position(|other| *other == place).unwrap_or(place);
                 let moved = Aggregation { output: Vec::new(), ..moved(spec, &dense)? };
                 written(aggregation("results", &moved, &mut text));
+                if step.updates_open_windows() {
+                    text.push_str("  emits changes\n");
+                }
             }
             Action::LateRows { lateness, .. } => {
                 written(writeln!(text, "  late rows {lateness:?}"));

@@ -41,12 +41,14 @@ fn describe(plan: &Plan, out: &mut impl Write) -> fmt::Result {
         plan_revision: None,
         forget_after: None,
         trusts_sink_keys: false,
+        fires_early: false,
         expression_errors: ExpressionErrors::Fail,
+        temporal_filters: false,
         ..plan.settings.clone()
     };
     let settings = format!("{settings:?}");
-    let left_out = ", memory_limit: None, state_memory: None, plan_revision: None, forget_after: None, trusts_sink_keys: false, \
-                    expression_errors: Fail";
+    let left_out = ", memory_limit: None, state_memory: None, plan_revision: None, forget_after: None, trusts_sink_keys: false, fires_early: false, \
+                    expression_errors: Fail, temporal_filters: false";
     writeln!(out, "{}", settings.replace(left_out, ""))?;
     if plan.settings.expression_errors != ExpressionErrors::Fail {
         writeln!(out, "expression errors {:?}", plan.settings.expression_errors)?;
@@ -106,6 +108,7 @@ pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::EmitAtEnd => writeln!(out, "  standing"),
         Action::EmitOnClose(windows) => writeln!(out, "  closing {windows:?}"),
         Action::Consolidate => writeln!(out, "  consolidate"),
+        Action::DropClosed(spec) => writeln!(out, "  drop closed {spec:?}"),
         Action::OfTouchedKeys => writeln!(out, "  of touched keys"),
         Action::MatchRetractions(RetractionMatching::UntilExpired(ttl)) => {
             writeln!(out, "  match retractions within {} of {}", ttl.admit, ttl.time)
@@ -135,6 +138,7 @@ pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Sort(_) => operator_named("sort", out),
         Action::CurrentWatermark => operator_named("current_watermark", out),
         Action::ProcessingTime => operator_named("processing_time", out),
+        Action::TemporalFilter(spec) => writeln!(out, "  temporal filter {:#} {}", spec.condition, spec.keeps_results),
         Action::Match(spec) => writeln!(out, "  {spec:#}"),
         Action::AssignSessions(sessions) => writeln!(out, "  {sessions:?}"),
         Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),

@@ -84,6 +84,10 @@ impl Trace {
             }
             Action::LateRows { lateness, .. } => inputs[0].after("late", [scope(0).lateness(lateness)]),
             Action::Upsert { key, .. } => inputs[0].after("newest", [scope(0).key(key)]),
+            Action::DropClosed(_) => inputs[0].after("while open", []),
+            Action::TemporalFilter(spec) => {
+                inputs[0].after("temporal filter", [encoder.range(&spec.condition, scope(0))])
+            }
             Action::EmitAtEnd => inputs[0].after("at end", []),
             Action::EmitOnClose(bounds) => inputs[0].after("on close", [scope(0).bounds(bounds.start, bounds.end)]),
             Action::OfTouchedKeys => inputs[0].after("of touched keys", []),
@@ -236,10 +240,11 @@ impl Trace {
         let scope = self.scope(&spec.input);
         let keys: Vec<String> = spec.keys.iter().map(|(key, _)| encoder.expr(key, scope)).collect();
         let windows = node("windows", [scope.grouping(spec.grouping), zone(step)]);
+        let result = if step.updates_open_windows() { "present result" } else { "result" };
         let column = |column: &OutputColumn| match column {
             OutputColumn::Key(key) => keys[*key].clone(),
             // the origin tells the count(*) of two tables apart when they are joined
-            OutputColumn::Call(call) => node("result", [&self.origin, &encoder.aggregate(&spec.calls[*call], scope)]),
+            OutputColumn::Call(call) => node(result, [&self.origin, &encoder.aggregate(&spec.calls[*call], scope)]),
             OutputColumn::WindowStart => node("window start", [&self.origin, &windows]),
             OutputColumn::WindowEnd => node("window end", [&self.origin, &windows]),
             OutputColumn::WindowTime => node("window time", [&self.origin, &windows]),

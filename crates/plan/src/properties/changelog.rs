@@ -1,7 +1,7 @@
 //! The kinds of changes in a step's output.
 
 use super::Properties;
-use crate::{Action, Emit, JoinScope, RetractionMatching, Stage, Step, StepId, Transform};
+use crate::{Action, Emit, Grouping, JoinScope, RetractionMatching, Stage, Step, StepId, Transform};
 
 /// The kinds of changes in a step's output.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,11 +58,15 @@ fn key_deletion(step: &Step, id: StepId, inputs: &[&Properties]) -> Option<StepI
         | Action::MatchRetractions(_)
         | Action::Reduce(_)
         | Action::Join(_)
+        | Action::TemporalFilter(_)
         | Action::Recurse { .. } => Some(id),
         // each key of a top-1, and each number of a key, keeps a row from its first one on
         Action::Top(top) if top.limit > 1 && !top.numbered => Some(id),
         // a group that loses its last row has no result
         Action::Aggregate(spec) if spec.present.is_some() || step.row_ttl().is_some() => Some(id),
+        // the bounds of a session change, and it may be merged into another
+        Action::Aggregate(spec) if matches!(spec.grouping, Grouping::Session { .. }) => Some(id),
+        Action::DropClosed(_) => inputs[0].changelog.key_deletion,
         Action::OfTouchedKeys => Some(step.inputs[0].from),
         _ => None,
     }
@@ -77,7 +81,7 @@ fn retracts_only_older_rows(step: &Step, inputs: &[&Properties]) -> bool {
         | Action::ProcessingTime
         | Action::Lookup(_) => inputs.iter().all(|input| input.changelog.retracts_only_older_rows),
         Action::Upsert { every, .. } => !every,
-        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys => true,
+        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::TemporalFilter(_) => true,
         Action::MatchRetractions(matching) => *matching != RetractionMatching::Deferred,
         Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
         _ => step.emit != Emit::Updating,

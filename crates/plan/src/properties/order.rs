@@ -43,14 +43,14 @@ impl Order {
         };
         let reorders_changes = match step.action {
             Action::Transform(_) | Action::Union => inputs.iter().any(|input| input.order.reorders_changes),
-            Action::KeptResults(_) | Action::MatchRetractions(_) => true,
+            Action::KeptResults(_) | Action::MatchRetractions(_) | Action::TemporalFilter(_) => true,
             _ => false,
         };
         let is_immediate = matches!(step.action, Action::Source(_) | Action::Transform(_) | Action::Union)
             && inputs.iter().all(|input| input.order.is_immediate);
         let waiting_step = match &step.action {
             Action::Aggregate(spec) if spec.windowed() => Some(id),
-            Action::Rank(_) | Action::EmitOnClose(_) | Action::AssignSessions(_) => Some(id),
+            Action::Rank(_) | Action::EmitOnClose(_) | Action::DropClosed(_) | Action::AssignSessions(_) => Some(id),
             Action::Join(join) if matches!(join.scope, JoinScope::InWindows(_) | JoinScope::AsOf(_)) => Some(id),
             _ => inputs.iter().find_map(|input| input.order.waiting_step),
         };

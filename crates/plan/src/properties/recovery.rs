@@ -25,7 +25,7 @@ impl Recovery {
             action => action.over_collections(),
         };
         let is_fully_recomputed = match &step.action {
-            Action::CollectionInput(spec) => spec.presence == PresentEpochs::Before,
+            Action::CollectionInput(spec) => matches!(spec.presence, PresentEpochs::Before | PresentEpochs::WhileOpen),
             Action::Round => true,
             _ => is_recomputed && inputs.iter().all(|input| input.recovery.is_fully_recomputed),
         };

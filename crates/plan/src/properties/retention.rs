@@ -35,6 +35,7 @@ fn grows_with(step: &Step, id: StepId, inputs: &[&Properties]) -> Option<StepId>
         Action::Source(source) if !source.source.bounded() => Some(id),
         Action::Aggregate(spec) if spec.grouping == Grouping::Updating => None,
         Action::Upsert { .. } | Action::Top(_) | Action::TopWithinTtl(..) | Action::OverWithinTtl(_) => None,
+        Action::TemporalFilter(spec) if spec.condition.expires_all_rows() => None,
         Action::Earliest(spec) if spec.ttl.is_some() => None,
         Action::Reduce(spec)
             if matches!(spec.reduction, Reduction::Aggregate(_) | Reduction::First { limit: Some(_), .. }) =>
@@ -43,6 +44,8 @@ fn grows_with(step: &Step, id: StepId, inputs: &[&Properties]) -> Option<StepId>
         }
         // its input comes from collections, whose state has already been checked for a bound
         Action::ProcessingTime if inputs[0].recovery.is_fully_recomputed => None,
+        Action::CollectionInput(_) if step.keeps_only_open_windows() => None,
+        Action::DropClosed(_) => inputs[0].sources.unbounded,
         Action::OfTouchedKeys => inputs[0].retention.grows_with,
         _ => inputs.iter().find_map(|input| input.retention.grows_with),
     }

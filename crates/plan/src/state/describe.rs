@@ -20,7 +20,7 @@ impl Plan {
             unguarded: self.traces_from(Mode::Unguarded, &|_| None),
             older_versions: legacy::older_versions(self),
         };
-        let describe = |(id, step): (StepId, &Step)| Some((id, describer.describe(id, Kind::of(&step.action)?)));
+        let describe = |(id, step): (StepId, &Step)| Some((id, describer.describe(id, Kind::of(step)?)));
         self.steps.iter().enumerate().filter_map(describe).collect()
     }
 }
@@ -84,7 +84,7 @@ impl Describer<'_> {
                 "result".clone_into(&mut columns[spec.arguments.len()].name);
                 ((0..spec.arguments.len()).collect(), columns)
             }
-            Action::Sort(_) | Action::CurrentWatermark => Default::default(),
+            Action::Sort(_) | Action::CurrentWatermark | Action::DropClosed(_) => Default::default(),
             // the operator chooses the keys of its tables
             Action::Custom(_) => with_input(&[]),
             Action::Top(spec) | Action::TopWithinTtl(spec, _) => with_input(&spec.keys),
@@ -192,6 +192,7 @@ fn parameters(plan: &Plan, id: StepId, encoder: &mut Encoder, inputs: &[Scope]) 
             let presence = match spec.presence {
                 PresentEpochs::Before => "before",
                 PresentEpochs::Through => "through",
+                PresentEpochs::WhileOpen => "while open",
                 PresentEpochs::Last => "last",
                 PresentEpochs::Own => "own",
             };
@@ -211,6 +212,7 @@ fn parameters(plan: &Plan, id: StepId, encoder: &mut Encoder, inputs: &[Scope]) 
         Action::TopWithinTtl(top, ttl) => {
             vec![input.top(top), top.numbered.to_string(), input.within(ttl.time, ttl.keep)]
         }
+        Action::TemporalFilter(spec) => vec![encoder.range(&spec.condition, input), spec.keeps_results.to_string()],
         Action::Rank(ranking) => vec![input.ranking(ranking)],
         Action::Earliest(spec) => vec![input.earliest(spec)],
         Action::OverTime(spec) => {

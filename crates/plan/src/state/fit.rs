@@ -189,7 +189,7 @@ impl Mapping<'_> {
                 let mut columns = self.planned.columns.iter().zip(&self.columns);
                 self.pairs().next().is_some() && columns.all(|(column, from)| from.is_some() || column.nullable)
             }
-            Kind::Aggregate => {
+            Kind::Aggregate | Kind::OpenWindows => {
                 let calls = &self.columns[self.planned.key.len()..];
                 let has_only_keys = calls.is_empty() && self.stored.columns.len() == self.stored.key.len();
                 // an aggregate that began empty would get retractions of rows that it has never counted

@@ -1,6 +1,6 @@
 //! The operators that have state, and the table of their versions. ADR 47 says how to raise a version.
 
-use crate::{Action, JoinScope};
+use crate::{Action, JoinScope, Step};
 
 /// An operator with state in checkpoints: one that writes deltas, or follows a watermark of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub enum Kind {
     CurrentWatermark,
     /// An operator of an embedding program.
     Custom,
+    /// The filter for the changes of open windows, which keeps no rows.
+    DropClosed,
     /// Append-only deduplication.
     Earliest,
     /// Changes that wait for the end of the input.
@@ -33,6 +35,8 @@ pub enum Kind {
     Match,
     /// Rows whose positions or times are kept for their retractions.
     MatchRetractions,
+    /// A GROUP BY in windows with `EMIT CHANGES`.
+    OpenWindows,
     /// Window functions in the order of event time.
     OverTime,
     /// Window functions and rankings under `state_ttl`.
@@ -45,6 +49,8 @@ pub enum Kind {
     Sort,
     /// A join with a bounded table.
     TableJoin,
+    /// A comparison with the clock.
+    TemporalFilter,
     /// A temporal or as-of join.
     TemporalJoin,
     /// A Top-N over append-only rows.
@@ -88,6 +94,7 @@ const OPERATORS: &[Entry] = &[
     (Kind::CollectionInput, "collection_input", Layout::Repartitioned, &[Upgrade::Compatible]),
     (Kind::CurrentWatermark, "current_watermark", Layout::Mapped, &[]),
     (Kind::Custom, "custom", Layout::Fixed, &[]),
+    (Kind::DropClosed, "drop_closed", Layout::Mapped, &[]),
     (Kind::Earliest, "earliest", Layout::Mapped, &[]),
     (Kind::EmitAtEnd, "emit_at_end", Layout::Repartitioned, &[]),
     (Kind::EmitOnClose, "emit_on_close", Layout::Repartitioned, &[]),
@@ -98,6 +105,7 @@ const OPERATORS: &[Entry] = &[
     (Kind::LateRows, "late_rows", Layout::Mapped, &[]),
     (Kind::Match, "match", Layout::Fixed, &[]),
     (Kind::MatchRetractions, "match_retractions", Layout::Repartitioned, &[]),
+    (Kind::OpenWindows, "open_windows", Layout::Mapped, &[]),
     // version 2: running functions keep totals in place of rows
     (Kind::OverTime, "over_time", Layout::Mapped, &[Upgrade::Migrated]),
     (Kind::OverWithinTtl, "over_within_ttl", Layout::Mapped, &[]),
@@ -105,6 +113,7 @@ const OPERATORS: &[Entry] = &[
     (Kind::Sessions, "sessions", Layout::Mapped, &[]),
     (Kind::Sort, "sort", Layout::Mapped, &[]),
     (Kind::TableJoin, "table_join", Layout::Mapped, &[]),
+    (Kind::TemporalFilter, "temporal_filter", Layout::Repartitioned, &[]),
     // version 2: a deleted version is valid until the time of its deletion
     (Kind::TemporalJoin, "temporal_join", Layout::Mapped, &[Upgrade::Backfilled]),
     (Kind::Top, "top", Layout::Mapped, &[]),
@@ -115,9 +124,9 @@ const OPERATORS: &[Entry] = &[
 ];
 
 impl Kind {
-    /// The operator of `action`. None if it has no state.
-    pub fn of(action: &Action) -> Option<Kind> {
-        Some(match action {
+    /// The operator of `step`. None if it has no state.
+    pub fn of(step: &Step) -> Option<Kind> {
+        Some(match &step.action {
             Action::Join(join) => match join.scope {
                 JoinScope::InWindows(_) => Kind::WindowJoin,
                 JoinScope::WithTable { .. } => Kind::TableJoin,
@@ -128,10 +137,12 @@ impl Kind {
             },
             Action::MatchRetractions(matching) if matching.has_state() => Kind::MatchRetractions,
             Action::AssignSessions(_) => Kind::Sessions,
+            Action::Aggregate(_) if step.updates_open_windows() => Kind::OpenWindows,
             Action::Aggregate(_) => Kind::Aggregate,
             Action::CollectionInput(_) => Kind::CollectionInput,
             Action::CurrentWatermark => Kind::CurrentWatermark,
             Action::Custom(_) => Kind::Custom,
+            Action::DropClosed(_) => Kind::DropClosed,
             Action::Earliest(_) => Kind::Earliest,
             Action::EmitAtEnd => Kind::EmitAtEnd,
             Action::EmitOnClose(_) => Kind::EmitOnClose,
@@ -143,6 +154,7 @@ impl Kind {
             Action::OverWithinTtl(_) => Kind::OverWithinTtl,
             Action::Rank(_) => Kind::Rank,
             Action::Sort(_) => Kind::Sort,
+            Action::TemporalFilter(_) => Kind::TemporalFilter,
             Action::Top(_) => Kind::Top,
             Action::TopWithinTtl(..) => Kind::TopWithinTtl,
             Action::Upsert { .. } => Kind::Upsert,
@@ -164,6 +176,8 @@ impl Kind {
     pub(super) fn version_before_descriptors(self) -> u32 {
         match self {
             Kind::CollectionInput | Kind::OverTime | Kind::TemporalJoin | Kind::Upsert => 2,
+            Kind::DropClosed | Kind::OpenWindows => 0,
+            Kind::TemporalFilter => 0,
             _ => 1,
         }
     }

@@ -249,7 +249,10 @@ impl<'a> Decider<'a> {
         let is_chosen = is_outdated && self.recomputes(id);
         // it has the state of a query that is gone
         let serves_only_new = is_outdated && self.outputs_of(id).all(|output| self.is_new(output));
-        let is_orphaned = self.drops_state && (self.follows_only_empty_states(id) || self.follows_replaced_state(id));
+        let is_orphaned = self.drops_state
+            && (self.follows_only_empty_states(id)
+                || self.follows_replaced_state(id)
+                || self.holds_abandoned_windows(id));
         if is_chosen || follows_new_changelog || serves_only_new || is_orphaned {
             let supplies = self.suppliers.of_inputs(id)?;
             // the rows of its other inputs may exist nowhere else
@@ -288,7 +291,7 @@ impl<'a> Decider<'a> {
     fn remedy(&self, id: StepId) -> &'static str {
         let is_lost = |before: StepId| match &self.plan.steps[before].action {
             Action::Source(source) => !self.suppliers.can_reread(source) && self.suppliers.kept_by.is_empty(),
-            _ => false,
+            _ => self.plan.steps[before].keeps_only_open_windows() && self.is_up_to_date(before),
         };
         let is_inexact = |step: &StepId| self.is_outdated(*step) || self.decision.backfill.began_late.contains(step);
         let mut outdated = self.upstream(id).filter(|step| *step == id || is_inexact(step));

@@ -313,13 +313,17 @@ impl Suppliers<'_> {
                 Supply::gone(forgets_rows(caption))
             }
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
+            Action::DropClosed(_) => Supply::Passed,
+            _ if step.keeps_only_open_windows() => only_open_windows(caption),
             Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions(_)
                 if step.forgets() && has_results_in_state(step) =>
             {
                 Supply::PartOfState(Gone { reason: forgets_rows(caption), is_gap: false })
             }
             Action::Upsert { every, .. } => self.of_newest_rows(id, *every)?,
+            _ if has_results_in_state(step) && is_within_open_windows(self.plan, id) => only_open_windows(caption),
             _ if has_results_in_state(step) => Supply::State,
+            Action::TemporalFilter(_) => Supply::gone(format!("{caption} does not keep the rows that stay for good")),
             // later retractions would have to match the repeated rows
             _ if step.emit == Emit::Updating => Supply::gone(format!("{caption} keeps no results")),
             _ if let Some(source) = self.source_by_processing_time(id) => {
@@ -456,6 +460,17 @@ impl Suppliers<'_> {
     }
 }
 
+fn only_open_windows(caption: &str) -> Supply {
+    Supply::PartOfState(Gone { reason: format!("{caption} has only the open windows"), is_gap: false })
+}
+
+/// True if step `id` loses the rows of closed windows, which a later [`Action::DropClosed`] hides.
+fn is_within_open_windows(plan: &Plan, id: StepId) -> bool {
+    let mut before =
+        upstream(&plan.steps, id, |step| if matches!(step.action, Action::DropClosed(_)) { &[] } else { &step.inputs });
+    before.any(|id| matches!(&plan.steps[id].action, Action::CollectionInput(spec) if spec.presence == PresentEpochs::WhileOpen))
+}
+
 fn forgets_rows(caption: &str) -> String {
     format!("{caption} forgets rows, under 'table.exec.state.ttl'")
 }
@@ -490,6 +505,7 @@ pub(super) fn has_results_in_state(step: &Step) -> bool {
         Action::Aggregate(spec) => {
             spec.grouping == Grouping::Updating && step.emit == Emit::Updating && step.row_ttl().is_none()
         }
+        Action::TemporalFilter(spec) => spec.keeps_results,
         Action::CollectionInput(spec) => spec.presence == PresentEpochs::Before,
         _ => false,
     }

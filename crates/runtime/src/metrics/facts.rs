@@ -164,7 +164,7 @@ pub struct WorkerFacts {
     /// Seconds for which that lag has been growing.
     #[serde(default)]
     pub lag_growth: f64,
-    /// Rows in memory, of a materialized view.
+    /// The rows of a materialized view.
     pub state_rows: Option<u64>,
     /// Size of the step's state, in memory and on disk.
     #[serde(default)]
@@ -286,6 +286,7 @@ impl Release {
             |Windows { size, slide, offset, .. }: Windows| Release::Window { size, slide, offset, lateness: *lateness };
         match action {
             _ if plan.emits_at_checkpoints(id) => Release::AtCheckpoint,
+            _ if plan.steps[id].updates_open_windows() => Release::AtOnce,
             Action::Source(source) => Release::Source {
                 table: source.table.clone(),
                 timed: source.time.is_some(),

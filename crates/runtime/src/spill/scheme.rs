@@ -12,11 +12,12 @@ use highwater_core::state::Table;
 use highwater_core::state::records::{Combine, GROUP_BITS, Token, token_of};
 use highwater_core::time::{Micros, Watermark};
 use highwater_operator::aggregate::panes::event_times;
-use highwater_operator::aggregate::{expiring, session};
+use highwater_operator::aggregate::{expiring, open_windows, session};
 use highwater_operator::changes::changelog;
 use highwater_operator::forgetting::FORGET_AT;
 use highwater_operator::join::{as_of, bounded_join, window_join};
 use highwater_operator::ordered::{earliest, earliest_by_time, keyed_function};
+use highwater_operator::range_filter::times_of_next_move;
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, AggregateAlgorithm, Aggregation, AsOf, CollectionInputStep, JoinAlgorithm, JoinKind, JoinScope, Past, Plan,
@@ -164,8 +165,13 @@ impl Scheme {
         Ok(tokens.into_iter().zip(times.iter().map(|time| time.saturating_add(delay))).collect())
     }
 
-    /// The timers at which the rows in `table` are forgotten.
-    pub fn processing_timers(&self, table: &Table) -> Result<Vec<(Token, Micros)>> {
+    /// The timers at which the rows in `table` are forgotten, or move in a temporal filter that has reached the time `now`.
+    pub fn processing_timers(&self, table: &Table, now: Micros) -> Result<Vec<(Token, Micros)>> {
+        if let Action::TemporalFilter(spec) = &self.plan.steps[self.id].action {
+            let times = times_of_next_move(&spec.condition, table, now)?;
+            let timers = self.tokens(&table.rows, &table.keys)?.into_iter().zip(times);
+            return Ok(timers.filter_map(|(token, time)| Some((token, time?))).collect());
+        }
         match table.rows.schema_ref().fields().last().filter(|_| self.plan.steps[self.id].forgets()) {
             Some(last) if last.name() == FORGET_AT => self.timers(table, table.rows.num_columns() - 1, 0),
             _ => Ok(Vec::new()),
@@ -245,6 +251,9 @@ pub fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Aggregate(spec) => match step.aggregate_algorithm(spec) {
             AggregateAlgorithm::Expiring(keep) => Access::Keyed { timer: Some(Timer::Panes(keep)) },
             AggregateAlgorithm::Updating | AggregateAlgorithm::DistinctKeys => Access::Keyed { timer: None },
+            AggregateAlgorithm::OpenWindows => {
+                Access::Keyed { timer: Some(Timer::Column(open_windows::TABLE, END_OF_PARTIALS)) }
+            }
             AggregateAlgorithm::Session => {
                 Access::Keyed { timer: Some(Timer::Column(session::TABLE, END_OF_PARTIALS)) }
             }
@@ -283,7 +292,7 @@ pub fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Earliest(spec) => {
             Access::Keyed { timer: spec.time.map(|time| Timer::Column(earliest_by_time::WAITING, time)) }
         }
-        Action::KeptResults(_) => Access::Keyed { timer: None },
+        Action::KeptResults(_) | Action::TemporalFilter(_) => Access::Keyed { timer: None },
         Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
         Action::OverTime(spec) => {
             let span = match spec.past {

@@ -3,6 +3,7 @@
 //! Each has a node of the logical plan, which the planner lowers.
 
 pub(crate) mod custom;
+pub(crate) mod emit_changes;
 pub(crate) mod hints;
 pub(crate) mod join_conditions;
 pub(crate) mod keyed;

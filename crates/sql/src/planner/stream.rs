@@ -92,6 +92,8 @@ pub(super) struct PendingWindows {
     pub windows: Pending,
     /// True if that column is the local time of an instant.
     pub local: bool,
+    /// True if their results are updated while they are open.
+    pub emits_changes: bool,
 }
 
 /// The kind of pending windows.
@@ -125,7 +127,7 @@ impl PendingWindows {
             }
             fixed => fixed.clone(),
         };
-        PendingWindows { time, windows, local: self.local }
+        PendingWindows { time, windows, ..*self }
     }
 
     pub fn sessions(&self) -> bool {

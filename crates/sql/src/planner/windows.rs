@@ -2,6 +2,7 @@
 
 pub(super) mod flink_windows;
 pub(super) mod late;
+pub(super) mod open;
 
 use super::Planner;
 use super::stream::{Bound, Pending, PendingWindows, Place, Role, Stream};
@@ -13,7 +14,8 @@ use datafusion_common::Column;
 use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{
-    Action, Emit, Input, JoinScope, Route, SessionsStep, Stage, StepId, Transform, WindowShape, describe_sessions,
+    Action, Emit, Input, JoinScope, Route, SessionsStep, Stage, StepId, Transform, WindowShape, Windows,
+    describe_sessions,
 };
 use sqlparser::tokenizer::Location;
 use std::ops::Index;
@@ -30,6 +32,10 @@ pub(super) struct WindowTraits {
     pub unique_start: bool,
     /// True if no two of them have the same end.
     pub unique_end: bool,
+    /// Their definition; None for sessions, and for a union of different windows.
+    pub fixed: Option<Windows>,
+    /// True if their results are updated while they are open.
+    pub emits_changes: bool,
 }
 
 /// The properties of all windows, by their numbers. Each assignment of windows has its own number: see [`Role::Window`].
@@ -60,7 +66,9 @@ impl Index<usize> for NumberedWindows {
 impl WindowTraits {
     pub fn of(pending: &PendingWindows) -> Self {
         let unique_start = matches!(pending.windows, Pending::Fixed(windows) if windows.shape == WindowShape::Hop);
-        WindowTraits { local: pending.local, closed: false, unique_start, unique_end: !pending.sessions() }
+        let fixed = if let Pending::Fixed(windows) = pending.windows { Some(windows) } else { None };
+        let PendingWindows { local, emits_changes, .. } = *pending;
+        WindowTraits { local, closed: false, unique_start, unique_end: !pending.sessions(), fixed, emits_changes }
     }
 }
 
@@ -97,6 +105,13 @@ impl Planner<'_> {
                     .help(
                         "select PROCTIME() as a column of each table, before the UNION or DISTINCT, and window by that",
                     ));
+                }
+                if self.steps.properties(stream.base).sources.has_clock {
+                    let error = format!(
+                        "a window needs event time, but no watermark covers column '{name}' after a temporal filter"
+                    );
+                    return Err(Error::invalid(error)
+                        .help("filter the windows instead: HAVING window_end > now() - INTERVAL '1' HOUR"));
                 }
                 let is_plain_join =
                     |action: &Action| matches!(action, Action::Join(join) if join.scope == JoinScope::Always);
@@ -138,13 +153,22 @@ impl Planner<'_> {
         };
         let windows = self.with_last_row(windows);
         let time = self.time_of_windows(&mut stream, time, assign.local)?;
-        stream.pending = Some(PendingWindows { time, windows, local: assign.local });
+        let emits_changes = assign.emits_changes && !emit_final;
+        if emits_changes && matches!(&windows, Pending::Fixed(windows) if has_too_many_per_row(windows)) {
+            let error = format!("with EMIT CHANGES each row would update more than {WINDOWS_OF_A_ROW_MAX} windows");
+            return Err(
+                Error::invalid(error).help("choose a longer step; for the total so far, use TUMBLE with EMIT CHANGES")
+            );
+        }
+        stream.pending = Some(PendingWindows { time, windows, local: assign.local, emits_changes });
         if let Some(late) = &assign.late {
             self.branch_off(&mut stream, assign, late)?;
         }
         stream.columns = assign.kept.iter().map(|index| stream.columns[*index]).collect();
         stream.columns.extend(Bound::ALL.map(Place::Window));
-        if updating {
+        if updating && emits_changes {
+            assign_windows(self, &mut stream)?;
+        } else if updating {
             self.emit_on_close(&mut stream)?;
         }
         Ok(stream)
@@ -162,7 +186,9 @@ impl Planner<'_> {
         let all = || ids.iter().map(|id| self.windows[*id]);
         let local = all().next()?.local;
         let closed = all().all(|traits| traits.closed);
-        let traits = WindowTraits { local, closed, unique_start: false, unique_end: false };
+        let fixed = all().next()?.fixed.filter(|first| all().all(|traits| traits.fixed == Some(*first)));
+        let emits_changes = all().any(|traits| traits.emits_changes);
+        let traits = WindowTraits { local, closed, unique_start: false, unique_end: false, fixed, emits_changes };
         all().all(|traits| traits.local == local).then_some(traits)
     }
 }
@@ -198,6 +224,12 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
         Pending::Sessions { partition: None, .. } => {
             return Err(Error::invalid("the output of SESSION without PARTITION BY must be aggregated: its keys are those of the GROUP BY")
                 .help("GROUP BY window_start, window_end and compute with the bounds in an outer query, or name the key: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), gap)"));
+        }
+        Pending::Sessions { .. } if pending.emits_changes => {
+            return Err(Error::invalid(
+                "EMIT CHANGES over SESSION needs a GROUP BY of exactly its bounds and its PARTITION BY",
+            )
+            .help("filter the input of SESSION instead of its output, and compute with the bounds in an outer query"));
         }
         Pending::Sessions { gap, partition: Some(keys) } => {
             planner.materialize(stream)?;

@@ -27,14 +27,16 @@ pub(crate) const STATE_TTL: &str = "table.exec.state.ttl";
 /// The key that says whether the rows of a sink's key are kept if the key is not proven unique.
 pub(crate) const UPSERT_MATERIALIZE: &str = "table.exec.sink.upsert-materialize";
 
+/// The key that gives every GROUP BY in windows `EMIT CHANGES`.
+pub(crate) const EARLY_FIRE: &str = "table.exec.emit.early-fire.enabled";
+
 const EXACTLY_ONCE: &str = "state is always exactly once";
 const SHELL: &str = "it is about Flink's shell";
 const CLUSTER: &str = "it is about Flink's cluster";
 const PLANNING: &str = "it is about how Flink plans and runs, not about results";
 const STATE: &str =
     "Flink's state cannot be read: leave the setting out, and set where the pipeline starts reading its topics";
-const EARLY: &str = "a window's results are emitted once: for early ones use CUMULATE, or GROUP BY FLOOR(ts TO HOUR)";
-const LATE: &str = "a window's results are emitted once: to wait for late rows end the INSERT with ALLOWED LATENESS";
+const LATE: &str = "to update a window's results with late rows, end the INSERT with EMIT CHANGES ALLOWED LATENESS";
 const WORKERS: &str = "`highwater run --workers` says on how many workers a pipeline runs";
 
 /// The keys. A trailing `*` matches any suffix; the first match counts.
@@ -66,7 +68,8 @@ const KEYS: &[(&str, Key)] = &[
             "a row with NULL in a NOT NULL column ends the pipeline: leave such rows out with WHERE … IS NOT NULL",
         ),
     ),
-    ("table.exec.emit.early-fire.enabled", Restricted(&["false"], EARLY)),
+    (EARLY_FIRE, Setting(EARLY_FIRE)),
+    ("table.exec.emit.early-fire.delay", Unused("open windows are updated in each epoch, whose length 'tick' sets")),
     ("table.exec.emit.late-fire.enabled", Restricted(&["false"], LATE)),
     ("table.exec.emit.allow-lateness", Restricted(&["0", "0ms", "0 ms", "0s", "0 s"], LATE)),
     (

@@ -4,6 +4,7 @@ use super::place::Text;
 use super::{Kind, configuration, statements};
 use highwater_connector::{NamedOption, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
+use highwater_pgtext::Zone;
 use highwater_plan::{ExpressionErrors, Interval, Revision, Settings, Tick, WhenAllIdle};
 use std::time::Duration;
 
@@ -83,6 +84,12 @@ const UNBOUNDED_STATE: OptionSpec = OptionSpec::both(
     Preset::Is("false"),
     "whether a step may keep all rows of an unbounded table",
 );
+const TEMPORAL_FILTERS: OptionSpec = OptionSpec::both(
+    "temporal_filters",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether comparisons with `now()` follow the clock in all queries, and not only in materialized views that no `INSERT` reads",
+);
 const MEMORY_LIMIT: OptionSpec = OptionSpec::both(
     "memory_limit",
     Takes::Bytes,
@@ -109,12 +116,19 @@ const PLAN_REVISION: OptionSpec = OptionSpec::both(
     "the revision of the rules by which all queries are planned; without it, only queries from earlier releases keep lower numbers",
 );
 
-/// This and the next are not among the [`SETTINGS`]: they are documented with Flink's keys.
+/// This and the next two are not among the [`SETTINGS`]: they are documented with Flink's keys.
 const UPSERT_MATERIALIZE: OptionSpec = OptionSpec::both(
     configuration::UPSERT_MATERIALIZE,
     Takes::Choice(&["auto", "force", "none"]),
     Preset::Is("auto"),
     "`none` trusts that the PRIMARY KEY of a sink is unique",
+);
+
+const EARLY_FIRE: OptionSpec = OptionSpec::both(
+    configuration::EARLY_FIRE,
+    Takes::Choice(&["true", "false"]),
+    Preset::Is("false"),
+    "whether a GROUP BY updates the results of its open windows",
 );
 
 const FLINK_TTL: OptionSpec = OptionSpec::both(
@@ -143,6 +157,7 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &STATE_MEMORY,
     &DIALECT,
     &PLAN_REVISION,
+    &TEMPORAL_FILTERS,
 ];
 
 /// The meaning of names and operators that systems disagree about.
@@ -153,6 +168,8 @@ pub(crate) enum Dialect {
     Highwater,
     /// As Flink has them.
     Flink,
+    /// As PostgreSQL has them, in a session with this time zone. Only queries of the PostgreSQL port have this dialect.
+    Postgres(Zone),
 }
 
 impl From<&str> for Dialect {
@@ -199,6 +216,11 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
         let error = Error::invalid(format!("the time zone '{}' needs a SQL file in Flink's dialect", value.text))
             .help("add SET 'dialect' = 'flink', or write ts AT TIME ZONE 'Europe/Berlin' where local time is meant");
         return if configuration::is_utc(&value.text) { Ok(()) } else { Err(at_value(error, &value)) };
+    }
+    if key == EARLY_FIRE.name {
+        let given = Options::settings([(key.to_owned(), OptionText { text: value.text.to_lowercase(), ..value })]);
+        settings.fires_early = given.choice(&EARLY_FIRE)? == "true";
+        return Ok(());
     }
     if key == UPSERT_MATERIALIZE.name {
         let given = Options::settings([(key.to_owned(), OptionText { text: value.text.to_lowercase(), ..value })]);
@@ -277,6 +299,9 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     }
     if let Some(allowed) = given.if_given(&UNBOUNDED_STATE, Options::flag)? {
         settings.unbounded_state = allowed;
+    }
+    if let Some(everywhere) = given.if_given(&TEMPORAL_FILTERS, Options::flag)? {
+        settings.temporal_filters = everywhere;
     }
     Ok(())
 }
@@ -373,7 +398,9 @@ mod tests {
             plan_revision: None,
             forget_after: None,
             trusts_sink_keys: false,
+            fires_early: false,
             expression_errors: ExpressionErrors::Null,
+            temporal_filters: true,
         };
         for spec in SETTINGS {
             let Preset::Is(text) = spec.preset else { continue };

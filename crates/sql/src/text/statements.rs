@@ -7,9 +7,9 @@
 use super::create_function::{catalog_key, parse_create_function};
 use super::create_mirror::parse_create_mirror;
 use super::create_table::{CreateTable, like, parse_create_table};
-use super::dialect::{DIALECT, normal};
+use super::dialect::{DIALECT, Highwater, normal};
 use super::namespace::Namespaces;
-use super::nesting::{parse_query, parser};
+use super::nesting::{parse_query, parser_of};
 use super::option_hints::OptionHints;
 use super::parts::{
     Failure, parse_column_names, parse_dotted, parse_name, parse_option_value, parse_word, skip_comment,
@@ -21,8 +21,8 @@ use super::tokens::{
 };
 use super::trailing_clauses::{refuse_trailing_clauses, take_trailing_clauses};
 use super::{
-    CreateView, Insert, Kind, Statement, TrailingClauses, alter_table, bare_values, capitals, configuration,
-    replace_view,
+    CreateView, EmitClause, Insert, Kind, Statement, TrailingClauses, alter_table, bare_values, capitals,
+    configuration, replace_view,
 };
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::{Old, Rules};
@@ -38,17 +38,22 @@ pub(crate) fn parse(text: Text) -> Vec<Statement> {
 
 /// As [`parse`], by `rules`.
 pub(crate) fn parse_by(text: Text, rules: Rules) -> Vec<Statement> {
+    parse_in(text, &DIALECT, rules)
+}
+
+/// As [`parse_by`], in `dialect`.
+pub(crate) fn parse_in(text: Text, dialect: &Highwater, rules: Rules) -> Vec<Statement> {
     let mut tokens = Vec::new();
-    let unreadable = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
+    let unreadable = Tokenizer::new(dialect, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
     let of_flink = sets_flink_dialect(&tokens);
     if of_flink {
         unquote_backtick_names(&mut tokens);
     }
     tokens.retain(significant_tokens());
     decode_unicode_texts(&mut tokens);
-    let statements = parse_tokens(text, tokens.clone(), unreadable.as_ref(), of_flink);
+    let statements = parse_tokens(text, dialect, tokens.clone(), unreadable.as_ref(), of_flink);
     if of_flink && !rules.has(Old::PartialFlinkDialect) && capitals::quote_clashing_names(&statements, &mut tokens) {
-        return parse_tokens(text, tokens, unreadable.as_ref(), of_flink);
+        return parse_tokens(text, dialect, tokens, unreadable.as_ref(), of_flink);
     }
     statements
 }
@@ -56,6 +61,7 @@ pub(crate) fn parse_by(text: Text, rules: Rules) -> Vec<Statement> {
 /// Parses the significant `tokens` of `text`. `unreadable` is the error that has ended them early.
 fn parse_tokens(
     text: Text,
+    dialect: &Highwater,
     tokens: Vec<TokenWithSpan>,
     unreadable: Option<&TokenizerError>,
     of_flink: bool,
@@ -119,14 +125,14 @@ fn parse_tokens(
         for table in hints.extract(&mut statement) {
             let declared = declared_name(&table);
             let wrong = |error| Statement { start, kind: Kind::Wrong(error, declared) };
-            statements.push(parse_statement(text, table).unwrap_or_else(wrong));
+            statements.push(parse_statement(text, dialect, table).unwrap_or_else(wrong));
         }
         let declared = declared_name(&statement);
         // tokenizing stopped in the last statement
         let cut = unreadable.filter(|_| tokens.peek().is_none());
         let parsed = match cut {
             Some(error) => Err(text.tokenizer_error(error)),
-            None => parse_statement(text, statement),
+            None => parse_statement(text, dialect, statement),
         };
         let parsed = parsed.and_then(|parsed| replace_view::check(text, &parsed, &statements).map(|()| parsed));
         let mut statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declared) });
@@ -256,13 +262,14 @@ pub(crate) fn parse_generated(text: Text, sql: &str, span: Span) -> Result<State
         Tokenizer::new(&DIALECT, sql).tokenize().map_err(|error| Error::internal(format!("{sql}: {error}")))?;
     parse_statement(
         text,
+        &DIALECT,
         tokens.into_iter().map(|token| TokenWithSpan { token, span }).filter(significant_tokens()).collect(),
     )
 }
 
-fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    let with_bare_rows = || read_statement(text, bare_values::with_parentheses(&tokens)?).ok();
-    read_statement(text, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
+fn parse_statement(text: Text, dialect: &Highwater, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let with_bare_rows = || read_statement(text, dialect, bare_values::with_parentheses(&tokens)?).ok();
+    read_statement(text, dialect, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
         let place = error.excerpt().map(|place| Location::new(place.line as u64, place.column as u64));
         // an unknown first word has advice already, but a similar keyword is better
         let first = place == Some(tokens[0].span.start);
@@ -276,7 +283,7 @@ fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> 
 /// Flink's options of EXPLAIN, which are ignored: the plan always has all details.
 const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
 
-fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+fn read_statement(text: Text, dialect: &Highwater, mut tokens: Vec<TokenWithSpan>) -> Result<Statement> {
     let start = tokens[0].span.start;
     let end = tokens[tokens.len() - 1].span.end;
     refuse_hints(text, &tokens)?;
@@ -300,7 +307,7 @@ fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statemen
         rewrite_row_types(&mut tokens);
         unmark_column_called_table(&mut tokens);
     }
-    let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
+    let mut parser = parser_of(dialect).with_tokens_with_locations(rewrite(tokens));
     let kind = parse_kind(text, &mut parser, start, ending).map_err(|error| match error {
         Failure::Parser(error) => text.parser_error(error, end),
         Failure::Located(error) => error,
@@ -353,7 +360,7 @@ fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: Trailing
 }
 
 /// Parses what follows CREATE.
-fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Result<Kind, Failure> {
+fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) -> Result<Kind, Failure> {
     let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
     let _ = parser.parse_keyword(Keyword::TEMPORARY) || parser.parse_keyword(Keyword::TEMP);
     if or_replace && !parser.peek_keyword(Keyword::VIEW) && !parser.peek_keyword(Keyword::MATERIALIZED) {
@@ -375,6 +382,8 @@ fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Res
         return Ok(Kind::CreateMirror(Box::new(parse_create_mirror(text, parser)?)));
     }
     let materialized = parser.parse_keyword(Keyword::MATERIALIZED);
+    let is_view = materialized || parser.parse_keyword(Keyword::VIEW);
+    let emit_changes = is_view && ending.emit.take_if(|(clause, _)| *clause == EmitClause::Changes).is_some();
     if materialized {
         refuse_trailing_clauses(text, &ending, "CREATE MATERIALIZED VIEW")?;
         let found = parser.peek_token();
@@ -385,7 +394,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Res
         }
         parser.expect_keyword_is(Keyword::VIEW)?;
     }
-    if materialized || parser.parse_keyword(Keyword::VIEW) {
+    if is_view {
         refuse_trailing_clauses(text, &ending, "CREATE VIEW")?;
         let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
         let name = parse_name(text, parser)?;
@@ -393,7 +402,15 @@ fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Res
         skip_comment(parser)?;
         parser.expect_keyword_is(Keyword::AS)?;
         let query = parse_query(parser)?;
-        return Ok(Kind::CreateView(CreateView { name, materialized, columns, query, if_not_exists, or_replace }));
+        return Ok(Kind::CreateView(CreateView {
+            name,
+            materialized,
+            columns,
+            query,
+            if_not_exists,
+            or_replace,
+            emit_changes,
+        }));
     }
     let _ = parse_word(parser, "SYSTEM");
     let aggregate = parser.parse_keyword(Keyword::AGGREGATE);

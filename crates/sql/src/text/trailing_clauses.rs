@@ -107,7 +107,7 @@ pub(super) fn refuse_trailing_clauses(text: Text, ending: &TrailingClauses, what
     let on_conflict = ending.on_conflict.map(|(_, at)| ("ON CONFLICT", at));
     let Some((clause, at)) = emit.or(lateness).or(late).or(on_conflict) else { return Ok(()) };
     let help = match what.contains("MATERIALIZED") {
-        true => "leave it out: readers of the view see every change",
+        true => "leave it out: the only such clause that a view can have is EMIT CHANGES",
         false => "write it at the end of the INSERT",
     };
     let error = Error::invalid(format!("{clause} does not belong to {what}")).help(help);

@@ -11,8 +11,8 @@ use highwater_core::batch::column_bytes;
 use highwater_core::error::Result;
 use highwater_core::state::dirty::DirtySet;
 use highwater_core::time::Micros;
-use highwater_plan::Aggregation;
 use highwater_plan::expr::{Accumulators, Groups};
+use highwater_plan::{Aggregation, Windows};
 
 /// The aggregates of the panes around one boundary.
 pub struct TwoStacks {
@@ -76,6 +76,12 @@ impl TwoStacks {
             stacks.suffixes.push((pane.start, suffix));
         }
         Ok(stacks)
+    }
+
+    /// The boundary that cuts `window`, one of `windows`. Boundaries are on a grid, so that a restart does not change the order in which
+    /// floating-point numbers are added.
+    pub fn boundary_in(window: Span, windows: Windows) -> Micros {
+        window.start.saturating_add(windows.offset.saturating_sub(window.start).rem_euclid(windows.size))
     }
 
     /// The time before which panes are in suffixes.

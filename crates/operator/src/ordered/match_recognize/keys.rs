@@ -94,10 +94,13 @@ impl Keys {
         state.partition.take().unwrap_or_else(|| Box::new(Partition::restored(state.begin)))
     }
 
-    /// Records the earliest attempt of `partition`, which is dropped if it has none.
-    pub fn put_back(&mut self, key: u32, partition: Box<Partition>) {
+    /// Records the earliest attempt of `partition`, which is dropped if it has none. But while more rows with the time of its last row
+    /// would be on time, it is kept: a restore has to know how many of that time are mapped.
+    pub fn put_back(&mut self, key: u32, partition: Box<Partition>, on_time_from: Micros) {
+        let next_peer = partition.next_peer().filter(|place| place.time >= on_time_from);
+        let timeout = if partition.begin().is_some() { self.within } else { Some(1) };
         let state = &mut self.table.values[key as usize];
-        let before = std::mem::replace(&mut state.begin, partition.begin());
+        let before = std::mem::replace(&mut state.begin, partition.begin().or(next_peer));
         if let Some(unsaved) = self.unsaved.as_mut().filter(|_| state.begin != before && !state.is_unsaved) {
             state.is_unsaved = true;
             unsaved.push(key as usize);
@@ -105,9 +108,9 @@ impl Keys {
         let Some(begin) = state.begin else { return };
         state.partition = Some(partition);
         self.open += 1;
-        if let Some(within) = self.within.filter(|_| !state.has_timer) {
+        if let Some(timeout) = timeout.filter(|_| !state.has_timer) {
             state.has_timer = true;
-            self.timers.push(Reverse((begin.time.saturating_add(within), key)));
+            self.timers.push(Reverse((begin.time.saturating_add(timeout), key)));
         }
     }
 

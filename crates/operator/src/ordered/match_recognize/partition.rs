@@ -112,6 +112,11 @@ impl Partition {
         self.attempts.front().map(|attempt| attempt.place)
     }
 
+    /// The place that a further row with the time of the last one would have.
+    pub fn next_peer(&self) -> Option<Place> {
+        self.newest.map(|newest| Place { before: newest.before + 1, ..newest })
+    }
+
     /// Adds the next row and maps it, if all conditions read only the current row. It meets those of `met`.
     pub fn map(
         &mut self,

@@ -3,6 +3,7 @@
 use super::Decider;
 use crate::backfill::roles::{back_to_state, holds_rows, input_states, retracts};
 use highwater_core::error::Error;
+use highwater_plan::state::Kind;
 use highwater_plan::{Action, StepId, upstream};
 use std::collections::BTreeSet;
 
@@ -45,6 +46,13 @@ impl Decider<'_> {
             && self.plan.steps[id].inputs.iter().any(|input| retracts(self.plan, input.from))
             && input_states(self.plan, id).any(is_new_changelog)
             && self.lost_state(id, input_states(self.plan, id)).is_some()
+    }
+
+    /// True if step `id` holds results of open windows that no step will update any more, because `EMIT CHANGES` was removed.
+    pub(super) fn holds_abandoned_windows(&self, id: StepId) -> bool {
+        let lost = self.lost_state(id, input_states(self.plan, id));
+        let state = self.suppliers.manifest.steps.iter().find(|state| Some(&state.name) == lost);
+        state.is_some_and(|state| matches!(state.descriptor.kind(), Some(Kind::OpenWindows | Kind::DropClosed)))
     }
 
     /// A state that fed step `id` at the checkpoint, and that none of `steps` restores.

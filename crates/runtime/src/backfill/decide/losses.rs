@@ -65,10 +65,16 @@ impl Decider<'_> {
             return None;
         }
         let successors = new_steps.filter(|id| {
-            descriptors[id].kind == state.descriptor.kind
+            (descriptors[id].kind == state.descriptor.kind || changes_emission(&state.descriptor, &descriptors[id]))
                 && self.outputs_of(*id).any(|output| lineage.outputs.contains(&self.plan.steps[output].name))
         });
         let why = match successors.min_by_key(|id| self.captions[*id] != what) {
+            Some(id) if changes_emission(&state.descriptor, &descriptors[&id]) => {
+                vec![
+                    "EMIT CHANGES was added or removed, and only with it have the results of open windows been emitted"
+                        .into(),
+                ]
+            }
             Some(id) if self.captions[id] == what => describe_columns(&what, &state.descriptor, &descriptors[&id]),
             Some(id) => vec![format!("{} replaces it", self.captions[id])],
             None => Vec::new(),
@@ -158,6 +164,12 @@ impl Decider<'_> {
     }
 }
 
+/// True if both are states of the same windows, and only one of them is for `EMIT CHANGES`.
+fn changes_emission(old: &StateDescriptor, new: &StateDescriptor) -> bool {
+    let emits_changes = |state: &StateDescriptor| state.kind() == Some(Kind::OpenWindows);
+    emits_changes(old) != emits_changes(new) && old.parameters.lineage == new.parameters.lineage
+}
+
 /// Names a stored state. Releases before 0.4.0 stored no caption, and those before 0.3.0 no outputs.
 fn describe_stored(state: &StepState, lineage: &StoredLineage) -> String {
     if !lineage.caption.is_empty() {
@@ -181,7 +193,9 @@ fn describe_columns(owner: &str, old: &StateDescriptor, new: &StateDescriptor) -
         )),
         None if Position::is_column(&column.name) => Some("it lacks the arrival order that a query now needs".into()),
         // the planner names the state of aggregates, and adds some of its own
-        None if new.kind() == Some(Kind::Aggregate) => Some(format!("{owner} has other aggregates")),
+        None if matches!(new.kind(), Some(Kind::Aggregate | Kind::OpenWindows)) => {
+            Some(format!("{owner} has other aggregates"))
+        }
         None => Some(format!("the state of {owner} lacks column \"{}\"", column.name)),
     };
     // the columns of a state of an earlier release may be unknown

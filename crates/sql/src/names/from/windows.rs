@@ -50,6 +50,8 @@ pub(crate) struct WindowAssign {
     pub in_group_by: bool,
     /// True for a SESSION that conditions behind it are moved before.
     pub filters_first: bool,
+    /// True if `EMIT CHANGES` applies to these windows.
+    pub emits_changes: bool,
     schema: DFSchemaRef,
 }
 
@@ -142,6 +144,7 @@ impl WindowAssign {
             local: false,
             in_group_by: false,
             filters_first: false,
+            emits_changes: false,
             schema,
         })
     }
@@ -219,8 +222,15 @@ impl UserDefinedLogicalNodeCore for WindowAssign {
                 columns.next().into_iter().for_each(|now| *before = now);
             }
         }
-        let WindowAssign { local, in_group_by, filters_first, .. } = *self;
-        Ok(WindowAssign { late, local, in_group_by, filters_first, ..WindowAssign::new(input, time, windows)? })
+        let WindowAssign { local, in_group_by, filters_first, emits_changes, .. } = *self;
+        Ok(WindowAssign {
+            late,
+            local,
+            in_group_by,
+            filters_first,
+            emits_changes,
+            ..WindowAssign::new(input, time, windows)?
+        })
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {

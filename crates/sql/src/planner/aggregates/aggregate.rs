@@ -29,6 +29,9 @@ impl Planner<'_> {
             self.emit_at_end(&mut stream)?;
         }
         if stream.emit == Emit::Updating {
+            if let Some(results) = self.aggregate_open_windows(&stream, aggregate)? {
+                return Ok(results);
+            }
             return self.updating_aggregate(stream, aggregate);
         }
         if !self.groups_by_pending_windows(&stream, aggregate) {
@@ -120,6 +123,7 @@ impl Planner<'_> {
             // without calls, a group never changes once it is there
             Grouping::Updating if aggregation.calls.is_empty() => Emit::Append,
             Grouping::Updating => Emit::Updating,
+            _ if traits.is_some_and(|traits| traits.emits_changes) => Emit::Updating,
             Grouping::Windowed { .. } | Grouping::Attached { .. } | Grouping::Session { .. } => Emit::Append,
         };
         let hidden_end = Arc::new(Field::new("window_end", event_time_type(), false));

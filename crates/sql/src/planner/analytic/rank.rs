@@ -59,6 +59,12 @@ impl Planner<'_> {
         let stream = stream.and_then(|mut stream| windows::assign_windows(self, &mut stream).map(|()| stream));
         self.query.feeds_window_partitions = outer;
         let mut stream = stream?;
+        let keys = Vec::from_iter(
+            window.window_expr.iter().take(1).flat_map(call_of).flat_map(|call| call.params.partition_by),
+        );
+        if let Some(results) = self.rank_open_windows(&stream, window, &keys, limit, numbering(window).is_some())? {
+            return Ok(results);
+        }
         let Some(id) = self.windows_of_partition(&stream, window) else { return self.over(stream, window, limit) };
         let Some(call) = numbering(window) else {
             self.expire_windows_together(&mut stream, id);

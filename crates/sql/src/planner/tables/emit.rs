@@ -32,9 +32,10 @@ impl Planner<'_> {
             Some(step) if query.emit_changes && !updating => {
                 let step = name(step);
                 let error = format!(
-                    "EMIT CHANGES needs results that change, but those of step \"{step}\" leave when their window closes"
+                    "EMIT CHANGES needs results that change, but those of step \"{step}\" wait for the watermark and are final"
                 );
-                Err(Error::invalid(error).help("leave EMIT CHANGES out, or GROUP BY something other than a window's bounds, such as date_trunc('minute', ts)"))
+                Err(Error::invalid(error)
+                    .help("leave EMIT CHANGES out: it applies to aggregates, rankings and joins in windows"))
             }
             _ => Ok(()),
         }

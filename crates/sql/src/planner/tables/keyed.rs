@@ -151,7 +151,22 @@ impl Planner<'_> {
         on_conflict: OnConflict,
     ) -> Result<()> {
         let key = &table.primary_key;
+        if let Some(window) = self.open_window_in(stream, key) {
+            let columns = Vec::from_iter((0..stream.columns.len()).map(Some));
+            *stream = self.while_open(
+                Stream { retention: None, ..stream.clone() },
+                window,
+                key,
+                &columns,
+                |planner, mut rows| planner.keep_rows_of_keys(&mut rows, table, on_conflict).map(|()| rows),
+            )?;
+            return Ok(());
+        }
         if !self.steps.properties(stream.base).recovery.is_fully_recomputed && self.forgets_after(stream).is_none() {
+            if self.grows_with_closed_windows(stream.base) && !self.env.settings.unbounded_state {
+                return Err(Error::invalid("the PRIMARY KEY has no bound of the windows, so EMIT CHANGES would have to keep the results of closed ones")
+                    .help("write window_start or window_end as it is, and add it to the PRIMARY KEY; or free these results with SET 'table.exec.state.ttl'"));
+            }
             // the table has these rows as well, so they need no bound that it has not
             let input = Input { from: stream.base, route: Route::Key(key.clone()) };
             let name = format!("keep rows for {}", table.name);

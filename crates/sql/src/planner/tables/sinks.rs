@@ -170,6 +170,7 @@ impl Planner<'_> {
         let step = &self.steps[id];
         match &step.action {
             Action::Union => true,
+            Action::DropClosed(_) => self.may_cancel(step.inputs[0].from),
             // the columns of GROUP BY, which tell its results apart, are still there
             Action::Transform(_) if self.steps.properties(id).keys.has_group_key => false,
             Action::Transform(_) => true,

@@ -15,16 +15,39 @@ use datafusion_expr::{Expr as Logical, lit};
 use highwater_core::error::Result;
 use highwater_core::time::Micros;
 use highwater_functions::temporal::zones::{last_instant, to_local};
-use highwater_plan::Old;
 use highwater_plan::expr::{Expr, from_datafusion};
+use highwater_plan::{Action, Input, JoinScope, Old, Position, SortColumn};
 use std::sync::Arc;
 
-const MILLISECOND: Micros = 1000;
+pub(super) const MILLISECOND: Micros = 1000;
 
 impl Planner<'_> {
     /// True if windows follow Flink's rules.
     pub(in crate::planner) fn follows_flink(&self) -> bool {
         self.env.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect)
+    }
+
+    /// True if a step with `action` emits a row when the watermark has reached its time, and not only when it has passed it.
+    pub(in crate::planner) fn emits_rows_at_watermark(&self, action: &Action, inputs: &[Input]) -> bool {
+        // an ORDER BY with further columns has to wait for all rows of a time
+        let is_by_arrival = |order: &[SortColumn], time: usize| {
+            let rows = &self.steps[inputs[0].from].schema;
+            order.iter().all(|sort| sort.column == time || Position::is_column(rows.field(sort.column).name()))
+        };
+        let waits = match action {
+            _ if !self.follows_flink() => false,
+            Action::Join(join) => matches!(join.scope, JoinScope::AsOf(_)),
+            Action::Match(spec) => is_by_arrival(&spec.order, spec.time),
+            Action::OverTime(spec) => is_by_arrival(&spec.order, spec.time()),
+            Action::Earliest(spec) => spec.time.is_some_and(|time| is_by_arrival(&spec.order, time)),
+            _ => false,
+        };
+        // The clock, or the end of a file, releases the rows anyway. In a test, a table in memory stands for a stream.
+        let may_stand_still = |id: usize| {
+            let Action::Source(source) = &self.steps[id].action else { return false };
+            !source.by_processing_time() && (!source.source.bounded() || source.connector == "memory")
+        };
+        waits && inputs.iter().flat_map(|input| self.sources_of(input.from)).any(may_stand_still)
     }
 
     /// True if a step whose keys have the bounds for which `is_key` holds, at least one, works window by window. In Flink a single bound is
@@ -137,7 +160,7 @@ impl Planner<'_> {
 }
 
 /// Compiles the expression that `value` makes of column `row` of the rows.
-fn compile_column(stream: &Stream, row: usize, value: impl FnOnce(Logical) -> Logical) -> Result<Expr> {
+pub(super) fn compile_column(stream: &Stream, row: usize, value: impl FnOnce(Logical) -> Logical) -> Result<Expr> {
     // names need not be distinct
     let numbered = |(n, field): (usize, &FieldRef)| (None, Arc::new(field.as_ref().clone().with_name(format!("c{n}"))));
     let fields = stream.rows.fields().iter().enumerate().map(numbered).collect();

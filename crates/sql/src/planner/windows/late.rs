@@ -25,7 +25,7 @@ impl Planner<'_> {
     /// Adds a branch for the late rows of `stream`, whose windows are pending.
     pub(super) fn branch_off(&mut self, stream: &mut Stream, assign: &WindowAssign, late: &LateInto) -> Result<()> {
         stream.compact();
-        let Some(PendingWindows { time, mut windows, local }) = stream.pending.clone() else {
+        let Some(PendingWindows { time, mut windows, local, .. }) = stream.pending.clone() else {
             return Err(Error::internal("late rows without windows"));
         };
         if let Pending::Sessions { partition: Some(keys), .. } = &mut windows {

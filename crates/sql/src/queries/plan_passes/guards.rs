@@ -5,8 +5,10 @@
 
 use super::guarded_subqueries::{Role, map_subqueries};
 use super::subquery_exprs::has_subquery;
+use super::temporal_filters::stays_above;
 use crate::names::from::temporal::TemporalJoin;
 use crate::names::from::windows::WindowAssign;
+use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::names::values::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
 use crate::names::values::simplifier::{changed, keep, kept_value, map_expressions};
 use crate::queries::SINGLE_ROW;
@@ -42,12 +44,23 @@ impl OptimizerRule for GuardedPushDown {
         let schema = Arc::clone(input.schema());
         let fails = |condition: &Expr| can_fail(condition, &schema);
         let failing = conditions.iter().filter(|condition| fails(condition)).count();
+        let temporal: Vec<Expr> =
+            conditions.iter().filter(|part| stays_above(part, &conditions, &input)).cloned().collect();
+        if let LogicalPlan::Join(_) = &input
+            && !temporal.is_empty()
+        {
+            let waits = |part: &Expr| temporal.contains(part) || (fails(part) && !equates_tables(part));
+            let (pinned, free): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(waits);
+            let (stayed, input) = split_filters(self.rewrite(with_filter(free, input), config)?.data);
+            return Ok(Transformed::yes(with_filter([stayed, pinned].concat(), input)));
+        }
         if let LogicalPlan::Join(join) = &input
             && (failing > 0 || join.filter.as_ref().is_some_and(|filter| can_fail(filter, &schema_of_sides(join))))
         {
             return push_into_join(conditions, join.clone(), config).map(Transformed::yes);
         }
         let must_stay = |condition: &Expr| match &input {
+            _ if temporal.contains(condition) => true,
             LogicalPlan::Projection(projection) => duplicates_expressions(condition, projection),
             LogicalPlan::SubqueryAlias(alias) => alias.alias.table() == SINGLE_ROW,
             LogicalPlan::Aggregate(aggregate) => {
@@ -91,7 +104,10 @@ fn is_blocked_by_windows(column: &Column, plan: &LogicalPlan) -> bool {
         }
         LogicalPlan::Extension(Extension { node }) => {
             node.prevent_predicate_push_down_columns().contains(column.name())
-                && node.as_any().downcast_ref::<WindowAssign>().is_some_and(|assign| assign.windows.needs_grouping())
+                && node
+                    .as_any()
+                    .downcast_ref::<WindowAssign>()
+                    .is_some_and(|assign| assign.emits_changes || assign.windows.needs_grouping())
         }
         _ => false,
     }
@@ -292,6 +308,10 @@ fn compare_one_value(one: &Expr, other: &Expr) -> bool {
 pub(super) fn guard_searched_values(plan: LogicalPlan, of_scalars: bool) -> Result<LogicalPlan> {
     let guard = |mut expr: Expr, guards: &[Expr], schema: &DFSchema| {
         let usable = guards.iter().filter(|guard| !reads_other_query(guard));
+        // a temporal filter is a step of its own, and cannot be part of an expression
+        let usable = usable
+            .flat_map(|guard| if has_temporal_filter(guard) { split_conjunction(guard) } else { vec![guard] })
+            .filter(|guard| !has_temporal_filter(guard));
         let guards: Vec<Expr> = usable.map(|guard| without_failure(guard.clone(), schema)).collect();
         match &mut expr {
             Expr::InSubquery(search) => {
