@@ -4,7 +4,8 @@ use crate::rowwise::type_mismatch;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Int64Type};
-use datafusion_common::Result;
+use datafusion_common::{Result, exec_datafusion_err};
+use highwater_pgtext::Zone;
 
 /// The types to cast `arguments` to, with the type `result` of the function: those of `wanted`, of which the last `optional`
 /// may be missing.
@@ -42,6 +43,25 @@ pub(crate) fn by_row<'a, T>(
     });
     let rows = columns.first().map_or(1, |column| column.len());
     (0..rows).map(move |row| if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) { of(row) } else { None })
+}
+
+/// As [`by_row`], for a function that can fail. It is behind a pointer, so that each type of result is compiled once.
+pub(crate) fn try_by_row<T>(columns: &[ArrayRef], of: &mut dyn FnMut(usize) -> Result<T>) -> Result<Vec<Option<T>>> {
+    by_row(columns, |row| Some(of(row))).map(Option::transpose).collect()
+}
+
+/// Looks up the time zone that a row of the last column names, once for a run of equal names.
+pub(crate) fn zones(columns: &[ArrayRef]) -> impl FnMut(usize) -> Result<Zone> {
+    let names = texts(columns, columns.len() - 1);
+    let mut last = ("UTC", Zone::UTC);
+    move |row| {
+        let name = names.value(row);
+        if name != last.0 {
+            let unknown = || exec_datafusion_err!("'{name}' is not a time zone: write a name such as 'Europe/Berlin'");
+            last = (name, Zone::named(name).ok_or_else(unknown)?);
+        }
+        Ok(last.1)
+    }
 }
 
 /// The column of texts at `index`.

@@ -4,8 +4,10 @@
 //! hidden functions, which take every option as an argument.
 
 mod build;
+pub mod constructors;
 mod gather;
 mod members;
+pub mod operators;
 mod path;
 mod text;
 pub(crate) mod variant;

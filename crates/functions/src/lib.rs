@@ -9,10 +9,11 @@ mod conditions;
 mod constants;
 mod flink_calls;
 mod groups;
-mod json;
+pub mod json;
 mod nested;
 pub mod numeric;
 pub mod opaque;
+pub mod postgres;
 pub mod python;
 mod rowwise;
 pub mod temporal;
@@ -28,13 +29,13 @@ use cast::{to_string, type_of};
 pub use constants::check_constants;
 pub use flink_calls::FlinkCalls;
 use nested::{bitmaps, lists, maps, objects};
-use numeric::numbers;
-use temporal::{calendar, clock_texts, spans, times};
+use numeric::{buckets, numbers};
+use temporal::{age, calendar, clock_texts, spans, times};
 use text::{encodings, extract, hashes, printf, regexes, splits, standard, substrings, urls, words};
 
 pub use rowwise::Rowwise;
 pub use temporal::clock_texts::zone_named;
-pub use temporal::patterns::reader;
+pub use temporal::patterns::{reader, templates};
 pub use temporal::times::is_length;
 
 use datafusion_expr::{AggregateUDF, ScalarUDF};
@@ -63,6 +64,10 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
         bitmaps::all(),
         objects::all(),
         volatile::all(),
+        age::all(),
+        buckets::all(),
+        json::constructors::all(),
+        json::operators::all(),
     ];
     families.into_iter().flatten().collect()
 }
@@ -111,6 +116,9 @@ pub fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
         json::hidden,
         type_of::hidden,
         volatile::hidden,
+        json::constructors::hidden,
+        templates::hidden,
+        postgres::times::hidden,
     ];
     families.into_iter().find_map(|family| family(name))
 }

@@ -1,5 +1,6 @@
 //! Functions of numbers.
 
+pub(crate) mod buckets;
 pub mod decimals;
 pub mod floats;
 pub(crate) mod numbers;

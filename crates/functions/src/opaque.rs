@@ -6,6 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, StructArray};
 use arrow::compute::{is_null, nullif};
 use arrow::datatypes::{DataType, Field, Fields};
 use arrow::error::ArrowError;
+use highwater_pgtext::json::VARIANT_FIELD;
 use std::sync::Arc;
 
 /// One of these types.
@@ -56,7 +57,7 @@ impl Opaque {
     fn fields(self) -> Fields {
         Fields::from(vec![match self {
             Opaque::Bitmap => Field::new("$bitmap", DataType::Binary, true),
-            Opaque::Variant => Field::new("$variant", DataType::Utf8, true),
+            Opaque::Variant => Field::new(VARIANT_FIELD, DataType::Utf8, true),
         }])
     }
 

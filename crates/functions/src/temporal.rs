@@ -1,5 +1,6 @@
 //! Functions of dates, times, intervals and time zones.
 
+pub(crate) mod age;
 pub(crate) mod calendar;
 pub(crate) mod clock_texts;
 pub(crate) mod patterns;

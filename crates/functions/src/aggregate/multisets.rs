@@ -1,4 +1,4 @@
-//! Aggregates that follow from how often each value occurs: `collect`, `mode` and `percentile`.
+//! Aggregates that follow from how often each value occurs: `collect`, `mode`, `percentile` and `percentile_disc`.
 //!
 //! The state of a group is a multiset: its distinct values in order, and how often each is there. So results do not depend on the order of
 //! rows, and a row can be taken out of a frame again.
@@ -38,7 +38,12 @@ pub(crate) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
     .with_sql_example("percentile(price, 0.5)");
     let mode =
         documentation("mode(value)", "The most frequent value; of several the least.").with_sql_example("mode(word)");
-    [(Kind::Collect, collect), (Kind::Mode, mode), (Kind::Percentile, percentile)]
+    let discrete = documentation(
+        "percentile_disc(fraction) WITHIN GROUP (ORDER BY value)",
+        "The first value in that order with which a fraction of the values is reached.",
+    )
+    .with_sql_example("percentile_disc(0.5) WITHIN GROUP (ORDER BY price)");
+    [(Kind::Collect, collect), (Kind::Mode, mode), (Kind::Percentile, percentile), (Kind::DiscretePercentile, discrete)]
         .map(|(kind, documentation)| {
             let signature = Signature::user_defined(Volatility::Immutable);
             Arc::new(AggregateUDF::from(OfMultiset { kind, signature, documentation: documentation.build() }))
@@ -51,6 +56,8 @@ enum Kind {
     Collect,
     Mode,
     Percentile,
+    /// `percentile_disc(value, fraction [, TRUE])`. The planner adds the third argument for a descending order.
+    DiscretePercentile,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -64,7 +71,7 @@ impl OfMultiset {
     fn multisets(&self, call: &AccumulatorArgs) -> Result<Multisets> {
         let shares = match self.kind {
             Kind::Collect | Kind::Mode => Vec::new(),
-            Kind::Percentile => shares(call)?,
+            Kind::Percentile | Kind::DiscretePercentile => shares(call)?,
         };
         let element = call.expr_fields[0].data_type().clone();
         Ok(Multisets {
@@ -74,6 +81,7 @@ impl OfMultiset {
             bytes: 0,
             distinct: call.is_distinct,
             shares,
+            descending: self.kind == Kind::DiscretePercentile && call.exprs.len() > 2,
             given: call.return_type().clone(),
         })
     }
@@ -99,6 +107,7 @@ impl AggregateUDFImpl for OfMultiset {
             Kind::Collect => "collect",
             Kind::Mode => "mode",
             Kind::Percentile => "percentile",
+            Kind::DiscretePercentile => "percentile_disc",
         }
     }
 
@@ -114,6 +123,9 @@ impl AggregateUDFImpl for OfMultiset {
         let number = |given: &DataType| given.is_numeric() || given.is_null();
         match (self.kind, given) {
             (Kind::Collect | Kind::Mode, [_]) => Ok(given.to_vec()),
+            (Kind::DiscretePercentile, [value, share] | [value, share, DataType::Boolean]) if number(share) => {
+                Ok([value.clone(), DataType::Float64].into_iter().chain(given.get(2).cloned()).collect())
+            }
             (Kind::Percentile, [value, share, frequency @ ..])
                 if number(value) && frequency.len() < 2 && frequency.iter().all(|given| given.is_integer()) =>
             {
@@ -131,7 +143,7 @@ impl AggregateUDFImpl for OfMultiset {
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         Ok(match self.kind {
             Kind::Collect => map_of(arguments[0].clone(), DataType::Int32),
-            Kind::Mode => arguments[0].clone(),
+            Kind::Mode | Kind::DiscretePercentile => arguments[0].clone(),
             Kind::Percentile => arguments[1].clone(),
         })
     }
@@ -157,7 +169,7 @@ impl AggregateUDFImpl for OfMultiset {
                 let empty = MapArray::try_new(entries, OffsetBuffer::new_zeroed(1), no_entries, None, false)?;
                 Ok(ScalarValue::Map(Arc::new(empty)))
             }
-            Kind::Mode | Kind::Percentile => ScalarValue::try_from(returns),
+            Kind::Mode | Kind::Percentile | Kind::DiscretePercentile => ScalarValue::try_from(returns),
         }
     }
 
@@ -180,6 +192,7 @@ struct Multisets {
     bytes: usize,
     distinct: bool,
     shares: Vec<f64>,
+    descending: bool,
     given: DataType,
 }
 
@@ -244,6 +257,11 @@ impl Multisets {
                 let mode = |ends: &[i32]| (ends[0]..ends[1]).min_by_key(|at| Reverse(flat.counts[*at as usize]));
                 Ok(take(&flat.values, &flat.ends.windows(2).map(mode).collect::<Int32Array>(), None)?)
             }
+            _ if self.kind == Kind::DiscretePercentile => {
+                let found =
+                    (0..flat.ends.len() - 1).map(|group| flat.index_at(group, *self.shares.first()?, self.descending));
+                Ok(take(&flat.values, &found.collect::<Int32Array>(), None)?)
+            }
             DataType::Map(entries, ordered) => {
                 let DataType::Struct(fields) = entries.data_type() else { return exec_err!("a map has entries") };
                 let counts = cast(&Int64Array::from(flat.counts), &DataType::Int32)?;
@@ -271,6 +289,18 @@ impl Multisets {
 }
 
 impl Flat {
+    /// The index of the first value of a group with which `share` of its values are reached.
+    fn index_at(&self, group: usize, share: f64, descending: bool) -> Option<i32> {
+        let mut range = self.ends[group]..self.ends[group + 1];
+        let total: i64 = range.clone().map(|at| self.counts[at as usize]).sum();
+        let mut missing = (total as f64 * share).ceil() as i64;
+        let is_reached = |at: &i32| {
+            missing -= self.counts[*at as usize];
+            missing <= 0
+        };
+        if descending { range.rfind(is_reached) } else { range.find(is_reached) }
+    }
+
     /// The value of a group below which `share` of its values lie, between the two nearest ones if need be.
     fn at(&self, group: usize, share: f64) -> Option<f64> {
         let range = self.ends[group] as usize..self.ends[group + 1] as usize;
@@ -343,7 +373,7 @@ impl GroupsAccumulator for Multisets {
 
 /// The multiplicity that the third argument gives the value of a row: 1 without it, 0 for NULL and negative numbers.
 fn frequencies(arguments: &[ArrayRef]) -> impl Fn(usize) -> i64 {
-    let given = arguments.get(2).map(|given| given.as_primitive::<Int64Type>().clone());
+    let given = arguments.get(2).and_then(|given| given.as_primitive_opt::<Int64Type>().cloned());
     move |row| given.as_ref().map_or(1, |given| if given.is_valid(row) { given.value(row).max(0) } else { 0 })
 }
 
@@ -409,7 +439,16 @@ mod tests {
     fn multisets(given: DataType, element: DataType) -> Multisets {
         let converter = RowConverter::new(vec![SortField::new(element)]).unwrap();
         let kind = if given.is_nested() { Kind::Collect } else { Kind::Percentile };
-        Multisets { kind, converter, groups: Vec::new(), bytes: 0, distinct: false, shares: vec![0.5], given }
+        Multisets {
+            descending: false,
+            kind,
+            converter,
+            groups: Vec::new(),
+            bytes: 0,
+            distinct: false,
+            shares: vec![0.5],
+            given,
+        }
     }
 
     #[test]

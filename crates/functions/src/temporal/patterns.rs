@@ -1,6 +1,7 @@
 //! Formats times by a pattern: letters as in Java and Flink (`yyyy-MM-dd`), or templates as in PostgreSQL (`YYYY-MM-DD HH24:MI`).
 
 mod reading;
+pub mod templates;
 
 pub(crate) use reading::{ParseMode, Reader, plain_time};
 

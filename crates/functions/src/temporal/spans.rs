@@ -74,13 +74,13 @@ fn out_of_range() -> ArrowError {
 }
 
 /// Adds months to a time. The day is clamped to the last one of a shorter month.
-fn months_later(micros: i64, months: i64) -> Option<i64> {
+pub(crate) fn months_later(micros: i64, months: i64) -> Option<i64> {
     let (time, count) = (naive(micros)?, Months::new(u32::try_from(months.unsigned_abs()).ok()?));
     let moved = if months < 0 { time.checked_sub_months(count) } else { time.checked_add_months(count) };
     Some(moved?.and_utc().timestamp_micros())
 }
 
-fn naive(micros: i64) -> Option<NaiveDateTime> {
+pub(crate) fn naive(micros: i64) -> Option<NaiveDateTime> {
     Some(DateTime::from_timestamp_micros(micros)?.naive_utc())
 }
 
@@ -107,7 +107,7 @@ fn months_between(from: i64, to: i64) -> Option<i64> {
     Some(if months_later(from, months)? > to { months - 1 } else { months })
 }
 
-fn periods(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+pub(crate) fn periods(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     let [start, end, other_start, other_end] = arguments else { return type_mismatch("overlaps", arguments) };
     let length = DataType::Interval(IntervalUnit::MonthDayNano);
     let end_of = |end: &DataType| if is_length(end) { Some(length.clone()) } else { moment(end) };
@@ -139,7 +139,7 @@ fn overlaps(columns: &[ArrayRef]) -> Result<ArrayRef> {
 }
 
 /// The starts and ends of periods in microseconds.
-fn bounds(starts: &ArrayRef, ends: &ArrayRef) -> Result<(Int64Array, Int64Array)> {
+pub(crate) fn bounds(starts: &ArrayRef, ends: &ArrayRef) -> Result<(Int64Array, Int64Array)> {
     let from = micros_of(starts)?;
     let to = match ends.data_type() {
         DataType::Interval(_) => {

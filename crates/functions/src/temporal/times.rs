@@ -30,7 +30,8 @@ const MINUTE_NANOS: i64 = 60_000_000_000;
 /// The length of a month where months are converted to days, as in PostgreSQL.
 const MONTH_DAYS: i128 = 30;
 
-const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+/// The type of INTERVAL.
+pub const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 /// Functions that replace those of DataFusion.
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
@@ -136,8 +137,10 @@ fn times(columns: &[ArrayRef]) -> Result<ArrayRef> {
     };
     // the rest of a month is carried to the days, the rest of a day to the time
     let parts = |interval: IntervalMonthDayNano, number: f64| {
-        let months = f64::from(interval.months) * number;
-        let days = f64::from(interval.days) * number + months.fract() * 30.0;
+        // a rounding error must not turn a day into 24 hours
+        let snap = |count: f64| if (count - count.round()).abs() < 1e-12 { count.round() } else { count };
+        let months = snap(f64::from(interval.months) * number);
+        let days = snap(f64::from(interval.days) * number + months.fract() * 30.0);
         let nanos = interval.nanoseconds as f64 * number + days.fract() * 86_400e9;
         let fits = |value: f64, most: f64| if value.abs() <= most { Ok(value) } else { Err(wide()) };
         Ok::<_, DataFusionError>(IntervalMonthDayNano {
@@ -409,7 +412,7 @@ fn subsecond_unit(part: &ColumnarValue) -> Option<i64> {
 }
 
 /// Converts durations such as `b - a` to intervals of days and the remaining time.
-fn with_days(lengths: &ArrayRef) -> Result<ArrayRef> {
+pub(crate) fn with_days(lengths: &ArrayRef) -> Result<ArrayRef> {
     const DAY_MICROS: i64 = (DAY_NANOS / 1000) as i64;
     let micros = arrow::compute::cast(lengths, &DataType::Duration(TimeUnit::Microsecond))?;
     let micros = arrow::compute::cast(&micros, &DataType::Int64)?;

@@ -1,0 +1,173 @@
+//! Arithmetic with PostgreSQL's digits, rounding and errors.
+//!
+//! PostgreSQL's `numeric` has a scale for each value. A column here has one scale and 38 digits, so a result has PostgreSQL's value with
+//! zeros after it, and one that is too large is an error.
+
+use crate::arguments::try_by_row;
+use crate::numeric::decimals::{computed, digits_of};
+use crate::rowwise::{Rowwise, type_mismatch};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, StringArray};
+use arrow::compute::cast;
+use arrow::datatypes::DataType::{self, Decimal128, Float32, Float64, Utf8};
+use arrow::datatypes::{Decimal128Type, Float64Type, i256};
+use datafusion_common::{Result, exec_err};
+use datafusion_expr::Operator::{self, Divide, Minus, Multiply, Plus};
+use datafusion_expr::{Expr, ScalarUDF};
+use highwater_plan::expr::decimal::{combined, narrow, quotient, scaled};
+use std::sync::Arc;
+
+/// PostgreSQL gives a quotient at least this many significant digits.
+pub const QUOTIENT_DIGITS: i8 = 16;
+
+/// The scale that PostgreSQL gives to a quotient between 0.0001 and 1.
+const FRACTION_SCALE: i8 = 20;
+
+/// If a type has more digits than this before the point, its quotients and products get fewer after it.
+const WIDE_DIGITS: i32 = 28;
+
+/// The function for `+`, `-`, `*` or `/` of decimals and integers. It also divides floating-point numbers, with an error for zero.
+///
+/// The names are those that pipelines use for decimals, by which the planner's guards find divisions. No plan has both kinds.
+pub fn arithmetic(op: Operator) -> Arc<ScalarUDF> {
+    let function = match op {
+        Plus => Rowwise::new("add", |given| types(Plus, given), |sides, result| computed(sides, result, Plus)),
+        Minus => Rowwise::new("subtract", |given| types(Minus, given), |sides, result| computed(sides, result, Minus)),
+        Multiply => {
+            Rowwise::new("multiply", |given| types(Multiply, given), |sides, result| computed(sides, result, Multiply))
+        }
+        _ => Rowwise::new("divide", |given| types(Divide, given), divide),
+    };
+    function.planned()
+}
+
+fn types(op: Operator, given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+    if given.iter().any(DataType::is_floating) {
+        let common = if given == [Float32, Float32] { Float32 } else { Float64 };
+        return Ok((vec![common.clone(); 2], common));
+    }
+    let (Some((left_precision, left_scale)), Some((right_precision, right_scale))) =
+        (digits_of(&given[0]), digits_of(&given[1]))
+    else {
+        return type_mismatch("arithmetic", given);
+    };
+    let is_wide = i32::from(left_precision) - i32::from(left_scale) > WIDE_DIGITS;
+    let least = left_scale.max(right_scale);
+    let most = least.max(if is_wide { QUOTIENT_DIGITS } else { FRACTION_SCALE });
+    let scale = match op {
+        Divide => most,
+        Multiply => most.min(left_scale + right_scale),
+        _ => least,
+    };
+    Ok((vec![Decimal128(left_precision, left_scale), Decimal128(right_precision, right_scale)], Decimal128(38, scale)))
+}
+
+fn divide(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let Decimal128(precision, scale) = *result else {
+        return map_floats(columns, result, &|a, b| {
+            if b == 0.0 && !a.is_nan() { exec_err!("Divide by zero error") } else { Ok(a / b) }
+        });
+    };
+    let sides = [0, 1].map(|side| columns[side].as_primitive::<Decimal128Type>());
+    let [left_scale, right_scale] = sides.map(|side| i32::from(side.scale()));
+    combined(sides, (precision, scale), Divide, |a, b| {
+        if b == 0 {
+            return exec_err!("Divide by zero error");
+        }
+        // PostgreSQL chooses the scale from an estimate of the quotient's size, in groups of four digits
+        let (left_weight, left_group) = leading_group(a, left_scale);
+        let (right_weight, right_group) = leading_group(b, right_scale);
+        let weight = left_weight - right_weight - i32::from(left_group <= right_group);
+        let digits = (i32::from(QUOTIENT_DIGITS) - 4 * weight).max(left_scale).max(right_scale).clamp(0, scale.into());
+        let rounded = quotient((i256::from_i128(a), left_scale), (i256::from_i128(b), right_scale), digits);
+        Ok(rounded.and_then(|rounded| narrow(scaled(rounded, digits, scale.into())?)))
+    })
+}
+
+/// The exponent and the value of a decimal's first digit to base 10,000.
+fn leading_group(unscaled: i128, scale: i32) -> (i32, u128) {
+    let magnitude = unscaled.unsigned_abs();
+    let Some(exponent) = magnitude.checked_ilog10() else { return (0, 0) };
+    let weight = (exponent as i32 - scale).div_euclid(4);
+    let shift = scale + 4 * weight;
+    let factor = 10_u128.pow(shift.unsigned_abs());
+    (weight, if shift < 0 { magnitude * factor } else { magnitude / factor })
+}
+
+/// The function that replaces the mathematical function `name`. It fails where the original gives NaN or infinity for finite numbers.
+pub fn checked(name: &str, arguments: usize) -> Option<Arc<ScalarUDF>> {
+    let function = match (name, arguments) {
+        ("ln", 1) => Rowwise::new("ln", doubles, |columns, _| finite(columns, |x, _| x.ln())),
+        ("log" | "log10", 1) => Rowwise::new("log10", doubles, |columns, _| finite(columns, |x, _| x.log10())),
+        ("log", 2) => Rowwise::new("log", doubles, |columns, _| finite(columns, |base, x| snap(x.log(base), 1.0))),
+        ("exp", 1) => Rowwise::new("exp", doubles, |columns, _| finite(columns, |x, _| x.exp())),
+        ("power", 2) => Rowwise::new("power", doubles, |columns, _| finite(columns, f64::powf)),
+        ("acos", 1) => Rowwise::new("acos", doubles, |columns, _| finite(columns, |x, _| x.acos())),
+        ("asin", 1) => Rowwise::new("asin", doubles, |columns, _| finite(columns, |x, _| x.asin())),
+        _ => return None,
+    };
+    Some(function.planned())
+}
+
+/// Rounds a floating-point number to an integer, and a half to the even one.
+pub fn round_half_even(value: Expr) -> Expr {
+    let function = Rowwise::new(
+        "round_half_even",
+        |given| Ok((given.to_vec(), given[0].clone())),
+        |columns, result| map_floats(columns, result, &|x, _| Ok(x.round_ties_even())),
+    );
+    function.planned().call(vec![value])
+}
+
+/// Rounds a DOUBLE that stands for a `numeric`, such as a mean of integers: 1.005 is a tie, although the nearest DOUBLE is below it.
+pub fn round_as_numeric(value: Expr, digits: Expr) -> Expr {
+    let values = |columns: &[ArrayRef], result: &DataType| {
+        map_floats(columns, result, &|x, digits| {
+            let factor = 10_f64.powf(digits.abs());
+            let rounded = if digits < 0.0 {
+                snap(x / factor, 0.5).round() * factor
+            } else {
+                snap(x * factor, 0.5).round() / factor
+            };
+            Ok(if rounded.is_finite() { rounded } else { x })
+        })
+    };
+    Rowwise::new("round_as_numeric", doubles, values).planned().call(vec![value, digits])
+}
+
+/// The text of a floating-point number with those digits that a cast to `numeric` keeps: 15, or 6 of a FLOAT.
+pub fn significant_digits(value: Expr) -> Expr {
+    let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
+        let digits = if *columns[0].data_type() == Float32 { f32::DIGITS } else { f64::DIGITS };
+        let numbers = cast(&columns[0], &Float64)?;
+        let numbers = numbers.as_primitive::<Float64Type>();
+        let texts = try_by_row(columns, &mut |row| Ok(format!("{:.*e}", digits as usize - 1, numbers.value(row))))?;
+        Ok(Arc::new(StringArray::from(texts)))
+    };
+    Rowwise::new("significant_digits", |given| Ok((given.to_vec(), Utf8)), values).planned().call(vec![value])
+}
+
+/// The nearest multiple of `step` if only a rounding error separates `value` from it, else `value`.
+fn snap(value: f64, step: f64) -> f64 {
+    let nearest = (value / step).round() * step;
+    if (value - nearest).abs() <= value.abs() * f64::EPSILON { nearest } else { value }
+}
+
+fn doubles(given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+    Ok((vec![Float64; given.len()], Float64))
+}
+
+fn finite(columns: &[ArrayRef], compute: fn(f64, f64) -> f64) -> Result<ArrayRef> {
+    map_floats(columns, &Float64, &|first, last| match compute(first, last) {
+        result if result.is_finite() || !first.is_finite() || !last.is_finite() => Ok(result),
+        _ => exec_err!("the result is undefined or out of range: leave such rows out with CASE or nullif"),
+    })
+}
+
+/// Calls `compute` with the first and the last argument of each row.
+fn map_floats(columns: &[ArrayRef], result: &DataType, compute: &dyn Fn(f64, f64) -> Result<f64>) -> Result<ArrayRef> {
+    let first = cast(&columns[0], &Float64)?;
+    let last = cast(&columns[columns.len() - 1], &Float64)?;
+    let [first, last] = [&first, &last].map(|column| column.as_primitive::<Float64Type>());
+    let values = try_by_row(columns, &mut |row| compute(first.value(row), last.value(row)))?;
+    Ok(cast(&Float64Array::from(values), result)?)
+}

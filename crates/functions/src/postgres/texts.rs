@@ -1,0 +1,116 @@
+//! Casts to and from PostgreSQL's text forms.
+
+use crate::arguments::{by_row, texts, try_by_row, zones};
+use crate::rowwise::Rowwise;
+use crate::temporal::times::{INTERVAL, with_days};
+use crate::temporal::units::{DAY, TIMESTAMP, instant_type, micros_of, moment, times_of};
+use arrow::array::{Array, ArrayRef, AsArray, IntervalMonthDayNanoArray, ListArray, StringArray};
+use arrow::compute::cast;
+use arrow::datatypes::DataType::{self, Utf8};
+use arrow::datatypes::{Field, Float32Type, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType};
+use datafusion_common::{DataFusionError, Result, exec_datafusion_err};
+use datafusion_expr::{Expr, lit};
+use highwater_pgtext::arrays::join_elements;
+use highwater_pgtext::json::json_of;
+use highwater_pgtext::numbers::format_float;
+use highwater_pgtext::{Zone, datetime};
+use std::sync::Arc;
+
+/// The text that the port would send for `value`.
+pub fn to_text(value: Expr, zone: Zone) -> Expr {
+    let values =
+        |columns: &[ArrayRef], _: &DataType| Ok(Arc::new(text_of(&columns[0], session_zone(columns)?)?) as ArrayRef);
+    Rowwise::new("to_text", |given| Ok((given.to_vec(), Utf8)), values)
+        .planned()
+        .call(vec![value, lit(zone.to_string())])
+}
+
+/// An array of the texts of the elements of `array`.
+pub fn elements_to_text(array: Expr, zone: Zone) -> Expr {
+    let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
+        let (_, offsets, elements, nulls) = columns[0].as_list::<i32>().clone().into_parts();
+        let texts = Arc::new(text_of(&elements, session_zone(columns)?)?);
+        Ok(Arc::new(ListArray::try_new(Arc::new(Field::new_list_field(Utf8, true)), offsets, texts, nulls)?))
+    };
+    let function =
+        Rowwise::new("elements_to_text", |given| Ok((given.to_vec(), DataType::new_list(Utf8, true))), values);
+    function.planned().call(vec![array, lit(zone.to_string())])
+}
+
+/// The zone in the last argument, which is a constant.
+pub(crate) fn session_zone(columns: &[ArrayRef]) -> Result<Zone> {
+    if columns[0].is_empty() { Ok(Zone::UTC) } else { zones(columns)(0) }
+}
+
+pub(crate) fn text_of(values: &ArrayRef, zone: Zone) -> Result<StringArray> {
+    let columns = std::slice::from_ref(values);
+    let each = |text: &dyn Fn(usize) -> String| by_row(columns, |row| Some(text(row))).collect::<StringArray>();
+    Ok(match values.data_type() {
+        DataType::Boolean => each(&|row| if values.as_boolean().value(row) { "t" } else { "f" }.to_owned()),
+        DataType::Float32 => each(&|row| format_float(values.as_primitive::<Float32Type>().value(row), f32::DIGITS)),
+        DataType::Float64 => each(&|row| format_float(values.as_primitive::<Float64Type>().value(row), f64::DIGITS)),
+        DataType::Binary => each(&|row| format!("\\x{}", hex::encode(values.as_binary::<i32>().value(row)))),
+        DataType::Duration(_) => text_of(&with_days(values)?, zone)?,
+        given if *given == INTERVAL => each(&|row| {
+            let interval = values.as_primitive::<IntervalMonthDayNanoType>().value(row);
+            datetime::format_interval(interval.months, interval.days, interval.nanoseconds / 1000)
+        }),
+        given if let Some(time) = moment(given) => {
+            let micros = micros_of(&cast(values, &time)?)?;
+            each(&|row| match time {
+                DataType::Date32 => datetime::format_date(micros.value(row) / DAY, ""),
+                DataType::Timestamp(_, None) => datetime::format_timestamp(micros.value(row), ""),
+                DataType::Timestamp(..) => datetime::format_instant(micros.value(row), zone),
+                _ => datetime::format_time(micros.value(row)),
+            })
+        }
+        DataType::List(element) if !element.data_type().is_nested() => {
+            StringArray::from(try_by_row(columns, &mut |row| {
+                let elements = text_of(&values.as_list::<i32>().value(row), zone)?;
+                Ok(format!("{{{}}}", join_elements(elements.iter().map(|text| text.map(str::to_owned)))))
+            })?)
+        }
+        given if given.is_nested() => json_of(values).map_err(|error| exec_datafusion_err!("{error}"))?,
+        _ => cast(values, &Utf8)?.as_string::<i32>().clone(),
+    })
+}
+
+/// Reads `text` for a cast to `target`, if that is a date, a timestamp or an interval. The result may still need the cast.
+pub fn from_text(text: &Expr, target: &DataType, zone: Zone) -> Option<Expr> {
+    let function = match target {
+        DataType::Date32 | DataType::Timestamp(_, None) => {
+            Rowwise::new("read_timestamp", |_| Ok((vec![Utf8; 2], TIMESTAMP)), read_times)
+        }
+        DataType::Timestamp(..) => {
+            Rowwise::new("read_timestamptz", |_| Ok((vec![Utf8; 2], instant_type())), read_times)
+        }
+        DataType::Interval(_) => Rowwise::new("read_interval", |_| Ok((vec![Utf8; 2], INTERVAL)), read_intervals),
+        _ => return None,
+    };
+    Some(function.planned().call(vec![datafusion_expr::cast(text.clone(), Utf8), lit(zone.to_string())]))
+}
+
+fn read_times(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let zone = session_zone(columns)?;
+    let times = try_by_row(columns, &mut |row| {
+        let text = texts(columns, 0).value(row);
+        let (local, instant) = datetime::parse_timestamp(text.trim(), zone)
+            .ok_or_else(|| invalid(text, "a time", "2026-01-01 00:00:00"))?;
+        Ok(if *result == TIMESTAMP { local } else { instant })
+    })?;
+    times_of(times.into(), result)
+}
+
+fn read_intervals(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let intervals = try_by_row(columns, &mut |row| {
+        let text = texts(columns, 0).value(row);
+        datetime::parse_interval(text.trim())
+            .and_then(|(months, days, micros)| Some(IntervalMonthDayNano::new(months, days, micros.checked_mul(1000)?)))
+            .ok_or_else(|| invalid(text, "an interval", "1 day 02:30:00"))
+    })?;
+    Ok(Arc::new(IntervalMonthDayNanoArray::from(intervals)))
+}
+
+fn invalid(text: &str, wanted: &str, example: &str) -> DataFusionError {
+    exec_datafusion_err!("'{text:.100}' is not {wanted}: write one such as '{example}'")
+}

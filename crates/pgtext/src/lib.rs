@@ -1,0 +1,11 @@
+//! PostgreSQL's text forms of values, and its names of time zones.
+//!
+//! The port sends and reads values in these forms, and casts in its queries must give the same texts.
+
+pub mod arrays;
+pub mod datetime;
+pub mod json;
+pub mod numbers;
+mod zone;
+
+pub use zone::Zone;
