@@ -4,6 +4,7 @@ use crate::error::{Result, SqlError, code};
 use crate::types::Column;
 use crate::value::{Value, binary, text};
 use bytes::BufMut;
+use highwater_pgtext::Zone;
 
 /// The start of the binary format: its signature, no flags, and no extension.
 const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -64,7 +65,7 @@ impl CopyFormat {
     }
 
     /// Appends `row` to `out`.
-    pub fn write_row(&self, row: &[Value], columns: &[Column], out: &mut Vec<u8>) {
+    pub fn write_row(&self, row: &[Value], columns: &[Column], zone: Zone, out: &mut Vec<u8>) {
         let values = row.iter().zip(columns);
         match self {
             CopyFormat::Binary => {
@@ -73,7 +74,9 @@ impl CopyFormat {
             }
             CopyFormat::Lines(lines) => out.extend(lines.join(values.map(|(value, column)| match value.is_null() {
                 true => lines.null.clone(),
-                false => lines.field(&text::format(value, column.data_type), row.len(), lines.forces_quotes(column)),
+                false => {
+                    lines.field(&text::format(value, column.data_type, zone), row.len(), lines.forces_quotes(column))
+                }
             }))),
         }
     }

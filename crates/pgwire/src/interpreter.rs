@@ -21,6 +21,7 @@ use crate::error::{Result, SqlError, code};
 use crate::syntax::too_complex;
 use crate::types::{Column, Type};
 use crate::value::{Row, Value, bytes_of};
+use highwater_pgtext::Zone;
 use scope::{Frame, Relation, Scope};
 use sqlparser::ast;
 use std::cell::{Cell, RefCell};
@@ -61,6 +62,10 @@ impl<'a> Context<'a> {
     ) -> Self {
         let (parameter_types, memory_bytes, cached_bytes, depth, patterns) = Default::default();
         Context { catalog, parameters, parameter_types, check_interrupts, memory_bytes, cached_bytes, depth, patterns }
+    }
+
+    fn zone(&self) -> Zone {
+        self.catalog.settings.borrow().zone()
     }
 
     fn reserve_memory(&self, bytes: usize) -> Result<()> {

@@ -6,11 +6,13 @@ mod waiting;
 use crate::engine::{Engine, Query};
 use crate::error::{Result, SqlError, code};
 use crate::rows::{Reservation, Rows};
+use crate::settings::TIME_ZONE;
 use crate::statement::{self, Command};
 use crate::syntax;
 use crate::types::{Column, Type};
 use crate::value::{Value, binary, bytes_of, text};
 use crate::wire::{Connection, Fields, Formats, Reply, utf8, violation};
+use highwater_pgtext::Zone;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -86,12 +88,15 @@ struct Session<'a> {
     transaction: Transaction,
     statements: HashMap<String, Rc<Prepared>>,
     portals: HashMap<String, Portal>,
+    /// The name of the time zone that the client was last told.
+    reported_zone: String,
 }
 
 /// Serves a client that has logged in, until it disconnects. Blocks the thread.
 pub fn run(connection: Connection, engine: &Engine) {
-    let (statements, portals) = Default::default();
-    let mut session = Session { connection, engine, transaction: Transaction::Idle, statements, portals };
+    let (statements, portals, reported_zone) = Default::default();
+    let mut session =
+        Session { connection, engine, transaction: Transaction::Idle, statements, portals, reported_zone };
     if let Err(error) = session.serve() {
         Handle::current().block_on(session.connection.fail(&error));
     }
@@ -133,7 +138,9 @@ impl Session<'_> {
         if error.is_fatal() {
             return Err(error);
         }
-        if self.transaction == Transaction::Open {
+        if self.transaction == Transaction::Idle {
+            self.engine.settings.borrow_mut().end_transaction(false);
+        } else {
             self.transaction = Transaction::Failed;
         }
         self.connection.send(Reply::Error(&error));
@@ -142,13 +149,19 @@ impl Session<'_> {
 
     fn ready(&mut self) -> Result<()> {
         if self.transaction == Transaction::Idle {
-            self.end_transaction();
+            self.end_transaction(true);
+        }
+        let zone = self.engine.settings.borrow().zone_name().to_owned();
+        if zone != self.reported_zone {
+            self.connection.send(Reply::ParameterStatus(TIME_ZONE, &zone));
+            self.reported_zone = zone;
         }
         self.connection.send(Reply::ReadyForQuery(self.transaction as u8));
         self.flush()
     }
 
-    fn end_transaction(&mut self) {
+    fn end_transaction(&mut self, commits: bool) {
+        self.engine.settings.borrow_mut().end_transaction(commits);
         self.transaction = Transaction::Idle;
         self.portals.retain(|_, portal| portal.hold);
     }
@@ -226,7 +239,7 @@ impl Session<'_> {
         let bytes = fields.0.len();
         let (name, statement) = (fields.string()?, self.statement(fields.string()?)?);
         reserve_name(&mut self.portals, name, "cursor", code::DUPLICATE_CURSOR)?;
-        let values = read_parameters(&mut fields, &statement.parameters)?;
+        let values = read_parameters(&mut fields, &statement.parameters, self.engine.zone())?;
         let _memory = Some(self.engine.shared.memory.reserve(bytes + bytes_of(&values))?);
         self.portals
             .insert(name.to_owned(), Portal { values, formats: fields.formats()?, _memory, ..Portal::new(statement) });
@@ -321,7 +334,7 @@ fn read_target<'a>(fields: &mut Fields<'a>) -> Result<(bool, &'a str)> {
     }
 }
 
-fn read_parameters(fields: &mut Fields, types: &[Type]) -> Result<Vec<Value>> {
+fn read_parameters(fields: &mut Fields, types: &[Type], zone: Zone) -> Result<Vec<Value>> {
     let (formats, values) = (fields.formats()?, fields.list(Fields::value)?);
     formats.check(values.len())?;
     if values.len() != types.len() {
@@ -331,7 +344,7 @@ fn read_parameters(fields: &mut Fields, types: &[Type]) -> Result<Vec<Value>> {
         let value = match bytes {
             None => Ok(Value::Null),
             Some(bytes) if formats.is_binary(index) => binary::parse(bytes, types[index]),
-            Some(bytes) => text::parse(utf8(bytes)?, types[index]),
+            Some(bytes) => text::parse(utf8(bytes)?, types[index], zone),
         };
         value.map_err(|error| error.hint(format!("check the value of parameter ${}", index + 1)))
     };

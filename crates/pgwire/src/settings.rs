@@ -4,6 +4,7 @@
 //! keep their values.
 
 use crate::error::{Result, SqlError, code};
+use highwater_pgtext::Zone;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 pub const SERVER_VERSION: &str = concat!("15.0 (Highwater ", env!("CARGO_PKG_VERSION"), ")");
 
 /// Parameters that never change, and that are reported to the client at login.
-pub const REPORTED: [(&str, &str); 11] = [
+pub const REPORTED: [(&str, &str); 10] = [
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO, MDY"),
     ("default_transaction_read_only", "on"),
@@ -22,7 +23,6 @@ pub const REPORTED: [(&str, &str); 11] = [
     ("server_encoding", "UTF8"),
     ("server_version", SERVER_VERSION),
     ("standard_conforming_strings", "on"),
-    ("TimeZone", "UTC"),
 ];
 
 /// Further parameters that never change.
@@ -40,6 +40,7 @@ const FIXED: [(&str, &str); 11] = [
     ("transaction_read_only", "on"),
 ];
 
+pub const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
 
 /// Parameters that clients read before they set them.
@@ -59,6 +60,19 @@ const SETTING_BYTES_MAX: usize = 1024;
 pub struct Settings {
     at_login: BTreeMap<String, String>,
     current: BTreeMap<String, String>,
+    zones: Zones,
+}
+
+/// A time zone with the name that SHOW gives it; none for the default.
+type NamedZone = Option<(Zone, String)>;
+
+/// The values of `TimeZone`. It changes results, so unlike other parameters it follows transactions.
+#[derive(Default)]
+struct Zones {
+    at_login: NamedZone,
+    after_rollback: NamedZone,
+    after_commit: NamedZone,
+    current: NamedZone,
 }
 
 impl Settings {
@@ -68,11 +82,13 @@ impl Settings {
         let options =
             options.filter_map(|option| option.trim_start_matches("--").trim_start_matches("-c").split_once('='));
         let mut settings = Settings::default();
-        for (name, value) in parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(options) {
+        for (name, value) in options.chain(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))) {
             if !["user", "database", "options"].contains(&name) {
-                settings.set(name, value)?;
+                settings.set(name, value, false)?;
             }
         }
+        settings.zones.at_login.clone_from(&settings.zones.current);
+        settings.end_transaction(true);
         Ok(Settings { at_login: settings.current.clone(), ..settings })
     }
 
@@ -80,7 +96,7 @@ impl Settings {
     pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
         let defaults = DEFAULTS.into_iter().filter(|(name, _)| !self.current.contains_key(*name));
         let current = self.current.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        current.chain(REPORTED).chain(FIXED).chain(defaults)
+        current.chain(REPORTED).chain(FIXED).chain(defaults).chain([(TIME_ZONE, self.zone_name())])
     }
 
     /// The proper spelling of `name`, and its value.
@@ -92,7 +108,7 @@ impl Settings {
     }
 
     /// Sets a parameter. Returns a warning if it keeps another value.
-    pub fn set(&mut self, name: &str, value: &str) -> Result<Option<SqlError>> {
+    pub fn set(&mut self, name: &str, value: &str, is_local: bool) -> Result<Option<SqlError>> {
         if let Some((name, kept)) = REPORTED.iter().chain(&FIXED).find(|(known, _)| known.eq_ignore_ascii_case(name)) {
             let agrees = kept.split(", ").chain([*kept]).any(|part| part.eq_ignore_ascii_case(value));
             return Ok(
@@ -102,6 +118,15 @@ impl Settings {
         let name = name.to_lowercase();
         if name.len() + value.len() > SETTING_BYTES_MAX {
             return Err(SqlError::limit("bytes in a setting", SETTING_BYTES_MAX));
+        }
+        if name.eq_ignore_ascii_case(TIME_ZONE) {
+            let zone = Zone::of_setting(value).ok_or_else(|| {
+                let message = format!("invalid value for parameter \"{TIME_ZONE}\": \"{value}\"");
+                SqlError::new(code::INVALID_PARAMETER_VALUE, message)
+                    .hint("give a name such as 'Europe/Berlin', or hours east of UTC")
+            })?;
+            self.set_zone(Some(zone), is_local);
+            return Ok(None);
         }
         if self.current.len() >= SETTINGS_MAX && !self.current.contains_key(&name) {
             return Err(SqlError::limit("settings", SETTINGS_MAX));
@@ -116,10 +141,36 @@ impl Settings {
     }
 
     /// Restores the value that a parameter had at login; without a name, that of each.
-    pub fn reset(&mut self, name: Option<&str>) {
+    pub fn reset(&mut self, name: Option<&str>, is_local: bool) {
         let is_match = |known: &str| name.is_none_or(|name| name.eq_ignore_ascii_case(known));
         self.current.retain(|known, _| !is_match(known));
         self.current.extend(self.at_login.clone().into_iter().filter(|(known, _)| is_match(known)));
+        if is_match(TIME_ZONE) {
+            self.set_zone(self.zones.at_login.clone(), is_local);
+        }
+    }
+
+    fn set_zone(&mut self, zone: NamedZone, is_local: bool) {
+        if !is_local {
+            self.zones.after_commit.clone_from(&zone);
+        }
+        self.zones.current = zone;
+    }
+
+    /// Ends the effect of `SET LOCAL TIME ZONE`, and after a rollback also that of `SET TIME ZONE`.
+    pub fn end_transaction(&mut self, commits: bool) {
+        if commits {
+            self.zones.after_rollback.clone_from(&self.zones.after_commit);
+        }
+        self.set_zone(self.zones.after_rollback.clone(), false);
+    }
+
+    pub fn zone(&self) -> Zone {
+        self.zones.current.as_ref().map_or(Zone::UTC, |(zone, _)| *zone)
+    }
+
+    pub fn zone_name(&self) -> &str {
+        self.zones.current.as_ref().map_or("UTC", |(_, name)| name)
     }
 
     pub fn statement_timeout(&self) -> Duration {

@@ -7,6 +7,7 @@ pub use subscribe::subscription;
 
 use crate::copy::CopyFormat;
 use crate::error::{Result, SqlError, code};
+use crate::settings::TIME_ZONE;
 use crate::syntax::{self, is_word};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::borrow::Cow;
@@ -48,7 +49,11 @@ pub enum Command {
     Rollback,
     RollbackToSavepoint,
     /// Sets a parameter; without a value, to its default.
-    Set(String, Option<String>),
+    Set {
+        name: String,
+        value: Option<String>,
+        is_local: bool,
+    },
     Reset(Option<String>),
     Show(Option<String>),
     Deallocate(Option<String>),
@@ -147,7 +152,8 @@ impl Words<'_> {
     }
 
     fn set(&mut self) -> Result<Command> {
-        self.skip(&["session", "local"]);
+        self.take("session");
+        let is_local = self.take("local");
         if self.take("transaction") || self.take("characteristics") {
             return Ok(Command::SetTransaction { needs_snapshot: self.transaction_modes() });
         }
@@ -156,12 +162,16 @@ impl Words<'_> {
         if self.0.is_empty() {
             return Err(self.unexpected());
         }
+        let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
         let part = |token: &TokenWithSpan| match &token.token {
             Token::SingleQuotedString(text) => text.clone(),
+            Token::Word(word) if is_zone => word.value.clone(),
             Token::Comma => ", ".to_owned(),
             other => other.to_string(),
         };
-        Ok(Command::Set(name, (!self.take("default")).then(|| std::mem::take(&mut self.0).iter().map(part).collect())))
+        let is_default = self.take("default") || is_zone && self.take("local");
+        let value = (!is_default).then(|| std::mem::take(&mut self.0).iter().map(part).collect());
+        Ok(Command::Set { name, value, is_local })
     }
 
     fn parameter(&mut self) -> Result<String> {

@@ -81,6 +81,28 @@ pub fn parameter_index(placeholder: &str) -> Option<usize> {
     usize::from(placeholder.strip_prefix('$')?.parse::<u16>().ok()?).checked_sub(1)
 }
 
+/// Writes `FETCH FIRST count ROWS ONLY` as `LIMIT count`. In the former, sqlparser takes no cast or parentheses around a parameter.
+pub fn fetch_as_limit(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
+    let mut result: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    let mut fetch = None;
+    for token in tokens {
+        let follows = |words: &[&str]| result.last().is_some_and(|last| is_word(&last.token, words));
+        if is_word(&token.token, &["first", "next"]) && follows(&["fetch"]) {
+            fetch = Some(result.len() - 1);
+        } else if is_word(&token.token, &["only"])
+            && follows(&["row", "rows"])
+            && let Some(start) = fetch.take().filter(|start| result.len() > start + 3)
+        {
+            result.pop();
+            result.remove(start + 1);
+            result[start].token = Token::make_keyword("LIMIT");
+            continue;
+        }
+        result.push(token.clone());
+    }
+    result
+}
+
 pub fn too_complex() -> SqlError {
     SqlError::new(code::STATEMENT_TOO_COMPLEX, "the query is nested too deeply").hint("split it up")
 }

@@ -7,14 +7,16 @@ use crate::error::{Result, SqlError};
 use crate::syntax::{Lines, is_word, normal, parameter_index};
 use crate::types::{Column, Type};
 use crate::value::{Value, text};
+use highwater_pgtext::Zone;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::HashMap;
 
 /// Limit for a query with its parameters filled in.
 const SQL_BYTES_MAX: usize = 2 << 20;
 
-/// Stands for `numeric` without a precision, which in the pipeline's SQL would have no fraction.
-const ANY_DECIMAL: &str = "DECIMAL(38, 9)";
+/// Stands for `numeric` without a precision, for the planner. During a rolling upgrade the query may reach a process of 0.3.0, in which a
+/// plain `NUMERIC` would have no fraction.
+const ANY_DECIMAL: &str = "DEC(38, 9)";
 const DECIMAL_DIGITS_MAX: usize = 38;
 
 /// A query with slots for values.
@@ -47,6 +49,8 @@ enum Source {
 #[derive(Default)]
 pub struct Translation {
     pub sql: String,
+    /// The session's time zone, as [`Zone`] prints it.
+    pub time_zone: String,
     /// For each segment, its position here and in the client's text.
     positions: Vec<(u64, u64)>,
 }
@@ -82,6 +86,13 @@ impl Template {
                 *previous == Token::DoubleColon || (casts.last() == Some(&true) && is_word(previous, &["as"]));
             let (segment, length) = Segment::read(previous, &plain[index..], is_type);
             segments.push((token.span.start.column, segment));
+            // `age(time)` reads the clock, too: it counts up to today
+            if is_word(previous, &["age"]) && is_single_argument(&plain[index..]) {
+                let today = Slot { source: Source::Clock, data_type: Type::DATE, quantifier: None };
+                segments.extend(
+                    [Segment::Slot(today), Segment::Sql(",".to_owned())].map(|added| (token.span.start.column, added)),
+                );
+            }
             index += length;
         }
         Template { segments }
@@ -101,9 +112,9 @@ impl Template {
     ) -> Result<()> {
         self.share_types(parameters);
         let mut open = 0;
-        let query = self.translate(|slot| {
+        let query = self.translate(Zone::UTC, |slot| {
             if slot.data_type != Type::UNKNOWN {
-                return slot.fill(parameters, &[], 0);
+                return slot.fill(parameters, &[], 0, Zone::UTC);
             }
             open += 1;
             Ok(format!(" ${open} "))
@@ -133,12 +144,13 @@ impl Template {
     }
 
     /// The query with `values` for its parameters, and NULL for those that are missing.
-    pub fn fill(&self, types: &[Type], values: &[Value], now: i64) -> Result<Translation> {
-        self.translate(|slot| slot.fill(types, values, now))
+    pub fn fill(&self, types: &[Type], values: &[Value], now: i64, zone: Zone) -> Result<Translation> {
+        self.translate(zone, |slot| slot.fill(types, values, now, zone))
     }
 
-    fn translate(&self, mut fill: impl FnMut(&Slot) -> Result<String>) -> Result<Translation> {
-        let (mut query, mut next) = (Translation::default(), 1);
+    fn translate(&self, zone: Zone, mut fill: impl FnMut(&Slot) -> Result<String>) -> Result<Translation> {
+        let mut query = Translation { time_zone: zone.to_string(), ..Translation::default() };
+        let mut next = 1;
         for (position, segment) in &self.segments {
             let sql = match segment {
                 Segment::Sql(sql) => sql,
@@ -207,7 +219,8 @@ impl Slot {
     fn of(token: &Token, data_type: Type) -> Option<Slot> {
         // PostgreSQL ignores the offset from UTC where it expects a type without one
         let has_offset = |string: &str| {
-            text::parse(string, Type::TIMESTAMP).is_ok() && string.bytes().skip(10).any(|byte| b"+-".contains(&byte))
+            text::parse(string, Type::TIMESTAMP, Zone::UTC).is_ok()
+                && string.bytes().skip(10).any(|byte| b"+-".contains(&byte))
         };
         let source = match token {
             Token::Placeholder(name) => Source::Parameter(parameter_index(name)?),
@@ -224,14 +237,14 @@ impl Slot {
         Some(Slot { source, data_type, quantifier: None })
     }
 
-    fn fill(&self, types: &[Type], values: &[Value], now: i64) -> Result<String> {
+    fn fill(&self, types: &[Type], values: &[Value], now: i64, zone: Zone) -> Result<String> {
         let (value, given) = match &self.source {
             Source::Parameter(index) => (values.get(*index).cloned().unwrap_or(Value::Null), types[*index]),
             Source::Clock => (now.into(), Type::TIMESTAMPTZ),
             Source::Literal(string) => (string.as_str().into(), Type::UNKNOWN),
         };
         let sql = match (&value, type_name(self.data_type)) {
-            (Value::Text(string), _) => literal(&text::parse(string, self.data_type)?, self.data_type),
+            (Value::Text(string), _) => literal(&text::parse(string, self.data_type, zone)?, self.data_type),
             (_, Some(name)) if given != self.data_type => format!("CAST({} AS {name})", literal(&value, given)),
             _ => literal(&value, given),
         };
@@ -260,6 +273,21 @@ fn number_sort_keys(tokens: &mut [TokenWithSpan], names: &[Option<String>]) {
             }
         }
     }
+}
+
+/// True if `tokens` begin with parentheses that have no comma directly in them.
+fn is_single_argument(tokens: &[&Token]) -> bool {
+    let [Token::LParen, rest @ ..] = tokens else { return false };
+    let mut depth = 0;
+    for token in rest {
+        match token {
+            Token::RParen | Token::Comma if depth == 0 => return **token == Token::RParen,
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::RParen | Token::RBracket => depth -= 1,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// The type of the call of the clock at the start of `tokens`, and the number of its tokens.
@@ -291,6 +319,7 @@ fn read_type(tokens: &[&Token]) -> Option<(Type, usize)> {
 fn type_name(data_type: Type) -> Option<String> {
     match data_type {
         Type::NUMERIC => Some(ANY_DECIMAL.to_owned()),
+        Type::JSON | Type::JSONB => Some(data_type.name()),
         Type::OID => type_name(Type::INT8),
         Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME | Type::UUID => Some("STRING".to_owned()),
         Type::BOOL | Type::INT2 | Type::INT4 | Type::INT8 | Type::FLOAT4 | Type::FLOAT8 | Type::BYTEA => {
@@ -307,6 +336,7 @@ fn literal(value: &Value, data_type: Type) -> String {
     match value {
         Value::Null => cast("NULL"),
         Value::Bool(value) => value.to_string(),
+        Value::Text(string) if matches!(data_type, Type::JSON | Type::JSONB) => cast(&text::quote(string)),
         Value::Text(string) => text::quote(string),
         Value::Bytes(bytes) => format!("X'{}'", hex::encode(bytes)),
         Value::Interval { months, days, micros } => {
@@ -324,6 +354,8 @@ fn literal(value: &Value, data_type: Type) -> String {
             let element = |value| literal(value, data_type.element().unwrap_or(Type::TEXT));
             format!("ARRAY[{}]", elements.iter().map(element).collect::<Vec<_>>().join(","))
         }
-        Value::Int(_) | Value::Float(_) | Value::Alias(..) => cast(&text::quote(&text::format(value, data_type))),
+        Value::Int(_) | Value::Float(_) | Value::Alias(..) => {
+            cast(&text::quote(&text::format(value, data_type, Zone::UTC)))
+        }
     }
 }

@@ -1,11 +1,11 @@
 //! Single values, and the two formats in which the protocol carries them. A value's [`Type`] is kept beside it.
 
 pub mod binary;
-mod datetime;
 pub mod text;
 
 use crate::error::{Result, SqlError, code};
 use crate::types::Type;
+use highwater_pgtext::datetime;
 use std::cmp::Ordering;
 use std::rc::Rc;
 

@@ -5,6 +5,7 @@ use crate::types::{Column, Type};
 use crate::value::{Value, binary, text};
 use bytes::{Buf, BufMut, BytesMut};
 use highwater_core::tls::Stream;
+use highwater_pgtext::Zone;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -102,7 +103,7 @@ pub enum Reply<'a> {
     EmptyQuery,
     ParameterDescription(&'a [Type]),
     RowDescription(&'a [Column], &'a Formats),
-    DataRow(&'a [Value], &'a [Column], &'a Formats),
+    DataRow(&'a [Value], &'a [Column], &'a Formats, Zone),
     CopyOutResponse {
         columns: usize,
         is_binary: bool,
@@ -160,7 +161,7 @@ impl Reply<'_> {
                 types.iter().for_each(|data_type| out.put_u32(data_type.0));
             }
             Reply::RowDescription(columns, formats) => write_columns(columns, formats, out),
-            Reply::DataRow(row, columns, formats) => write_row(row, columns, formats, out),
+            Reply::DataRow(row, columns, formats, zone) => write_row(row, columns, formats, zone, out),
             Reply::CopyOutResponse { columns, is_binary } => {
                 out.put_u8(is_binary.into());
                 out.put_u16(columns as u16);
@@ -194,13 +195,13 @@ fn write_columns(columns: &[Column], formats: &Formats, out: &mut Vec<u8>) {
     }
 }
 
-fn write_row(row: &[Value], columns: &[Column], formats: &Formats, out: &mut Vec<u8>) {
+fn write_row(row: &[Value], columns: &[Column], formats: &Formats, zone: Zone, out: &mut Vec<u8>) {
     out.put_u16(row.len() as u16);
     for (index, (value, column)) in row.iter().zip(columns).enumerate() {
         if formats.is_binary(index) || value.is_null() {
             binary::write(value, column.data_type, out);
         } else {
-            let text = text::format(value, column.data_type);
+            let text = text::format(value, column.data_type, zone);
             out.put_u32(text.len() as u32);
             out.put_slice(text.as_bytes());
         }

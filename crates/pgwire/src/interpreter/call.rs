@@ -7,6 +7,7 @@ use crate::error::{Result, SqlError, code};
 use crate::syntax::QualifiedName;
 use crate::types::Type;
 use crate::value::{Value, text};
+use highwater_pgtext::Zone;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, WindowType};
 
 impl Scope<'_> {
@@ -115,7 +116,7 @@ impl Scope<'_> {
             ),
             ("current_date", []) => self.cast(self.scalar("now", arguments)?, Type::DATE),
             ("pg_typeof", [_]) => Expr::constant(Type::REGTYPE, self.context.catalog.alias(types[0].0, Type::REGTYPE)?),
-            ("json_build_object", _) if types.len().is_multiple_of(2) => {
+            ("json_build_object", _) if types.len().is_multiple_of(2) && types.iter().copied().all(has_simple_json) => {
                 Expr::new(Type::JSON, move |frame| Ok(json_object(&frame.values(&arguments)?, &types)))
             }
             _ => self.fixed(name, &arguments).ok_or_else(|| undefined(name, &arguments))?,
@@ -139,7 +140,9 @@ impl Scope<'_> {
 /// `expr` in the text format, which for a boolean is not its cast to `text`.
 fn output_text(expr: Expr) -> Expr {
     let data_type = expr.data_type;
-    Expr::strict(Type::TEXT, vec![expr], move |_, values| Ok(text::format(&values[0], data_type).into()))
+    Expr::strict(Type::TEXT, vec![expr], move |context, values| {
+        Ok(text::format(&values[0], data_type, context.zone()).into())
+    })
 }
 
 fn format_type(arguments: &[Value]) -> Result<Value> {
@@ -156,12 +159,20 @@ fn series(bounds: &[Value]) -> Result<Value> {
     Ok((0..count).map(|index| (first + index * step) as i64).collect())
 }
 
+/// True for the types that [`json_object`] supports. A query with others runs in the pipeline.
+fn has_simple_json(data_type: Type) -> bool {
+    !matches!(data_type.category(), 'A' | 'D') && !matches!(data_type, Type::FLOAT4 | Type::FLOAT8 | Type::JSONB)
+}
+
 fn json_object(values: &[Value], types: &[Type]) -> Value {
-    let string = |index: usize| serde_json::Value::from(text::format(&values[index], types[index])).to_string();
+    let string =
+        |index: usize| serde_json::Value::from(text::format(&values[index], types[index], Zone::UTC)).to_string();
     let json = |index: usize| match (&values[index], types[index]) {
         (Value::Null, _) => "null".to_owned(),
         (Value::Bool(value), _) => value.to_string(),
-        (value, bare) if bare.is_integer() || [Type::NUMERIC, Type::JSON].contains(&bare) => text::format(value, bare),
+        (value, bare) if bare.is_integer() || [Type::NUMERIC, Type::JSON].contains(&bare) => {
+            text::format(value, bare, Zone::UTC)
+        }
         _ => string(index),
     };
     let members: Vec<_> =

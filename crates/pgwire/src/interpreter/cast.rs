@@ -5,6 +5,7 @@ use super::{Context, unsupported};
 use crate::error::{Result, SqlError, code};
 use crate::types::Type;
 use crate::value::{Value, text};
+use highwater_pgtext::datetime::DAY;
 
 /// Of two types of one category, the later one here takes the values of both.
 const WIDENING: [Type; 13] = [
@@ -75,6 +76,7 @@ impl Scope<'_> {
 
 pub fn convert(context: &Context, value: Value, source: Type, target: Type) -> Result<Value> {
     let is_whole = target.is_integer() || target == Type::OID;
+    let zone = context.zone();
     match &value {
         Value::Text(name) if target.is_oid_alias() => {
             context.catalog.look_up(name, target)?.ok_or_else(|| match target {
@@ -97,10 +99,14 @@ pub fn convert(context: &Context, value: Value, source: Type, target: Type) -> R
         Value::Int(_) | Value::Alias(..) | Value::Bool(_) if is_whole && source.category() != 'D' => {
             Value::integer(Some(value.int()), target)
         }
-        Value::Float(number) if is_whole => text::parse(&number.round_ties_even().to_string(), target),
-        Value::Numeric(digits) if is_whole && digits.contains('.') => {
-            text::parse(&value.float().round().to_string(), target)
+        Value::Int(time) if target == Type::TIME && matches!(source, Type::TIMESTAMP | Type::TIMESTAMPTZ) => {
+            let local = if source == Type::TIMESTAMP { *time } else { zone.local_time(*time) };
+            Ok(local.rem_euclid(DAY).into())
         }
-        _ => convert(context, text::parse(&text::format(&value, source), target)?, target, target),
+        Value::Float(number) if is_whole => text::parse(&number.round_ties_even().to_string(), target, zone),
+        Value::Numeric(digits) if is_whole && digits.contains('.') => {
+            text::parse(&value.float().round().to_string(), target, zone)
+        }
+        _ => convert(context, text::parse(&text::format(&value, source, zone), target, zone)?, target, target),
     }
 }

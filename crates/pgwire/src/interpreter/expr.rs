@@ -153,7 +153,9 @@ impl Scope<'_> {
                 Expr::constant(Type::UNKNOWN, text.as_str().into())
             }
             ast::Value::Number(digits, _) => {
-                let read = |data_type| text::parse(digits, data_type).map(|value| Expr::constant(data_type, value));
+                let read = |data_type| {
+                    text::parse(digits, data_type, self.context.zone()).map(|value| Expr::constant(data_type, value))
+                };
                 read(Type::INT4).or_else(|_| read(Type::INT8)).or_else(|_| read(Type::NUMERIC))?
             }
             ast::Value::Placeholder(name) => self.parameter(name).ok_or_else(|| {

@@ -121,7 +121,7 @@ fn current_setting(context: &Context, arguments: &[Value]) -> Result<Value> {
 }
 
 fn set_config(context: &Context, arguments: &[Value]) -> Result<Value> {
-    context.catalog.settings.borrow_mut().set(arguments[0].text(), arguments[1].text())?;
+    context.catalog.settings.borrow_mut().set(arguments[0].text(), arguments[1].text(), arguments[2].is_true())?;
     current_setting(context, &arguments[..1])
 }
 

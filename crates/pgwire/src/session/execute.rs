@@ -102,7 +102,7 @@ impl Session<'_> {
     ) -> Result<usize> {
         for sent in 0..rows_max {
             let Some(row) = self.next_row(rows, &mut patience)? else { return Ok(sent) };
-            self.connection.send(Reply::DataRow(&row, &rows.columns, formats));
+            self.connection.send(Reply::DataRow(&row, &rows.columns, formats, self.engine.zone()));
             self.flush_if_full()?;
         }
         Ok(rows_max)
@@ -119,7 +119,7 @@ impl Session<'_> {
             self.send_copy_data(&mut data)?;
         }
         while let Some(row) = self.next_row(&mut rows, &mut Patience::Endless)? {
-            format.write_row(&row, &rows.columns, &mut data);
+            format.write_row(&row, &rows.columns, self.engine.zone(), &mut data);
             self.send_copy_data(&mut data)?;
             sent += 1;
         }
@@ -144,7 +144,8 @@ impl Session<'_> {
         let tag = tag_of(command, self.transaction);
         match command {
             Command::Begin { .. } if self.transaction == Transaction::Idle => self.transaction = Transaction::Open,
-            Command::Commit | Command::Rollback => self.end_transaction(),
+            Command::Commit => self.end_transaction(self.transaction != Transaction::Failed),
+            Command::Rollback => self.end_transaction(false),
             Command::RollbackToSavepoint => {
                 self.expect_transaction("ROLLBACK TO SAVEPOINT")?;
                 self.transaction = Transaction::Open;
@@ -154,17 +155,19 @@ impl Session<'_> {
             Command::Close(None) => self.portals.clear(),
             Command::Deallocate(Some(name)) => _ = self.statement(name).map(|_| self.statements.remove(name))?,
             Command::Deallocate(None) => self.statements.clear(),
-            Command::Set(name, Some(value)) => {
-                if let Some(warning) = self.engine.settings.borrow_mut().set(name, value)? {
+            Command::Set { name, value: Some(value), is_local } => {
+                if let Some(warning) = self.engine.settings.borrow_mut().set(name, value, *is_local)? {
                     self.connection.send(Reply::Warning(&warning));
                 }
             }
-            Command::Set(name, None) => self.engine.settings.borrow_mut().reset(Some(name)),
-            Command::Reset(name) => self.engine.settings.borrow_mut().reset(name.as_deref()),
+            Command::Set { name, value: None, is_local } => {
+                self.engine.settings.borrow_mut().reset(Some(name), *is_local)
+            }
+            Command::Reset(name) => self.engine.settings.borrow_mut().reset(name.as_deref(), false),
             Command::DiscardAll => {
                 self.portals.clear();
                 self.statements.clear();
-                self.engine.settings.borrow_mut().reset(None);
+                self.engine.settings.borrow_mut().reset(None, false);
             }
             _ => {}
         }
@@ -229,7 +232,7 @@ fn tag_of(command: &Command, transaction: Transaction) -> &'static str {
         Command::Close(None) => "CLOSE CURSOR ALL",
         Command::Deallocate(Some(_)) => "DEALLOCATE",
         Command::Deallocate(None) => "DEALLOCATE ALL",
-        Command::Set(..) | Command::SetTransaction { .. } => "SET",
+        Command::Set { .. } | Command::SetTransaction { .. } => "SET",
         Command::Reset(_) => "RESET",
         Command::DiscardAll => "DISCARD ALL",
         Command::Ignored(tag) => tag,

@@ -1,10 +1,10 @@
 //! The binary format of values.
 
-use super::datetime::DAY;
 use super::{Value, text};
 use crate::error::{Result, SqlError, code};
 use crate::types::Type;
 use bytes::{Buf, BufMut};
+use highwater_pgtext::datetime::DAY;
 
 /// Days from 1970 to 2000, from which PostgreSQL counts.
 const EPOCH_DAYS: i64 = 10_957;

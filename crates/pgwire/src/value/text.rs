@@ -1,54 +1,38 @@
 //! The text format of values.
 
-use super::{Value, datetime};
+use super::Value;
 use crate::error::{Result, SqlError, code};
 use crate::types::Type;
-use std::fmt::{Display, LowerExp};
+use highwater_pgtext::numbers::format_float;
+use highwater_pgtext::{Zone, arrays, datetime};
+use serde::de::IgnoredAny;
 
 /// Limit for the digits of a `numeric` on either side of its point.
 pub(super) const DIGITS_MAX: usize = 400;
 
 /// The text of `value`; empty for NULL.
-pub fn format(value: &Value, data_type: Type) -> String {
+pub fn format(value: &Value, data_type: Type, zone: Zone) -> String {
     match (value, data_type) {
         (Value::Bool(value), _) => if *value { "t" } else { "f" }.to_owned(),
         (Value::Int(days), Type::DATE) => datetime::format_date(*days, ""),
         (Value::Int(micros), Type::TIME) => datetime::format_time(*micros),
         (Value::Int(micros), Type::TIMESTAMP) => datetime::format_timestamp(*micros, ""),
-        (Value::Int(micros), Type::TIMESTAMPTZ) => datetime::format_timestamp(*micros, "+00"),
+        (Value::Int(micros), Type::TIMESTAMPTZ) => datetime::format_instant(*micros, zone),
         (Value::Int(number), _) => number.to_string(),
         (Value::Float(number), Type::FLOAT4) => format_float(*number as f32, f32::DIGITS),
         (Value::Float(number), _) => format_float(*number, f64::DIGITS),
         (Value::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
         (Value::Interval { months, days, micros }, _) => datetime::format_interval(*months, *days, *micros),
-        (Value::Array(fields), Type::RECORD) => format!("({})", format_elements(fields, Type::UNKNOWN)),
+        (Value::Array(fields), Type::RECORD) => format!("({})", format_elements(fields, Type::UNKNOWN, zone)),
         (Value::Array(elements), _) => {
-            format!("{{{}}}", format_elements(elements, data_type.element().unwrap_or(Type::UNKNOWN)))
+            format!("{{{}}}", format_elements(elements, data_type.element().unwrap_or(Type::UNKNOWN), zone))
         }
         (Value::Null | Value::Text(_) | Value::Numeric(_) | Value::Alias(..), _) => value.text().to_owned(),
     }
 }
 
-/// The shortest text that is read as `number`, with an exponent if it has more than `digits` before the point.
-fn format_float(number: impl Display + LowerExp, digits: u32) -> String {
-    let scientific = format!("{number:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.replace("inf", "Infinity") };
-    match exponent.parse::<i64>() {
-        Ok(exponent) if !(-4..digits.into()).contains(&exponent) => format!("{mantissa}e{exponent:+03}"),
-        _ => number.to_string(),
-    }
-}
-
-fn format_elements(elements: &[Value], data_type: Type) -> String {
-    let is_special = |character: char| "{},\"\\\x0b".contains(character) || character.is_ascii_whitespace();
-    let element = |value: &Value| match format(value, data_type) {
-        _ if value.is_null() => "NULL".to_owned(),
-        text if text.is_empty() || text.eq_ignore_ascii_case("null") || text.contains(is_special) => {
-            format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
-        }
-        text => text,
-    };
-    elements.iter().map(element).collect::<Vec<_>>().join(",")
+fn format_elements(elements: &[Value], data_type: Type, zone: Zone) -> String {
+    arrays::join_elements(elements.iter().map(|value| (!value.is_null()).then(|| format(value, data_type, zone))))
 }
 
 /// `text` as a string literal.
@@ -57,7 +41,7 @@ pub fn quote(text: &str) -> String {
 }
 
 /// Reads a value. The name in a `regclass` and the like stays text, for the catalog to look up.
-pub fn parse(text: &str, data_type: Type) -> Result<Value> {
+pub fn parse(text: &str, data_type: Type, zone: Zone) -> Result<Value> {
     let trimmed = text.trim();
     let value = match data_type {
         Type::BOOL => match trimmed.to_lowercase().as_str() {
@@ -70,18 +54,21 @@ pub fn parse(text: &str, data_type: Type) -> Result<Value> {
         }
         Type::FLOAT4 => trimmed.parse::<f32>().ok().map(|number| Value::Float(number.into())),
         Type::FLOAT8 => trimmed.parse().ok().map(Value::Float),
+        Type::JSON | Type::JSONB => serde_json::from_str::<IgnoredAny>(text).ok().map(|_| text.into()),
         Type::NUMERIC => parse_numeric(trimmed),
         Type::BYTEA => match text.strip_prefix("\\x") {
             Some(digits) => hex::decode(digits).ok().map(|bytes| Value::Bytes(bytes.into())),
             None => (!text.contains('\\')).then(|| Value::Bytes(text.as_bytes().into())),
         },
-        Type::DATE => datetime::parse_timestamp(trimmed).map(|(local, _)| local.div_euclid(datetime::DAY).into()),
-        Type::TIME => datetime::parse_time(trimmed).filter(|_| text.contains(':')).map(|(time, _)| time.into()),
-        Type::TIMESTAMP => datetime::parse_timestamp(trimmed).map(|(local, _)| local.into()),
-        Type::TIMESTAMPTZ => datetime::parse_timestamp(trimmed).map(|(local, offset)| (local - offset).into()),
-        Type::INTERVAL => datetime::parse_interval(trimmed),
+        Type::DATE => datetime::parse_timestamp(trimmed, zone).map(|(local, _)| local.div_euclid(datetime::DAY).into()),
+        Type::TIME => datetime::parse_time(trimmed).filter(|_| text.contains(':')).map(Value::Int),
+        Type::TIMESTAMP => datetime::parse_timestamp(trimmed, zone).map(|(local, _)| local.into()),
+        Type::TIMESTAMPTZ => datetime::parse_timestamp(trimmed, zone).map(|(_, instant)| instant.into()),
+        Type::INTERVAL => {
+            datetime::parse_interval(trimmed).map(|(months, days, micros)| Value::Interval { months, days, micros })
+        }
         _ => match data_type.element() {
-            Some(element) => parse_array(trimmed, element),
+            Some(element) => parse_array(trimmed, element, zone),
             None => Some(text.into()),
         },
     };
@@ -114,26 +101,7 @@ pub(super) fn parse_numeric(text: &str) -> Option<Value> {
     Some(Value::Numeric(number.into()))
 }
 
-fn parse_array(text: &str, element_type: Type) -> Option<Value> {
-    let inner = text.strip_prefix('{')?.strip_suffix('}')?.trim();
-    let mut characters = inner.chars().chain((!inner.is_empty()).then_some(','));
-    let (mut elements, mut element) = (Vec::new(), String::new());
-    let (mut in_quotes, mut was_quoted) = (false, false);
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => element.push(characters.next()?),
-            '"' => (in_quotes, was_quoted) = (!in_quotes, true),
-            _ if in_quotes => element.push(character),
-            '{' | '}' => return None,
-            ',' => {
-                let text = if was_quoted { &element } else { element.trim_end() };
-                let is_null = !was_quoted && text.eq_ignore_ascii_case("null");
-                elements.push(if is_null { Value::Null } else { parse(text, element_type).ok()? });
-                (element, was_quoted) = (String::new(), false);
-            }
-            _ if character.is_ascii_whitespace() && (was_quoted || element.is_empty()) => {}
-            _ => element.push(character),
-        }
-    }
-    element.is_empty().then(|| elements.into())
+fn parse_array(text: &str, element_type: Type, zone: Zone) -> Option<Value> {
+    let element = |text: Option<String>| text.map_or(Some(Value::Null), |text| parse(&text, element_type, zone).ok());
+    arrays::parse_array(text)?.into_iter().map(element).collect()
 }

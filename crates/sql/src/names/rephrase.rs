@@ -64,6 +64,9 @@ const RULES: &[Rule] = &[
         };
         (format!("{} {} {} cannot be computed", sql(&c[1]), &c[2], sql(&c[3])), help)
     }),
+    (r"Cannot infer common type for bitwise operation .+ BIT_XOR ", |_| {
+        ("^ is the exclusive or of integers".into(), "for a power write power(x, 2)")
+    }),
     (r"Cannot infer common argument type for comparison operation (.+) (?:=|!=|<=|>=|<|>|IS .*) (.+)$", |c| {
         let time = [&c[1], &c[2]].iter().any(|side| side.starts_with("Timestamp"));
         let help = match time {
@@ -182,7 +185,18 @@ fn rephrase(error: &DataFusionError) -> Rephrased {
     }
 }
 
+/// `text` from its list of argument types on, if a candidate takes that many. Before the list DataFusion reports the mismatch with only one
+/// of the candidates, which may be about the number of arguments.
+fn without_wrong_count(text: &str) -> Option<&str> {
+    let (before, _) = text.split_once("argument types '")?;
+    let (_, count) = before.split_once(" arguments but received ")?;
+    let count: usize = count.split(|digit: char| !digit.is_ascii_digit()).next()?.parse().ok()?;
+    let mut signatures = text.split_once("Candidate functions:")?.1.trim().lines().map(|line| candidate(line.trim()));
+    signatures.any(|signature| signature.split(", ").count() == count).then(|| &text[before.len()..])
+}
+
 fn in_our_words(text: &str) -> Rephrased {
+    let text = without_wrong_count(text).unwrap_or(text);
     // Some messages list all candidates below the first line.
     let candidates = text.split_once("Candidate functions:").map(|(_, list)| {
         let mut list: Vec<String> =

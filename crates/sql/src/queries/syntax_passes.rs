@@ -8,10 +8,12 @@ mod matched_queries;
 mod named_windows;
 mod ordinals;
 mod outer_using;
+mod postgres;
 pub(crate) mod refuse;
 pub(super) mod repairs;
 mod row_lists;
 mod shift_defaults;
+mod synonyms;
 pub(super) mod unnest;
 
 use crate::names::catalog::Catalog;

@@ -3,19 +3,24 @@
 use super::calls::call;
 use super::json_syntax;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
-use sqlparser::ast::{Array, BinaryOperator, CaseWhen, CastKind, Expr, Ident};
-use sqlparser::dialect::{Dialect, GenericDialect, Precedence};
+use sqlparser::ast::{Array, BinaryOperator, CaseWhen, CastKind, Expr, Ident, UnaryOperator};
+use sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 use std::any::TypeId;
 
-/// The dialect with which all SQL is parsed.
-pub(crate) const DIALECT: Highwater = Highwater;
+/// The dialect with which SQL is parsed.
+pub(crate) const DIALECT: Highwater = Highwater { postgres: None };
+
+/// The same with PostgreSQL's operators and their precedence, for queries of the PostgreSQL port.
+pub(crate) const PORT_DIALECT: Highwater = Highwater { postgres: Some(PostgreSqlDialect {}) };
 
 /// Behaves as [`GenericDialect`], and passes for it where sqlparser asks for the dialect's type.
 #[derive(Debug)]
-pub(crate) struct Highwater;
+pub(crate) struct Highwater {
+    postgres: Option<PostgreSqlDialect>,
+}
 
 /// Forwards the methods in which the generic dialect differs from the trait's defaults.
 macro_rules! as_generic {
@@ -36,15 +41,26 @@ impl Dialect for Highwater {
     }
 
     fn is_identifier_start(&self, ch: char) -> bool {
-        GenericDialect.is_identifier_start(ch)
+        self.postgres.map_or(GenericDialect.is_identifier_start(ch), |postgres| postgres.is_identifier_start(ch))
     }
 
     fn is_identifier_part(&self, ch: char) -> bool {
-        GenericDialect.is_identifier_part(ch)
+        self.postgres.map_or(GenericDialect.is_identifier_part(ch), |postgres| postgres.is_identifier_part(ch))
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        let postgres = self.postgres?;
+        match self.postgres_operator(parser) {
+            Some(_) => Some(Ok(postgres.prec_value(Precedence::PgOther))),
+            None => postgres.get_next_precedence(parser),
+        }
     }
 
     /// `a = b IN (…)` compares `a` with the result of `b IN (…)`. sqlparser groups it the other way round, and LIKE, too.
     fn prec_value(&self, precedence: Precedence) -> u8 {
+        if let Some(postgres) = self.postgres {
+            return postgres.prec_value(precedence);
+        }
         let generic = GenericDialect.prec_value(precedence);
         let comparison = GenericDialect.prec_value(Precedence::Eq);
         match precedence {
@@ -63,6 +79,11 @@ impl Dialect for Highwater {
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         if let Some(call) = json_syntax::parse_call(parser) {
             return Some(call);
+        }
+        // in PostgreSQL `-2^2` is 4
+        if self.postgres.is_some() && parser.consume_token(&Token::Minus) {
+            let operand = parser.parse_subexpr(self.prec_value(Precedence::Caret));
+            return Some(operand.map(|operand| Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(operand) }));
         }
         if starts_compound_query(parser) {
             return Some(parser.parse_query().map(Expr::Subquery));
@@ -90,11 +111,20 @@ impl Dialect for Highwater {
     }
 
     /// Also reads `BETWEEN SYMMETRIC`. sqlparser takes everything after `IS DISTINCT FROM` as its right side, `AND` and `OR` included.
-    fn parse_infix(&self, parser: &mut Parser, left: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
+    fn parse_infix(&self, parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
         const IS_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::DISTINCT, Keyword::FROM];
         const IS_NOT_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM];
         if let Some(test) = json_syntax::parse_is_json(parser, left) {
             return Some(test);
+        }
+        if let Some(op) = self.postgres_operator(parser) {
+            parser.advance_token();
+            let right = parser.parse_subexpr(precedence);
+            return Some(right.map(|right| Expr::BinaryOp {
+                left: Box::new(left.clone()),
+                op,
+                right: Box::new(right),
+            }));
         }
         match &parser.peek_token_ref().token {
             Token::Word(word) if word.keyword == Keyword::IS => {}
@@ -187,6 +217,16 @@ impl Dialect for Highwater {
 }
 
 impl Highwater {
+    /// The next token as an operator, if only PostgreSQL has it.
+    fn postgres_operator(&self, parser: &Parser) -> Option<BinaryOperator> {
+        self.postgres?;
+        match &parser.peek_token_ref().token {
+            Token::Sharp => Some(BinaryOperator::PGBitwiseXor),
+            Token::Placeholder(text) if text == "?" => Some(BinaryOperator::Question),
+            _ => None,
+        }
+    }
+
     /// Reads `x [NOT] BETWEEN [A]SYMMETRIC a AND b`.
     fn parse_symmetric(&self, parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
         const VARIANTS: [(&[Keyword], bool, bool); 4] = [

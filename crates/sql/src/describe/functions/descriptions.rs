@@ -91,6 +91,27 @@ pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
         "row_number() OVER (PARTITION BY item ORDER BY price DESC)",
     ),
     (
+        Scalar,
+        "date",
+        "date(time)",
+        "The date of a time, as CAST(time AS DATE)",
+        "date(TIMESTAMP '2026-03-02 10:00:00')",
+    ),
+    (
+        Scalar,
+        "timezone",
+        "timezone(zone, time)",
+        "The same as time AT TIME ZONE zone",
+        "timezone('Asia/Tokyo', TIMESTAMP '2026-03-02 10:00:00')",
+    ),
+    (
+        Aggregate,
+        "json_agg",
+        "json_agg(value [ORDER BY …])",
+        "A JSON array of the values, NULLs included, as a VARIANT",
+        "json_agg(price ORDER BY price)",
+    ),
+    (
         Aggregate,
         "arg_max",
         "arg_max(value, order)",

@@ -33,7 +33,7 @@ impl ExprPlanner for Arithmetic {
         // in a long chain the right side is short, and its type alone rules out most cases
         let Ok(right) = raw.right.get_type(schema) else { return Ok(PlannerResult::Original(raw)) };
         let additive = matches!(op, Operator::Plus | Operator::Minus);
-        if right.is_floating() || additive && right.is_integer() && !matches!(raw.left, Expr::Literal(..)) {
+        if additive && (right.is_floating() || right.is_integer() && !matches!(raw.left, Expr::Literal(..))) {
             return Ok(PlannerResult::Original(raw));
         }
         let Ok(left) = raw.left.get_type(schema) else { return Ok(PlannerResult::Original(raw)) };
@@ -50,6 +50,8 @@ enum Replacement {
     Midnight { left: bool },
     /// The interval on this side is multiplied by the number on the other.
     Times { left: bool },
+    /// The interval on the left is multiplied by a floating-point number.
+    TimesFloat,
     /// The interval is divided by a number.
     Part,
     /// A function for decimals is called.
@@ -67,6 +69,7 @@ impl Replacement {
             (Operator::Plus, true, _) if date(right) && !has_days_only(&raw.left) => {
                 Replacement::Midnight { left: false }
             }
+            (Operator::Multiply, true, _) if right.is_floating() => Replacement::TimesFloat,
             (Operator::Multiply, true, _) if right.is_numeric() => Replacement::Times { left: true },
             (Operator::Multiply, _, true) if left.is_numeric() => Replacement::Times { left: false },
             (Operator::Divide, true, _) if right.is_numeric() => Replacement::Part,
@@ -88,6 +91,8 @@ impl Replacement {
             Replacement::Midnight { left: false } => binary(left, op, midnight(right)),
             Replacement::Times { left: true } => call(times::interval_times(), vec![left, right]),
             Replacement::Times { left: false } => call(times::interval_times(), vec![right, left]),
+            // `has_days_only` takes a bare column or call for a whole number, but not a product
+            Replacement::TimesFloat => call(times::interval_times(), vec![left, binary(lit(1.0_f64), op, right)]),
             Replacement::Part => {
                 let divisor = Expr::Cast(Cast::new(Box::new(right), DataType::Float64));
                 call(times::interval_times(), vec![left, binary(lit(1.0_f64), op, divisor)])

@@ -9,6 +9,7 @@ use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{Between, Case, InList};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Union};
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, lit};
+use highwater_functions::json::constructors::is_constructor;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ pub(crate) fn cast_decimals_in_value(expr: Expr, schema: &DFSchema) -> Result<Tr
                 Transformed::yes(Expr::InList(InList { expr, list, negated }))
             }
             Expr::Case(case) => Transformed::yes(Expr::Case(branches(case, schema))),
-            Expr::ScalarFunction(mut call) if call.args.len() > 1 => {
+            Expr::ScalarFunction(mut call) if call.args.len() > 1 && !is_constructor(&call.func) => {
                 call.args = all_of_one_kind(call.args, schema);
                 Transformed::yes(Expr::ScalarFunction(call))
             }

@@ -102,7 +102,8 @@ impl Planner<'_> {
         schema: &DFSchema,
     ) {
         if let Some(value) = arguments.first_mut()
-            && (distinct || matches!(function, "collect" | "max" | "median" | "min" | "mode" | "percentile"))
+            && (distinct
+                || matches!(function, "collect" | "max" | "median" | "min" | "mode" | "percentile" | "percentile_disc"))
         {
             *value = self.as_key(value, schema);
         }

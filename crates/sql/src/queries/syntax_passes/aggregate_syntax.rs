@@ -1,4 +1,4 @@
-//! Aggregates that are another way to write others: `arg_min`, `arg_max`, `grouping_id`, `percentile_cont`, and the standard's `mode() WITHIN GROUP (ORDER BY x)`.
+//! Aggregates that are another way to write others: `arg_min`, `arg_max`, `grouping_id`, `percentile_cont`, `percentile_disc`, and the standard's `mode() WITHIN GROUP (ORDER BY x)`.
 
 use crate::text::calls::unnamed;
 use highwater_plan::{Old, Rules};
@@ -45,6 +45,12 @@ pub(super) fn rewrite(name: &str, function: &mut Function, rules: Rules) {
                 [order.expr.clone(), share].map(|value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value))).into();
             function.within_group.clear();
             function.name = ObjectName::from(vec![Ident::with_span(function.name.span(), "percentile")]);
+        }
+        ("percentile_disc", [_], [order]) => {
+            let argument = |value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value));
+            list.args.insert(0, argument(order.expr.clone()));
+            list.args.extend((order.options.asc == Some(false)).then(|| argument(Expr::value(Value::Boolean(true)))));
+            function.within_group.clear();
         }
         ("mode", [], [order]) if order.options.asc != Some(false) => {
             list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(order.expr.clone())));

@@ -1,7 +1,7 @@
 //! Rewrites SQL expressions that DataFusion's planner refuses or misreads: into calls of hidden functions, which no text can name, or
 //! into simpler expressions that mean the same.
 
-use super::{aggregate_syntax, shift_defaults};
+use super::{aggregate_syntax, postgres, shift_defaults, synonyms};
 use crate::names::catalog::Catalog;
 use crate::names::values::flink;
 use crate::text::calls::{call, hidden, named, unnamed};
@@ -14,8 +14,8 @@ use highwater_functions::reader;
 use highwater_plan::Old;
 use sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Fetch,
-    Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, LimitClause, Query, SetExpr, Spanned,
-    UnaryOperator, Value, ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
+    Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, LimitClause, Query, Select, SetExpr,
+    Spanned, UnaryOperator, Value, ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
 };
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
@@ -50,13 +50,22 @@ impl VisitorMut for Syntax<'_> {
         ControlFlow::Continue(())
     }
 
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        if let Dialect::Postgres(_) = self.catalog.dialect() {
+            postgres::unnest_series(select);
+        }
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         // finding the span of a chain of operators visits all of it, and the span is not needed
         let span = if matches!(expr, Expr::BinaryOp { .. }) { Span::empty() } else { expr.span() };
         let taken = std::mem::replace(expr, Expr::Value(Value::Null.into()));
         let taken = if self.catalog.casts_as_flink() { flink::without_default_escape(taken, span) } else { taken };
+        let taken = synonyms::expand_synonym(&taken, self.catalog, span).unwrap_or(taken);
         let taken = match self.catalog.dialect() {
             Dialect::Flink => flink::rewritten(taken, &self.precisions, span),
+            Dialect::Postgres(zone) => postgres::rewrite(taken, self.catalog, zone, span),
             Dialect::Highwater => taken,
         };
         *expr = self.rewritten(taken, span);
@@ -69,7 +78,7 @@ impl Syntax<'_> {
     fn rewritten(&self, expr: Expr, span: Span) -> Expr {
         let corrects = !self.catalog.rules.has(Old::UncorrectedFunctions);
         let keeps_fractions =
-            !self.catalog.rules.has(Old::UncorrectedClauses) && self.catalog.dialect() == Dialect::Highwater;
+            !self.catalog.rules.has(Old::UncorrectedClauses) && self.catalog.dialect() != Dialect::Flink;
         match expr {
             // DataFusion's ANY over a list ignores its NULLs
             Expr::AnyOp { ref right, .. } if corrects && !matches!(**right, Expr::Subquery(_)) => {
@@ -89,6 +98,15 @@ impl Syntax<'_> {
                 Expr::Cast { kind, expr, data_type, array, format }
             }
             Expr::Cast { expr: ref from, ref data_type, .. } => match length_of(data_type) {
+                // PostgreSQL rounds, which its pass over the plan does
+                Some(("time_digits", _))
+                    if matches!(
+                        (self.catalog.dialect(), data_type),
+                        (Dialect::Postgres(_), DataType::Timestamp(..) | DataType::Time(..))
+                    ) =>
+                {
+                    expr
+                }
                 // a cast of an event-time column to TIMESTAMP(3) must leave it event time; most have no finer digits anyway
                 Some(("time_digits", 3..)) if column_of(from).is_some() => expr,
                 Some((function @ "time_digits", digits)) => {
@@ -172,7 +190,7 @@ impl Syntax<'_> {
                 let (name, args) = unit_of(&function).expect("it has one");
                 call(name, args, span)
             }
-            Expr::Function(mut function) if reads_time(&function) && self.catalog.dialect() == Dialect::Highwater => {
+            Expr::Function(mut function) if reads_time(&function) && self.catalog.dialect() != Dialect::Flink => {
                 read_by_letters(&mut function);
                 Expr::Function(function)
             }

@@ -1,0 +1,146 @@
+//! PostgreSQL's dialect while names are resolved: the operators and types that DataFusion's planner would refuse, or would not tell apart.
+//!
+//! `queries/plan_passes/postgres.rs` then corrects the values.
+
+use crate::text::types::arrow_type;
+use arrow::datatypes::{DataType, Field};
+use datafusion_common::{DFSchema, Result, plan_err};
+use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
+use datafusion_expr::{Expr, ExprSchemable, GetFieldAccess, Operator, cast, lit};
+use datafusion_functions::core::greatest;
+use datafusion_functions::regex::regexp_match;
+use datafusion_functions_nested::expr_fn::array_element;
+use highwater_functions::json::constructors::cast_to_jsonb;
+use highwater_functions::json::operators::operator;
+use highwater_functions::numeric::decimals::instead_of;
+use highwater_functions::opaque::Opaque;
+use highwater_functions::postgres::numbers::{QUOTIENT_DIGITS, arithmetic};
+use highwater_functions::temporal::times::{INTERVAL, date_part, is_length};
+use sqlparser::ast::{BinaryOperator, DataType as SqlType, ExactNumberInfo};
+use std::sync::Arc;
+
+/// The alias that tells `EXTRACT`, which is a `numeric` in PostgreSQL, from `date_part`, which is a `double precision`.
+pub(crate) const EXTRACT: &str = "extract";
+
+/// The names of the fields from [`cast_target`]. That of a time with a precision is the number of its digits.
+pub(crate) const JSON: &str = "json";
+pub(crate) const JSONB: &str = "jsonb";
+pub(crate) const NUMERIC: &str = "numeric";
+
+/// The target of a cast to `sql`, if Arrow's type does not say all about it. The field's name says the rest.
+pub(crate) fn cast_target(sql: &SqlType) -> Option<Field> {
+    Some(match sql {
+        SqlType::JSON => Field::new(JSON, Opaque::Variant.data_type(), true),
+        SqlType::JSONB => Field::new(JSONB, Opaque::Variant.data_type(), true),
+        // the port's spelling of `numeric` without a precision
+        SqlType::Dec(ExactNumberInfo::PrecisionAndScale(38, 9)) => {
+            Field::new(NUMERIC, DataType::Decimal128(38, QUOTIENT_DIGITS), true)
+        }
+        SqlType::Timestamp(Some(digits @ ..6), _) | SqlType::Time(Some(digits @ ..6), _) => {
+            Field::new(digits.to_string(), arrow_type(sql).ok()?, true)
+        }
+        _ => return None,
+    })
+}
+
+/// The value of a string literal.
+pub(crate) fn string_of(expr: &Expr) -> Option<&str> {
+    expr.as_literal()?.try_as_str()?
+}
+
+/// Gives `expr` this type if it is a parameter.
+pub(crate) fn set_parameter_type(expr: &mut Expr, data_type: &DataType) {
+    if let Expr::Placeholder(parameter) = expr {
+        parameter.field = Some(Arc::new(Field::new("", data_type.clone(), true)));
+    }
+}
+
+/// Plans PostgreSQL's operators.
+#[derive(Debug)]
+pub(crate) struct PostgresOperators;
+
+impl ExprPlanner for PostgresOperators {
+    fn plan_binary_op(&self, mut raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        use BinaryOperator::{And, ArrowAt, AtArrow, Divide, Gt, GtEq, Lt, LtEq, Or};
+        if matches!(raw.op, And | Or) {
+            return Ok(PlannerResult::Original(raw));
+        }
+        let (Ok(left), Ok(right)) = (raw.left.get_type(schema), raw.right.get_type(schema)) else {
+            return Ok(PlannerResult::Original(raw));
+        };
+        let has_json = [&left, &right].iter().any(|side| matches!(side, DataType::Struct(_) | DataType::Map(..)));
+        if raw.op == ArrowAt && has_json {
+            raw = RawBinaryExpr { left: raw.right, op: AtArrow, right: raw.left };
+        }
+        if let Some(function) = operator(&raw.op.to_string()).filter(|_| has_json || raw.op != AtArrow) {
+            return Ok(PlannerResult::Planned(function.call(vec![raw.left, raw.right])));
+        }
+        if matches!(raw.op, Gt | GtEq | Lt | LtEq) && (is_variant(&left) || is_variant(&right)) {
+            return refuse_json_order();
+        }
+        // VALUES casts its rows to the types that they have now
+        if raw.op == Divide && instead_of(Operator::Divide, &left, &right, true).is_some() {
+            return Ok(PlannerResult::Planned(arithmetic(Operator::Divide).call(vec![raw.left, raw.right])));
+        }
+        resolve_unknown(&mut raw.left, &raw.op, &right);
+        resolve_unknown(&mut raw.right, &raw.op, &left);
+        Ok(PlannerResult::Original(raw))
+    }
+
+    fn plan_extract(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
+        Ok(PlannerResult::Planned(Arc::unwrap_or_clone(date_part()).with_aliases([EXTRACT]).call(args)))
+    }
+
+    /// `substring(text FROM 'regex')` is the first group of the match, or all of it.
+    fn plan_substring(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
+        if args.len() == 2 && string_of(&args[1]).is_some_and(|pattern| pattern.parse::<i64>().is_err()) {
+            return Ok(PlannerResult::Planned(array_element(regexp_match().call(args), lit(1_i64))));
+        }
+        Ok(PlannerResult::Original(args))
+    }
+
+    /// A negative subscript is outside of the array; it does not count from the end.
+    fn plan_field_access(
+        &self,
+        mut access: RawFieldAccessExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        if let GetFieldAccess::ListIndex { key } = &mut access.field_access
+            && matches!(access.expr.get_type(schema), Ok(DataType::List(_)))
+        {
+            set_parameter_type(key, &DataType::Int32);
+            **key = greatest().call(vec![cast(std::mem::take(key.as_mut()), DataType::Int64), lit(0_i64)]);
+        }
+        Ok(PlannerResult::Original(access))
+    }
+}
+
+pub(crate) fn is_variant(data_type: &DataType) -> bool {
+    Opaque::of(data_type) == Some(Opaque::Variant)
+}
+
+/// JSON is held as text, in whose order 10 would come before 9.
+pub(crate) fn refuse_json_order<T>() -> Result<T> {
+    plan_err!("ordering JSON values is not supported\nread the value with ->> and cast it: (document ->> 'n')::numeric")
+}
+
+/// Gives a string literal or a parameter the type that `op` expects beside an operand of type `other`.
+fn resolve_unknown(operand: &mut Expr, op: &BinaryOperator, other: &DataType) {
+    use BinaryOperator::{Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Multiply, NotEq, Plus};
+    let wanted = match (op, other) {
+        (Multiply | Divide, _) if is_length(other) => DataType::Float64,
+        (Plus, DataType::Timestamp(..)) => INTERVAL,
+        // DataFusion would compare nanoseconds, which end in the year 2262
+        (Gt | GtEq | Lt | LtEq, DataType::Timestamp(..)) => other.clone(),
+        (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => other.clone(),
+        (Eq | NotEq, _) if is_variant(other) => {
+            *operand = cast_to_jsonb().call(vec![std::mem::take(operand)]);
+            return;
+        }
+        _ => return,
+    };
+    set_parameter_type(operand, &wanted);
+    if string_of(operand).is_some() {
+        *operand = cast(std::mem::take(operand), wanted);
+    }
+}

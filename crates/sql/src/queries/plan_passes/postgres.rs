@@ -1,0 +1,204 @@
+//! PostgreSQL's dialect in the logical plan: operators, casts and calls get the values that they have there.
+//!
+//! An expression whose value is right keeps its type, so `sum` of BIGINT stays a BIGINT. Its type in PostgreSQL still decides how it is
+//! divided and rounded. The pass therefore derives a [`NumberType`] for each expression and column, from the leaves of the plan up.
+
+mod calls;
+mod casts;
+mod number_types;
+mod operators;
+mod types;
+
+use super::subquery_exprs::subquery_mut;
+use crate::names::values::by_type::map_columns;
+use crate::names::values::postgres::{is_variant, refuse_json_order};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Union};
+use datafusion_expr::utils::merge_schema;
+use datafusion_expr::{Expr, cast};
+use highwater_pgtext::Zone;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use number_types::NumberType;
+use std::sync::Arc;
+use types::{Context, common_type};
+
+/// Rewrites `plan`, which comes from DataFusion's planner.
+pub(super) fn rewrite_values(plan: LogicalPlan, zone: Zone) -> Result<LogicalPlan> {
+    Ok(Pass { zone, scopes: Vec::new() }.rewrite_node(plan)?.data)
+}
+
+/// Makes the casts of times in `plan` use the session's zone. Its types must be coerced, so that implicit casts are among them.
+pub(super) fn localize_casts(plan: LogicalPlan, zone: Zone) -> Result<LogicalPlan> {
+    let localized = rewrite_plan(plan, |node| {
+        map_roots(node, &mut |expr, schema| {
+            expr.transform_up(|part| Ok(casts::localize(part, Context { schema, zone })))
+        })
+    });
+    Ok(localized?.data)
+}
+
+type Change<'a> = &'a mut dyn FnMut(Expr, &DFSchema) -> Result<Transformed<Expr>>;
+
+/// Applies `change` to the expressions of `node`, and to each key in those that [have some](has_keys). They keep their names.
+fn map_roots(node: LogicalPlan, change: Change) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&node);
+    let schema = merge_schema(&node.inputs());
+    let mut root = |expr: Expr| -> Result<Transformed<Expr>> {
+        let name = names.save(&expr);
+        let changed = change(expr, &schema)?;
+        Ok(if changed.transformed { changed.update_data(|expr| name.restore(expr)) } else { changed })
+    };
+    node.map_expressions(|expr| if has_keys(&expr) { expr.map_children(&mut root) } else { root(expr) })
+}
+
+/// True for a grouping set, and for a call of `grouping`, whose arguments must stay equal to its keys.
+fn has_keys(expr: &Expr) -> bool {
+    matches!(expr, Expr::GroupingSet(_))
+        || matches!(expr, Expr::AggregateFunction(call) if call.func.name() == "grouping")
+}
+
+/// The columns of a node that is rewritten.
+struct Scope {
+    schema: DFSchemaRef,
+    types: Vec<NumberType>,
+}
+
+/// The innermost of `scopes` that has `column`, and its index there.
+fn find<'a>(scopes: &'a [Scope], column: &Column) -> Option<(&'a Scope, usize)> {
+    scopes.iter().rev().find_map(|scope| Some((scope, scope.schema.maybe_index_of_column(column)?)))
+}
+
+struct Pass {
+    zone: Zone,
+    /// The inputs of the nodes around the present one, and then its own.
+    scopes: Vec<Scope>,
+}
+
+impl Pass {
+    /// Rewrites `node` with its inputs, and pushes its scope.
+    fn rewrite_node(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let outer = self.scopes.len();
+        let node = node.map_children(|input| self.rewrite_node(input))?;
+        let is_sort = matches!(node.data, LogicalPlan::Sort(_));
+        let mut computed = Vec::new();
+        let mut node = node.transform_data(|node| {
+            map_roots(node, &mut |expr, schema| {
+                let context = Context { schema, zone: self.zone };
+                if is_sort && is_variant(&context.type_of(&expr)) {
+                    return refuse_json_order();
+                }
+                let (relation, name) = expr.qualified_name();
+                let (expr, number_type) = self.rewrite_expr(expr, context, outer)?;
+                computed.push((Column::new(relation, name), number_type));
+                Ok(expr)
+            })
+        })?;
+        node = match node.data {
+            LogicalPlan::Union(union) => Transformed::yes(unify_inputs(union)?),
+            LogicalPlan::Values(rows) if node.transformed => {
+                let rows = rows.values.into_iter().map(|row| row.into_iter().map(Expr::unalias).collect());
+                Transformed::yes(LogicalPlanBuilder::values(rows.collect())?.build()?)
+            }
+            other if node.transformed => Transformed::yes(other.recompute_schema()?),
+            other => Transformed::no(other),
+        };
+        let types = column_types(&node.data, &self.scopes.split_off(outer), &computed);
+        self.scopes.push(Scope { schema: Arc::clone(node.data.schema()), types });
+        Ok(node)
+    }
+
+    /// Rewrites `expr` from its leaves up. The first `outer` scopes are those of the queries around it.
+    fn rewrite_expr(&mut self, expr: Expr, context: Context, outer: usize) -> Result<(Transformed<Expr>, NumberType)> {
+        let kept_type = calls::type_to_keep(&expr, context);
+        let mut operands = Vec::new();
+        let mut expr = expr.map_children(|operand| {
+            let (operand, number_type) = self.rewrite_expr(operand, context, outer)?;
+            operands.push(number_type);
+            Ok(operand)
+        })?;
+        if let Some(query) = subquery_mut(&mut expr.data) {
+            let plan = self.rewrite_node(LogicalPlan::clone(&query.subquery))?;
+            query.subquery = Arc::new(plan.data);
+            expr.transformed |= plan.transformed;
+            operands.extend(self.scopes.pop().and_then(|scope| scope.types.first().copied()));
+        }
+        match &mut expr.data {
+            Expr::Column(column) => {
+                operands.extend(find(&self.scopes[outer..], column).map(|(scope, index)| scope.types[index]))
+            }
+            Expr::OuterReferenceColumn(field, column) => {
+                if let Some((scope, index)) = find(&self.scopes[..outer], column) {
+                    operands.push(scope.types[index]);
+                    if field.data_type() != scope.schema.field(index).data_type() {
+                        *field = Arc::clone(&scope.schema.fields()[index]);
+                        expr.transformed = true;
+                    }
+                }
+            }
+            _ => {}
+        }
+        expr.transformed |= operators::coerce_operands(&mut expr.data, context);
+        let number_type = NumberType::of_expr(&expr.data, &context.type_of(&expr.data), &operands);
+        let replacement = match &expr.data {
+            Expr::Cast(written) => {
+                casts::check_elements(&context.type_of(&written.expr), written.field.data_type(), context)?;
+                casts::rewrite(written, operands[0], context)
+            }
+            other if let Some((left, op, right)) = operators::as_binary(other) => {
+                operators::rewrite(left, op, right, number_type, context)
+            }
+            Expr::ScalarFunction(call) => calls::rewrite(call, number_type, context)?,
+            _ => None,
+        };
+        if let Some(replacement) = replacement {
+            expr = Transformed::yes(replacement);
+        }
+        if let Some(kept) = kept_type {
+            expr.transformed |= context.convert(&mut expr.data, &kept);
+        }
+        Ok((expr, number_type))
+    }
+}
+
+/// The types of the columns of `node`, given those of its `inputs` and of the expressions that it has `computed`.
+fn column_types(node: &LogicalPlan, inputs: &[Scope], computed: &[(Column, NumberType)]) -> Vec<NumberType> {
+    let width = node.schema().fields().len();
+    let of_column = |index: usize| {
+        let mut by_position = inputs.iter().filter(|input| input.types.len() == width).map(|input| input.types[index]);
+        let derived = match node {
+            LogicalPlan::TableScan(_) => None,
+            LogicalPlan::Union(_) => by_position.max(),
+            LogicalPlan::SubqueryAlias(_) | LogicalPlan::RecursiveQuery(_) | LogicalPlan::Unnest(_) => {
+                by_position.next()
+            }
+            LogicalPlan::Values(_) | LogicalPlan::Projection(_) => {
+                computed.iter().skip(index).step_by(width).map(|(_, found)| *found).max()
+            }
+            _ => {
+                let column = Column::from(node.schema().qualified_field(index));
+                let own = computed.iter().find(|(name, _)| *name == column).map(|(_, found)| *found);
+                find(inputs, &column).map(|(scope, index)| scope.types[index]).or(own)
+            }
+        };
+        derived.unwrap_or_else(|| NumberType::of(node.schema().field(index).data_type()))
+    };
+    (0..width).map(of_column).collect()
+}
+
+/// Casts numbers and times to their common types. Until types are coerced, a UNION would report those of its first input.
+fn unify_inputs(union: Union) -> Result<LogicalPlan> {
+    let types_at = |index: usize| {
+        union
+            .inputs
+            .iter()
+            .filter_map(|input| Some(input.schema().fields().get(index)?.data_type().clone()))
+            .collect::<Vec<_>>()
+    };
+    let common: Vec<_> = (0..union.schema.fields().len()).map(|index| common_type(&types_at(index))).collect();
+    let inputs = union.inputs.iter().map(|input| {
+        map_columns(input, |index, column| Some(cast(column.clone(), common.get(index)?.clone()?))).map(Arc::new)
+    });
+    Ok(LogicalPlan::Union(Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)?))
+}

@@ -1,0 +1,172 @@
+//! Functions that PostgreSQL has, too, but with other results.
+
+use super::casts::as_text;
+use super::number_types::NumberType;
+use super::operators::with_days;
+use super::types::{Context, TIMESTAMP, is_instant, is_local};
+use crate::names::values::postgres::string_of;
+use crate::text::types::timestamp_ltz_type;
+use arrow::datatypes::DataType::{self, Boolean, Date32, Float64, Int32, Int64, Timestamp};
+use arrow::datatypes::TimeUnit;
+use datafusion_common::{Result, ScalarValue, plan_err};
+use datafusion_expr::expr::ScalarFunction;
+use datafusion_expr::{Expr, bitwise_and, cast, lit};
+use datafusion_functions::core::nullif;
+use highwater_functions::json::constructors::{is_constructor, localize_instants};
+use highwater_functions::postgres::numbers::{checked, round_as_numeric, round_half_even};
+use highwater_functions::postgres::texts::{elements_to_text, to_text};
+use highwater_functions::postgres::times::{date_trunc, instant, interval_seconds, local_time, overlaps};
+use highwater_functions::templates::format_time;
+use highwater_functions::temporal::times::{date_part, is_length};
+use highwater_pgtext::Zone;
+use highwater_plan::expr::ScalarFunction as UserFunction;
+
+/// The type of `expr` before its operands are rewritten, if it is to stay: `floor(sum(n) / 5)` is as right with an integer division.
+pub(super) fn type_to_keep(expr: &Expr, context: Context) -> Option<DataType> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let drops_fraction = matches!(call.name(), "floor" | "trunc") && call.args.len() == 1;
+    drops_fraction.then(|| context.type_of(expr)).filter(|kept| matches!(kept, Float64 | Int64))
+}
+
+/// The replacement for `call`, whose type in PostgreSQL is `result`.
+pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Context) -> Result<Option<Expr>> {
+    let ScalarFunction { func, args } = call;
+    if func.inner().is::<UserFunction>() {
+        return Ok(None);
+    }
+    let types: Vec<DataType> = args.iter().map(|arg| context.type_of(arg)).collect();
+    let arg = |index: usize| args[index].clone();
+    let with_each = |change: &dyn Fn(&Expr, &DataType) -> Option<Expr>| {
+        func.call(
+            args.iter().zip(&types).map(|(arg, given)| change(arg, given).unwrap_or_else(|| arg.clone())).collect(),
+        )
+    };
+    Ok(Some(match (func.name(), types.as_slice()) {
+        (name, _) if let Some(function) = checked(name, args.len()) => function.call(args.clone()),
+        ("round", [Float64, ..]) if result == NumberType::Numeric => {
+            round_as_numeric(arg(0), args.get(1).cloned().unwrap_or(lit(0_i64)))
+        }
+        ("round", [value]) if value.is_floating() => round_half_even(arg(0)),
+        // the scale of the result follows only from a literal, and a parameter is a cast of one
+        ("round", [_, _])
+            if let Expr::Cast(digits) = &args[1]
+                && let Some(Ok(digits)) = string_of(&digits.expr).map(str::parse::<i32>) =>
+        {
+            func.call(vec![arg(0), lit(digits)])
+        }
+        // the places that these drop are not shown as zeros
+        ("floor" | "ceil" | "round" | "trunc", [DataType::Decimal128(precision, 1..)]) => {
+            cast(func.call(args.clone()), DataType::Decimal128(*precision, 0))
+        }
+        ("trunc", [DataType::Decimal128(precision, scale @ 1..), _])
+            if let Some(ScalarValue::Int64(Some(places))) = args[1].as_literal() =>
+        {
+            cast(func.call(args.clone()), DataType::Decimal128(*precision, (*places).clamp(0, i64::from(*scale)) as i8))
+        }
+        ("array_to_string", [DataType::List(element), ..])
+            if !element.data_type().is_string() && !element.data_type().is_nested() =>
+        {
+            with_each(&|arg, given| given.is_nested().then(|| elements_to_text(arg.clone(), context.zone)))
+        }
+        ("to_hex", [Int32]) => func.call(vec![bitwise_and(cast(arg(0), Int64), lit(i64::from(u32::MAX)))]),
+        ("concat" | "concat_ws", _) => with_each(&|arg, given| {
+            if *given == Boolean { Some(to_text(arg.clone(), context.zone)) } else { as_text(arg, context) }
+        }),
+        ("regexp_replace", [_, _, _, ..]) if let Some(text) = string_of(&args[2]) => {
+            let mut args = args.clone();
+            args[2] = lit(replacement(text));
+            func.call(args)
+        }
+        // an empty array has no dimension
+        ("array_length", [_, _]) => nullif().call(vec![func.call(args.clone()), lit(0_u64)]),
+        _ if is_constructor(func) => with_each(&|arg, given| {
+            let element = if let DataType::List(element) = given { element.data_type() } else { given };
+            is_instant(element).then(|| localize_instants(arg.clone(), context.zone))
+        }),
+        _ => return rewrite_temporal(call, &types, context),
+    }))
+}
+
+/// Translates the replacement of `regexp_replace`: `\&` is the match, and `$` is plain text unless it names a group, as in a pipeline.
+fn replacement(text: &str) -> String {
+    let mut parts = text.split('$');
+    let mut translated = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        translated += if part.starts_with(|next: char| next.is_ascii_digit() || next == '{') { "$" } else { "$$" };
+        translated += part;
+    }
+    translated.replace("\\&", "${0}")
+}
+
+/// As [`rewrite`] for functions of times. The casts that it adds get the session's zone later, with all others.
+fn rewrite_temporal(call: &ScalarFunction, types: &[DataType], context: Context) -> Result<Option<Expr>> {
+    let ScalarFunction { func, args } = call;
+    let arg = |index: usize| args[index].clone();
+    // where a function takes both kinds of timestamps, PostgreSQL makes a date an instant
+    let as_instant = |index: usize| cast(arg(index), timestamp_ltz_type());
+    let needs_zone = |time: &DataType| *time == Date32 || is_instant(time) && context.zone != Zone::UTC;
+    Ok(Some(match (func.name(), types) {
+        ("at_time_zone", [Timestamp(_, None), _]) => instant(arg(0), arg(1)),
+        ("at_time_zone", [_, _]) => local_time(arg(0), arg(1)),
+        ("date_part", [_, time]) if let Some(unit) = string_of(&args[0]) => {
+            return Ok(extract(unit, arg(1), time, context));
+        }
+        ("date_trunc", [_, time]) if needs_zone(time) && string_of(&args[0]).is_some() => {
+            date_trunc().call(vec![arg(0), as_instant(1), context.zone_name()])
+        }
+        // the unit is computed, or is a parameter that has no value yet
+        ("date_trunc", [_, time]) if needs_zone(time) => {
+            cast(func.call(vec![arg(0), cast(arg(1), TIMESTAMP)]), timestamp_ltz_type())
+        }
+        ("date_bin", [_, time, origin]) if is_instant(time) || is_instant(origin) => {
+            func.call(vec![arg(0), as_instant(1), as_instant(2)])
+        }
+        ("overlaps", _) => {
+            let has_instants = types.iter().any(is_instant);
+            let ends = types
+                .iter()
+                .enumerate()
+                .map(|(index, end)| if has_instants && is_local(end) { as_instant(index) } else { arg(index) });
+            overlaps(ends.collect())
+        }
+        ("interval_times", [DataType::Duration(_), _]) => func.call(vec![with_days(&args[0], context), arg(1)]),
+        ("to_timestamp", [seconds]) if seconds.is_numeric() => {
+            let micros = round_half_even(cast(arg(0), Float64) * lit(1e6_f64));
+            cast(cast(micros, Int64), timestamp_ltz_type())
+        }
+        // `date_format` is a `to_char` with an alias
+        ("to_char", [time, _])
+            if func.aliases().is_empty() && !string_of(&args[1]).is_some_and(|text| text.contains('%')) =>
+        {
+            match time {
+                Timestamp(_, None) => format_time(cast(arg(0), TIMESTAMP), arg(1), context.zone),
+                Timestamp(..) | Date32 => format_time(as_instant(0), arg(1), context.zone),
+                _ if is_length(time) => {
+                    return plan_err!("to_char of an interval is not supported\ncast it to text, or use EXTRACT");
+                }
+                _ => return Ok(None),
+            }
+        }
+        ("generate_series", [first, last, _])
+            if is_instant(first) || is_instant(last) || *first == Date32 && *last == Date32 =>
+        {
+            // the function takes the length of days and months from the zone in the type
+            let zoned = Timestamp(TimeUnit::Nanosecond, Some(context.zone.arrow_name().into()));
+            let series = func.call(vec![cast(as_instant(0), zoned.clone()), cast(as_instant(1), zoned), arg(2)]);
+            cast(series, DataType::new_list(timestamp_ltz_type(), true))
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// `EXTRACT(unit FROM time)`, for a time of type `given`.
+fn extract(unit: &str, time: Expr, given: &DataType, context: Context) -> Option<Expr> {
+    let part = |unit: &str, time| date_part().call(vec![lit(unit), time]);
+    let with_fraction = |time, micros: f64| cast(part("microsecond", time), Float64) / lit(micros);
+    match unit.trim_matches('\'').to_lowercase().as_str() {
+        "epoch" => matches!(given, DataType::Interval(_)).then(|| interval_seconds(time)),
+        "second" | "seconds" | "sec" | "secs" | "s" => Some(with_fraction(time, 1e6)),
+        "millisecond" | "milliseconds" | "msec" | "msecs" | "ms" => Some(with_fraction(time, 1e3)),
+        _ => (is_instant(given) && context.zone != Zone::UTC).then(|| part(unit, cast(time, TIMESTAMP))),
+    }
+}

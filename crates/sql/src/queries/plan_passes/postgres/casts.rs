@@ -1,0 +1,114 @@
+//! PostgreSQL's casts: numbers and times are rounded, texts have its forms, and instants are in the session's time zone.
+
+use super::number_types::NumberType;
+use super::types::{Context, is_instant, is_local};
+use crate::names::values::postgres::{JSON, JSONB, NUMERIC, is_variant};
+use arrow::datatypes::DataType;
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Result, ScalarValue, plan_err};
+use datafusion_expr::{Cast, Expr, cast, lit};
+use datafusion_functions::math::round;
+use highwater_functions::json::constructors::{cast_to_json, cast_to_jsonb};
+use highwater_functions::numeric::decimals::digits_of;
+use highwater_functions::opaque::Opaque;
+use highwater_functions::postgres::numbers::{round_as_numeric, round_half_even, significant_digits};
+use highwater_functions::postgres::texts::{elements_to_text, from_text, to_text};
+use highwater_functions::postgres::times::{as_interval, instant, local_time, round_time};
+use highwater_pgtext::Zone;
+
+/// The replacement for a cast that the query has `written`, of a value whose type in PostgreSQL is `source`.
+pub(super) fn rewrite(written: &Cast, source: NumberType, context: Context) -> Option<Expr> {
+    let value = || written.expr.as_ref().clone();
+    let from = context.type_of(&written.expr);
+    let to = written.field.data_type();
+    let is_numeric = source == NumberType::Numeric;
+    let prepared = match written.field.name().as_str() {
+        JSON => return Some(cast_to_json().call(vec![value()])),
+        JSONB => return Some(cast_to_jsonb().call(vec![value()])),
+        NUMERIC if let Some((precision, scale)) = digits_of(&from) => {
+            return Some(cast(value(), DataType::Decimal128(precision, scale)));
+        }
+        name if let Ok(digits @ ..6) = name.parse::<u32>() => {
+            return Some(round_time(cast(value(), to.clone()), 10_i64.pow(6 - digits)));
+        }
+        _ if to.is_string() => return as_text(&written.expr, context),
+        _ if let (DataType::List(from), DataType::List(to)) = (&from, to)
+            && (from.data_type().is_floating() || from.data_type().is_temporal())
+            && to.data_type().is_string() =>
+        {
+            elements_to_text(value(), context.zone)
+        }
+        _ if is_variant(&from) && to.is_integer() => {
+            round().call(vec![cast(to_text(value(), context.zone), DataType::Decimal128(38, 16))])
+        }
+        _ if is_variant(&from) && !to.is_nested() => to_text(value(), context.zone),
+        _ if from.is_decimal() && to.is_integer() => round().call(vec![value()]),
+        _ if from.is_floating() && to.is_integer() => {
+            if is_numeric {
+                round_as_numeric(value(), lit(0.0_f64))
+            } else {
+                round_half_even(value())
+            }
+        }
+        _ if from.is_floating() && to.is_decimal() => {
+            if is_numeric {
+                to_text(value(), context.zone)
+            } else {
+                significant_digits(value())
+            }
+        }
+        _ if matches!((&from, to), (DataType::Duration(_), DataType::Interval(_))) => as_interval(value()),
+        _ => return None,
+    };
+    Some(cast(prepared, to.clone()))
+}
+
+/// Refuses a cast between arrays if Arrow would convert their elements differently from PostgreSQL.
+pub(super) fn check_elements(from: &DataType, to: &DataType, context: Context) -> Result<()> {
+    let (DataType::List(from), DataType::List(to)) = (from, to) else { return Ok(()) };
+    let (from, to) = (from.data_type(), to.data_type());
+    let rounds = (from.is_floating() || matches!(from, DataType::Decimal128(_, 1..))) && to.is_integer();
+    let needs_zone =
+        context.zone != Zone::UTC && !from.is_null() && !to.is_string() && is_instant(from) != is_instant(to);
+    if rounds || needs_zone {
+        return plan_err!("this cast of an array is not supported\ncast its elements, for example after unnest");
+    }
+    Ok(())
+}
+
+/// `value` as a text, if Arrow's cast would give another one than PostgreSQL's.
+pub(super) fn as_text(value: &Expr, context: Context) -> Option<Expr> {
+    // a rounded `numeric` shows all of its places: 4.60
+    if let Expr::ScalarFunction(call) = value
+        && call.name() == "round_as_numeric"
+        && let Some(ScalarValue::Int64(Some(places @ 1..=16))) = call.args.get(1).and_then(Expr::as_literal)
+    {
+        let exact = cast(to_text(value.clone(), context.zone), DataType::Decimal128(38, *places as i8));
+        return Some(cast(exact, DataType::Utf8));
+    }
+    let from = context.type_of(value);
+    let has_own_text = Opaque::within(&from).is_some() && !is_variant(&from);
+    let differs = from.is_floating() || from.is_temporal() || from.is_binary() || from.is_nested() && !has_own_text;
+    differs.then(|| to_text(value.clone(), context.zone))
+}
+
+/// Rewrites `whole` if it is a cast between an instant and a local time, or of a text to a time.
+pub(super) fn localize(mut whole: Expr, context: Context) -> Transformed<Expr> {
+    let Expr::Cast(Cast { expr, field }) = &mut whole else { return Transformed::no(whole) };
+    let from = context.type_of(expr);
+    let to = field.data_type();
+    let converted = if from.is_string() {
+        from_text(expr, to, context.zone)
+    } else if context.zone == Zone::UTC {
+        None
+    } else if is_instant(&from) && (is_local(to) || matches!(to, DataType::Time64(_))) {
+        Some(local_time(expr.as_ref().clone(), context.zone_name()))
+    } else if is_local(&from) && is_instant(to) {
+        Some(instant(expr.as_ref().clone(), context.zone_name()))
+    } else {
+        None
+    };
+    let Some(converted) = converted else { return Transformed::no(whole) };
+    **expr = converted;
+    Transformed::yes(whole)
+}

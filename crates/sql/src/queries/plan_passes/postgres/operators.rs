@@ -1,0 +1,187 @@
+//! PostgreSQL's operators, and the types that it gives to operands.
+
+use super::casts::as_text;
+use super::number_types::NumberType;
+use super::types::{Context, TIMESTAMP, common_type, is_instant};
+use crate::names::values::postgres::set_parameter_type;
+use crate::text::types::timestamp_ltz_type;
+use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
+use datafusion_expr::Operator::{self, Divide, Minus, Multiply, Plus, StringConcat};
+use datafusion_expr::{BinaryExpr, Expr, binary_expr, cast, lit};
+use highwater_functions::Rowwise;
+use highwater_functions::numeric::decimals::{digits_of, instead_of};
+use highwater_functions::postgres::numbers::{QUOTIENT_DIGITS, arithmetic};
+use highwater_functions::postgres::times::{add_interval, as_interval};
+use highwater_functions::temporal::times::{INTERVAL, interval_times, is_length};
+use highwater_pgtext::Zone;
+
+/// Gives the operands of `expr` the types that they have in PostgreSQL, where that matters. Returns true if it has added a cast.
+pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
+    match expr {
+        // until types are coerced, a CASE would report that of its first branch
+        Expr::Case(case) => {
+            let results = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
+            unify(results.chain(case.else_expr.as_deref_mut()).collect(), |_| true, context)
+        }
+        Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or | StringConcat, .. }) => false,
+        Expr::BinaryExpr(BinaryExpr { left, right, .. }) => {
+            // the parameter has the type that the other side had before this pass
+            if matches!(**right, Expr::Placeholder(_)) && context.type_of(right).is_integer() {
+                set_parameter_type(right, &context.type_of(left));
+            }
+            unify(vec![left.as_mut(), right.as_mut()], is_instant, context)
+        }
+        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "greatest" | "least" | "nullif") => {
+            unify(call.args.iter_mut().collect(), |common| common.is_floating() || is_instant(common), context)
+        }
+        Expr::ScalarFunction(call) => {
+            type_parameters(call.func.name(), &mut call.args, context);
+            false
+        }
+        Expr::AggregateFunction(call) => coerce_aggregated(call.func.name(), &mut call.params.args, context),
+        Expr::WindowFunction(call) => coerce_aggregated(call.fun.name(), &mut call.params.args, context),
+        _ => false,
+    }
+}
+
+/// Casts `values` to their common type, if they have one that `is_wanted`.
+fn unify(mut values: Vec<&mut Expr>, is_wanted: fn(&DataType) -> bool, context: Context) -> bool {
+    let types: Vec<DataType> = values.iter().map(|value| context.type_of(value)).collect();
+    let Some(common) = common_type(&types).filter(is_wanted) else { return false };
+    for value in &mut values {
+        context.convert(value, &common);
+    }
+    true
+}
+
+/// A mean of decimals gets the digits of a quotient.
+fn coerce_aggregated(function: &str, args: &mut [Expr], context: Context) -> bool {
+    type_parameters(function, args, context);
+    let ("avg", [value]) = (function, args) else { return false };
+    let needs_digits = matches!(context.type_of(value), DataType::Decimal128(precision, scale @ 0..QUOTIENT_DIGITS)
+        if precision as i8 - scale + QUOTIENT_DIGITS <= 38);
+    needs_digits && context.convert(value, &DataType::Decimal128(38, QUOTIENT_DIGITS))
+}
+
+/// Gives types to the parameters among the arguments of `function`. Others are texts.
+fn type_parameters(function: &str, args: &mut [Expr], context: Context) {
+    use DataType::{Float64, Int32};
+    for index in 0..args.len() {
+        if !matches!(args[index], Expr::Placeholder(_)) {
+            continue;
+        }
+        let wanted = match (function, index) {
+            ("round" | "trunc" | "left" | "right" | "lpad" | "rpad" | "repeat" | "lag" | "lead" | "nth_value", 1)
+            | ("substr", 1..)
+            | ("split_part", 2)
+            | ("width_bucket", 3)
+            | ("ntile" | "make_date" | "chr", _) => Int32,
+            (
+                "abs" | "ceil" | "exp" | "floor" | "ln" | "log" | "power" | "round" | "sqrt" | "trunc" | "width_bucket",
+                _,
+            )
+            | ("percentile" | "percentile_disc", 1) => Float64,
+            ("date_bin", 0) => INTERVAL,
+            ("generate_series", _) => {
+                match args.iter().map(|arg| context.type_of(arg)).find(|known| !known.is_null()) {
+                    Some(known) if known.is_temporal() && index == 2 => INTERVAL,
+                    Some(known) if known.is_temporal() => {
+                        if is_length(&known) {
+                            timestamp_ltz_type()
+                        } else {
+                            known
+                        }
+                    }
+                    _ => Int32,
+                }
+            }
+            _ => continue,
+        };
+        set_parameter_type(&mut args[index], &wanted);
+    }
+}
+
+/// The parts of a binary operation. Some of those of decimals are calls.
+pub(super) fn as_binary(expr: &Expr) -> Option<(&Expr, Operator, &Expr)> {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => Some((left, *op, right)),
+        Expr::ScalarFunction(call) if call.func.inner().is::<Rowwise>() => {
+            let operators = [("add", Plus), ("subtract", Minus), ("multiply", Multiply), ("divide", Divide)];
+            let (_, op) = operators.into_iter().find(|(name, _)| *name == call.name())?;
+            Some((call.args.first()?, op, call.args.get(1)?))
+        }
+        _ => None,
+    }
+}
+
+/// The replacement for `left op right`, whose type in PostgreSQL is `result`.
+pub(super) fn rewrite(left: &Expr, op: Operator, right: &Expr, result: NumberType, context: Context) -> Option<Expr> {
+    if !matches!(op, Plus | Minus | Multiply | Divide | StringConcat) {
+        return None;
+    }
+    let types = [left, right].map(|side| context.type_of(side));
+    match (op, &types) {
+        (StringConcat, _) if types.iter().any(|side| side.is_nested() || side.is_binary()) => None,
+        (StringConcat, _) => {
+            let [left, right] = [left, right].map(|side| as_text(side, context).unwrap_or_else(|| side.clone()));
+            Some(binary_expr(left, op, right))
+        }
+        _ if types.iter().all(DataType::is_numeric) => Some(compute(left.clone(), op, right.clone(), &types, result)),
+        (Plus | Minus, [_, length]) if is_length(length) => shift(left, op, right, context),
+        (Plus, [length, _]) if is_length(length) => shift(right, op, left, context),
+        _ => None,
+    }
+}
+
+/// Arithmetic on two numbers that have `types`.
+fn compute(left: Expr, op: Operator, right: Expr, types: &[DataType; 2], result: NumberType) -> Expr {
+    use DataType::{Float32, Float64, Int64};
+    let has_floats = types.iter().any(DataType::is_floating);
+    if has_floats || op == Divide && result == NumberType::Float {
+        let is_nonzero = right
+            .as_literal()
+            .is_some_and(|divisor| ScalarValue::new_zero(&types[1]).is_ok_and(|zero| zero != *divisor));
+        // FLOAT stays only beside another FLOAT
+        let is_wide_enough = types.contains(&Float64) || *types == [Float32, Float32];
+        let left = if is_wide_enough { left } else { cast(left, Float64) };
+        return if op == Divide && !is_nonzero {
+            arithmetic(op).call(vec![left, right])
+        } else {
+            binary_expr(left, op, right)
+        };
+    }
+    if op == Divide && result <= NumberType::BigInt {
+        // row numbers and sizes are unsigned here, and would be divided as decimals
+        let needs_cast = types.iter().any(|side| NumberType::of(side) == NumberType::Numeric);
+        return if needs_cast { cast(left, Int64) / cast(right, Int64) } else { left / right };
+    }
+    let needs_digits = op == Divide || instead_of(op, &types[0], &types[1], false).is_some();
+    if needs_digits && types.iter().all(|side| digits_of(side).is_some()) {
+        arithmetic(op).call(vec![left, right])
+    } else {
+        binary_expr(left, op, right)
+    }
+}
+
+/// Adds `length` to a time or an interval, or subtracts it.
+fn shift(time: &Expr, op: Operator, length: &Expr, context: Context) -> Option<Expr> {
+    let is_exact = matches!(length, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(length)), _) if length.months == 0 && length.days == 0);
+    let interval = with_days(length, context);
+    match context.type_of(time) {
+        DataType::Date32 => Some(binary_expr(cast(time.clone(), TIMESTAMP), op, interval)),
+        instant if is_instant(&instant) && context.zone != Zone::UTC && !is_exact => {
+            let interval = if op == Minus { interval_times().call(vec![interval, lit(-1_i64)]) } else { interval };
+            Some(add_interval(time.clone(), interval, context.zone_name()))
+        }
+        other if is_length(&other) && other != context.type_of(length) => {
+            Some(binary_expr(with_days(time, context), op, interval))
+        }
+        _ => None,
+    }
+}
+
+/// `length` as an interval. In PostgreSQL the difference of two times has days, and less than 24 hours.
+pub(super) fn with_days(length: &Expr, context: Context) -> Expr {
+    if matches!(context.type_of(length), DataType::Duration(_)) { as_interval(length.clone()) } else { length.clone() }
+}

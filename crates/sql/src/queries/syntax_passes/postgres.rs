@@ -1,0 +1,117 @@
+//! PostgreSQL's dialect in the syntax tree: the expressions whose other meaning does not depend on types.
+
+use super::synonyms::arguments;
+use crate::names::catalog::Catalog;
+use crate::text::calls::{call, hidden, is_call, named};
+use highwater_functions::templates::is_template;
+use highwater_pgtext::Zone;
+use highwater_pgtext::datetime::parse_interval;
+use sqlparser::ast::{
+    Array, BinaryOperator, CastKind, DataType, Expr, Function, Select, SelectItem, Spanned, TimezoneInfo, Value,
+    ValueWithSpan,
+};
+use sqlparser::tokenizer::Span;
+
+/// Rewrites `expr`, whose parts are rewritten already. `span` is its place.
+pub(super) fn rewrite(expr: Expr, catalog: &Catalog, zone: Zone, span: Span) -> Expr {
+    match expr {
+        Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => {
+            Expr::BinaryOp { left, op: BinaryOperator::PGExp, right }
+        }
+        Expr::Interval(mut interval) if interval.leading_field.is_none() => {
+            if let Some((months, days, micros)) = string_of(&interval.value).map(str::trim).and_then(parse_interval) {
+                *interval.value = string(format!("{months} months {days} days {micros} microseconds"), span);
+            }
+            Expr::Interval(interval)
+        }
+        // DataFusion would negate only the first part of the text
+        Expr::UnaryOp { op, expr } if matches!(*expr, Expr::Interval(_)) => {
+            Expr::UnaryOp { op, expr: Box::new(Expr::Nested(expr)) }
+        }
+        Expr::Function(function) => rewrite_call(&function, catalog, zone, span).unwrap_or(Expr::Function(function)),
+        other => other,
+    }
+}
+
+fn rewrite_call(function: &Function, catalog: &Catalog, zone: Zone, span: Span) -> Option<Expr> {
+    let name = Some(function.name.to_string().to_lowercase()).filter(|name| !catalog.is_user_defined(name))?;
+    Some(match (name.as_str(), arguments(function)?.as_slice()) {
+        ("to_date" | "to_timestamp", &[text, template]) if string_of(template).is_some_and(is_template) => {
+            let reader = if name == "to_date" { "date_by_template" } else { "timestamp_by_template" };
+            call(reader, vec![text.clone(), template.clone(), string(zone.to_string(), span)], span)
+        }
+        ("coalesce", &[value, default]) if makes_json(value) => {
+            named(&name, vec![value.clone(), typed(default, DataType::JSON)], span)
+        }
+        ("generate_series", &[first, last, step]) => {
+            let step = typed(step, DataType::Interval { fields: None, precision: None });
+            named(&name, vec![typed(first, type_of_bound(last)), typed(last, type_of_bound(first)), step], span)
+        }
+        ("date_trunc", &[unit, time, zone]) => {
+            call("date_trunc_in_zone", vec![unit.clone(), time.clone(), zone.clone()], span)
+        }
+        (
+            "json_extract_path" | "json_extract_path_text" | "jsonb_extract_path" | "jsonb_extract_path_text",
+            [document, steps @ ..],
+        ) => {
+            let op = if name.ends_with("text") { BinaryOperator::HashLongArrow } else { BinaryOperator::HashArrow };
+            let path = Expr::Array(Array { elem: steps.iter().copied().cloned().collect(), named: true });
+            Expr::BinaryOp { left: Box::new((*document).clone()), op, right: Box::new(path) }
+        }
+        _ => return None,
+    })
+}
+
+/// `value`, with a cast to `data_type` if it is a string literal.
+fn typed(value: &Expr, data_type: DataType) -> Expr {
+    if string_of(value).is_none() {
+        return value.clone();
+    }
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value.clone()), data_type, array: false, format: None }
+}
+
+/// The type of a string that is one bound of a series of times, given the `other` bound.
+fn type_of_bound(other: &Expr) -> DataType {
+    match other {
+        Expr::Cast { data_type, .. } => data_type.clone(),
+        Expr::TypedString(literal) => literal.data_type.clone(),
+        _ => DataType::Timestamp(None, TimezoneInfo::Tz),
+    }
+}
+
+/// True for `json_agg`, the functions of `jsonb`, `->` and `#>`.
+fn makes_json(value: &Expr) -> bool {
+    matches!(value, Expr::BinaryOp { op: BinaryOperator::Arrow | BinaryOperator::HashArrow, .. })
+        || is_call(value, &|name| matches!(hidden(name.trim_matches('"')), Some("json_of_group" | "jsonb")))
+}
+
+/// Makes a `generate_series` in the select list return rows instead of an array.
+pub(super) fn unnest_series(select: &mut Select) {
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
+            unnest_in(expr);
+        }
+    }
+}
+
+fn unnest_in(value: &mut Expr) {
+    match value {
+        Expr::Cast { expr, .. } | Expr::Nested(expr) => unnest_in(expr),
+        _ if is_call(value, &|name| name == "generate_series") => {
+            *value = named("unnest", vec![value.clone()], value.span())
+        }
+        _ => {}
+    }
+}
+
+fn string_of(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text),
+        Expr::Nested(inner) => string_of(inner),
+        _ => None,
+    }
+}
+
+fn string(text: String, span: Span) -> Expr {
+    Expr::Value(Value::SingleQuotedString(text).with_span(span))
+}
