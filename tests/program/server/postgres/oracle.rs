@@ -13,7 +13,7 @@ use tokio_postgres::{Client, Error};
 type Failure = Box<dyn std::error::Error + Sync + Send>;
 
 /// Everything that psql prints for a file of the fixtures.
-fn psql(url: &str, file: &str) -> String {
+pub(super) fn psql(url: &str, file: &str) -> String {
     let mut command = Command::new("psql");
     command.args(["-Xq", url, "-f", file]).current_dir(fixtures()).env("PGCLIENTENCODING", "UTF8").env_remove("PGTZ");
     let output = command.output().unwrap();

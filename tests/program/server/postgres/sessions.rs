@@ -22,7 +22,7 @@ async fn transactions_scope_errors_and_cursors_and_nothing_is_written() {
     let script = [
         ("SELECT substr(version(), 1, 15)", "PostgreSQL 15.0"),
         ("SET application_name TO 'a b'; SHOW application_name; RESET ALL; SHOW application_name", "a b "),
-        ("SET TIME ZONE 'Europe/Berlin'; SHOW TIME ZONE", "UTC"),
+        ("SET TIME ZONE 'Europe/Berlin'; SHOW TIME ZONE", "Europe/Berlin"),
         ("SET statement_timeout = 'soon'", "22023"),
         ("BEGIN READ ONLY; SAVEPOINT s; DELETE FROM orders", "25006"),
         ("SELECT 1", "25P02"),
