@@ -297,7 +297,9 @@ fn a_change_is_refused_if_retractions_would_not_match_the_rows_that_failed() {
         Run::start(&text, 2, Some(store))
     };
     let read = |run: Run, content: &str, new_rows: usize| {
-        fs::write(&path, content).unwrap();
+        // the run has started, and must not see the file truncated
+        let mut file = fs::File::options().write(true).open(&path).unwrap();
+        std::io::Write::write_all(&mut file, content.as_bytes()).unwrap();
         run.wait_for_input(new_rows);
         run.running.control().stop();
         run.running.wait().1.unwrap();
