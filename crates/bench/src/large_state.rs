@@ -12,6 +12,7 @@ use highwater_core::time::{Clock, SystemClock};
 use highwater_runtime::process::memory::container_limit;
 use serde::Serialize;
 use std::fmt;
+use std::fs::File;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -29,9 +30,11 @@ struct Query {
     /// Rows that it reads for each 10 of `{n}`.
     tenths: u64,
     sql: &'static str,
+    /// The query of a materialized view that gives the answer, once the input has ended.
+    ask: Option<&'static str>,
 }
 
-const QUERIES: [Query; 4] = [
+const QUERIES: [Query; 5] = [
     // `again` has each key, and then a tenth of them once more, which are on disk by then
     Query {
         name: "count(*) by key",
@@ -39,24 +42,35 @@ const QUERIES: [Query; 4] = [
         tenths: 11,
         sql: "CREATE VIEW counts AS SELECT k % {n} AS k, count(*) AS c FROM again GROUP BY k % {n};
               SELECT 10 * count(*) AS n FROM counts WHERE c = 2",
+        ask: None,
     },
     Query {
         name: "count(*) in a window",
         divisor: 1,
         tenths: 10,
         sql: "SELECT sum(c) AS n FROM (SELECT count(*) AS c FROM tumble(a, ts, INTERVAL '1' DAY) GROUP BY window_start, k)",
+        ask: None,
     },
     Query {
         name: "inner join",
         divisor: 2,
         tenths: 20,
         sql: "SELECT count(a.ts - b.ts) AS n FROM a JOIN b ON a.k = {n} - 1 - b.k",
+        ask: None,
     },
     Query {
         name: "left join",
         divisor: 10,
         tenths: 20,
         sql: "SELECT count(a.ts - b.ts) AS n FROM a LEFT JOIN b ON a.k = {n} - 1 - b.k",
+        ask: None,
+    },
+    Query {
+        name: "materialized view",
+        divisor: 10,
+        tenths: 11,
+        sql: "CREATE MATERIALIZED VIEW counts AS SELECT k % {n} AS k, count(*) AS c, max(ts) AS ts FROM again GROUP BY k % {n}",
+        ask: Some("SELECT 10 * (sum(c) - count(*)) AS n FROM counts"),
     },
 ];
 
@@ -137,7 +151,7 @@ impl Query {
     fn measure(&self, settings: &str, keys: u64) -> Result<QueryRate> {
         let run = |settings: &str, keys: u64| {
             let folder = folder_with(settings, &with_tables(self.sql, keys))?;
-            let mut running = start(&folder)?;
+            let mut running = self.ask.map_or_else(|| start(&folder), |query| start_and_ask(&folder, query))?;
             let usage = running.finish(TIMEOUT)?;
             let printed = running.printed();
             let numbers = printed.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse::<u64>().ok());
@@ -194,6 +208,14 @@ fn folder_with(settings: &str, sql: &str) -> Result<TempDir> {
 
 fn start(folder: &TempDir) -> Result<Supervised> {
     Supervised::start(&["run", "p.sql", "--no-progress", "--workers", "1"], &folder.path().join("p.log"))
+}
+
+fn start_and_ask(folder: &TempDir, query: &str) -> Result<Supervised> {
+    let path = folder.path().join("ask.sql");
+    let input = std::fs::write(&path, format!("\\wait\n{query};")).and_then(|()| File::open(&path));
+    let input = input.map_err(|error| Error::unavailable(format!("the query cannot be written to a file: {error}")))?;
+    let arguments = ["run", "p.sql", "--no-progress", "--workers", "1", "--ask"];
+    Supervised::start_with_input(&arguments, &folder.path().join("p.log"), input.into())
 }
 
 impl fmt::Display for LargeState {

@@ -25,11 +25,16 @@ pub struct Supervised {
 impl Supervised {
     /// Starts the program in the folder of `log`, the file for its standard error. Its output goes to a file beside that.
     pub fn start(arguments: &[&str], log: &Path) -> Result<Self> {
+        Supervised::start_with_input(arguments, log, Stdio::null())
+    }
+
+    /// As [`Supervised::start`], with a standard input.
+    pub fn start_with_input(arguments: &[&str], log: &Path, input: Stdio) -> Result<Self> {
         let cannot = |error: std::io::Error| Error::unavailable(format!("the pipeline cannot be started: {error}"));
         let stderr = File::create(log).map_err(cannot)?;
         let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
         command.args(arguments).current_dir(log.parent().unwrap_or(log));
-        command.stdin(Stdio::null()).stdout(File::create(log.with_extension("out")).map_err(cannot)?).stderr(stderr);
+        command.stdin(input).stdout(File::create(log.with_extension("out")).map_err(cannot)?).stderr(stderr);
         command.spawn().map(|child| Supervised { child, log: log.to_owned() }).map_err(cannot)
     }
 

@@ -12,7 +12,7 @@ mod filter;
 mod scratch;
 mod writer;
 
-pub use scratch::DIRECTORY as SCRATCH_DIRECTORY;
+pub use scratch::{Content as ScratchContent, DIRECTORY as SCRATCH_DIRECTORY};
 pub use writer::SsTableWriter;
 
 use crate::object::{ObjectRef, bytes_of};

@@ -486,7 +486,7 @@ impl Plan {
     /// Bound on the rows of a served view.
     fn held_text(&self, id: StepId) -> String {
         let from = self.steps[id].inputs[0].from;
-        match &self.steps[from].action {
+        let bound = match &self.steps[from].action {
             Action::CollectionInput(CollectionInputStep { ttl: Some(ttl), .. }) => {
                 let keep = Duration::from_micros(ttl.keep.unsigned_abs());
                 format!("the rows of the last {} by event time", humantime::format_duration(keep))
@@ -496,7 +496,8 @@ impl Plan {
                 "unbounded: all rows of its query".into()
             }
             _ => "the rows of its query".into(),
-        }
+        };
+        format!("{bound}, in memory")
     }
 
     /// True if the rows of step `id` are computed from single rows with a time to live.

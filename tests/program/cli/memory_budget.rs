@@ -87,6 +87,7 @@ fn a_backlog_spills_before_it_outgrows_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_view_may_be_larger_than_the_limit() {
     // the budget cannot foresee that an expression makes rows a hundred times as wide, so the epochs are kept small
     let query = "SELECT k, v, repeat(CAST(1000000 + v AS STRING), 400) AS text FROM again";

@@ -3,6 +3,8 @@
 //! The balance test: transfers between accounts, each a row, move money and make none. So the total is the same at every epoch, and what
 //! an account has at an epoch follows from the rows up to there, which the test adds up itself.
 
+mod storage;
+
 use crate::support::pipeline::{LIMIT, for_seeds, within};
 use arrow::array::{AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{Int64Type, SchemaRef};

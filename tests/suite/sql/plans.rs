@@ -179,10 +179,10 @@ INSERT INTO counts SELECT bidder, count(*) FROM spent GROUP BY bidder;",
     let plan = sql::plan(Text { name: "p.sql", sql: &sql }, &[], &Stub).unwrap();
     plan.check().unwrap();
     let text = plan.explain_text();
-    assert!(text.contains("state the rows of the last 1day by event time, on one worker"), "{text}");
+    assert!(text.contains("state the rows of the last 1day by event time, in memory"), "{text}");
     let sql = sql.replace("'state_ttl' = '1 day'", "'unbounded_state' = 'true'");
     let text = sql::plan(Text { name: "p.sql", sql: &sql }, &[], &Stub).unwrap().explain_text();
-    assert!(text.contains("state unbounded: all rows of its query, on one worker"), "{text}");
+    assert!(text.contains("state unbounded: all rows of its query, in memory"), "{text}");
 }
 
 #[test]

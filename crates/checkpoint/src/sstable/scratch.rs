@@ -1,4 +1,4 @@
-//! The bytes of an SSTable on this machine: in memory while they are few, else in a file.
+//! The bytes of an SSTable or of a view's rows on this machine: in memory while they are few, else in a file.
 //!
 //! Scratch files have no name, so the kernel frees them however the process ends.
 

@@ -163,18 +163,18 @@ const STEPS: [Series; 23] = [
     Series {
         name: "step_spilled_bytes",
         about: "Size of the step's state on disk",
-        of: &[Role::Inner],
+        of: &[Role::Inner, Role::View],
         read: Read::Gauge(|cells, _| Some(cells.spilled_bytes.load(Relaxed) as f64)),
     },
     Series {
         name: "view_held_rows",
-        about: "Rows that the view holds in memory, including unconsolidated changes",
+        about: "Rows of the view, in memory and on disk",
         of: &[Role::View],
         read: Read::Gauge(|cells, _| Some(cells.held_rows() as f64)),
     },
     Series {
         name: "view_held_bytes",
-        about: "Memory used by the rows of the view",
+        about: "Memory used by the rows and indexes of the view",
         of: &[Role::View],
         read: Read::Gauge(|cells, _| Some(cells.held_bytes.load(Relaxed) as f64)),
     },

@@ -47,6 +47,11 @@ impl<T> EpochBuffer<T> {
         Some(entry.remove_entry())
     }
 
+    /// Removes and returns the items of the epochs up to `last`, whether these are complete or not.
+    pub fn take_items(&mut self, last: Epoch) -> Vec<T> {
+        self.0.range_mut(..=last).flat_map(|(_, input)| std::mem::take(&mut input.items)).collect()
+    }
+
     /// Drops everything, capabilities included.
     pub fn clear(&mut self) {
         self.0.clear();

@@ -1,86 +1,211 @@
-//! A layer of a view: consolidated changes that never change again, and hash indexes of them.
+//! A layer of a view: immutable chunks with their indexes, and a mask of the rows that have not been retracted.
 //!
-//! An index is built by the first query that compares its columns with constants, on that query's thread, and ends with its layer. So the
-//! pipeline pays nothing for it, and a row is indexed again only as often as it is merged.
+//! A clone is a snapshot. It shares the chunks and the indexes, and a retraction copies only the masks that it changes.
 
-use arrow::array::ArrayRef;
-use highwater_core::batch::keys::{hash_keys, hash_rows};
-use highwater_core::batch::{Batch, take_rows};
+use super::chunks::{Chunk, Chunks, is_half_full, size_of_rows};
+use super::index::{Entry, Index, Keys, Match};
+use super::usage::Usage;
+use arrow::array::{BooleanArray, BooleanBufferBuilder, Int64Array};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::changes::consolidated;
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
-/// Indexes of a layer; a further one replaces the oldest. Each takes 8 bytes for a row.
-const INDEXES_MAX: usize = 4;
+/// Limit for the indexes that queries build of a layer. A further one replaces the least recently used.
+const KEY_INDEXES_MAX: usize = 4;
 
-/// The upper half of each row's hash with the row's number, in ascending order.
-type Index = Arc<[(u32, u32)]>;
-
-/// Indexes, each with its columns.
-type Indexes = VecDeque<(Vec<usize>, Index)>;
-
-/// Changes with weights. Clones share the indexes.
+/// Some rows of a view, as of one epoch.
 #[derive(Clone)]
 pub struct Layer {
-    /// The changes.
-    pub rows: Batch,
-    indexes: Arc<Mutex<Indexes>>,
+    shared: Arc<Shared>,
+    /// The live rows of each chunk; `None` if all are.
+    masks: Arc<Vec<Option<BooleanBuffer>>>,
+    /// The number of live rows, without their copies.
+    live_rows: usize,
 }
 
-/// The keys that a query looks for.
-pub struct Keys {
-    columns: Vec<usize>,
-    /// The upper halves of their hashes, each once.
-    hashes: Vec<u32>,
+/// The part of a layer that all of its snapshots share.
+struct Shared {
+    chunks: Chunks,
+    /// The sums over all chunks.
+    rows: usize,
+    size: usize,
+    /// The index of whole rows, for retractions. It is apart from the others, so that the pipeline never waits for a query's lock.
+    row_index: OnceLock<Arc<Index>>,
+    /// The indexes of queries, each with its columns.
+    key_indexes: Mutex<VecDeque<(Vec<usize>, Arc<Index>)>>,
+    usage: Arc<Usage>,
 }
 
-impl Keys {
-    /// The keys that are the `rows` rows of `values`, for these `columns` of a view.
-    pub fn new(columns: Vec<usize>, values: &[ArrayRef], rows: usize) -> Result<Keys> {
-        let mut hashes = Vec::new();
-        hash_keys(values, rows, &mut hashes)?;
-        let mut hashes: Vec<u32> = hashes.into_iter().map(upper_half).collect();
-        hashes.sort_unstable();
-        hashes.dedup();
-        Ok(Keys { columns, hashes })
+impl Shared {
+    fn new(chunks: Chunks, usage: &Arc<Usage>) -> Self {
+        Shared {
+            rows: chunks.list.iter().map(|chunk| chunk.rows).sum(),
+            size: chunks.list.iter().map(|chunk| chunk.size).sum(),
+            chunks,
+            row_index: OnceLock::new(),
+            key_indexes: Mutex::default(),
+            usage: Arc::clone(usage),
+        }
     }
-}
-
-fn upper_half(hash: u64) -> u32 {
-    (hash >> 32) as u32
 }
 
 impl Layer {
-    /// A layer without indexes.
-    pub fn new(rows: Batch) -> Layer {
-        Layer { rows, indexes: Arc::default() }
+    /// A layer of at least one chunk in memory. `schema` includes the weight.
+    pub fn new(schema: &SchemaRef, chunks: Vec<Chunk>, usage: &Arc<Usage>) -> Layer {
+        let masks = Arc::new(vec![None; chunks.len()]);
+        let shared = Arc::new(Shared::new(Chunks::new(schema, chunks, usage), usage));
+        Layer { live_rows: shared.rows, shared, masks }
     }
 
-    /// The changes that have one of `keys`, in their order, and the few others whose hash is the same.
-    pub fn look_up(&self, keys: &Keys) -> Result<Batch> {
-        let index = self.index(&keys.columns)?;
-        let with_hash = |hash: &u32| {
-            let hash = *hash;
-            let first = index.partition_point(|(other, _)| *other < hash);
-            index[first..].iter().take_while(move |(other, _)| *other == hash).map(|(_, row)| *row)
-        };
-        let mut rows: Vec<u32> = keys.hashes.iter().flat_map(with_hash).collect();
-        rows.sort_unstable();
-        take_rows(&self.rows, rows)
-    }
-
-    fn index(&self, columns: &[usize]) -> Result<Index> {
-        // held while an index is built, so that queries which come together build it once
-        let mut indexes = lock(&self.indexes);
-        if let Some((_, index)) = indexes.iter().find(|(known, _)| known == columns) {
-            return Ok(Arc::clone(index));
+    /// One layer in memory with the live rows of `layers`, of which there must be some.
+    pub fn merge(layers: &[Layer]) -> Result<Layer> {
+        let schema = &layers[0].chunks().schema;
+        let mut merged = Vec::new();
+        let mut parts = Vec::new();
+        let (mut rows, mut size) = (0, 0);
+        for layer in layers {
+            for (number, chunk) in layer.chunks().list.iter().enumerate() {
+                if layer.mask(number).is_none() && is_half_full(chunk.rows, chunk.size) && !layer.chunks().is_spilled()
+                {
+                    merged.push(chunk.clone());
+                    continue;
+                }
+                let part = layer.read_live_rows(number)?;
+                let part_size = size_of_rows(&part);
+                if is_half_full(part.num_rows(), part_size) {
+                    merged.extend(Chunk::cut(&part)?);
+                    continue;
+                }
+                rows += part.num_rows();
+                size += part_size;
+                parts.push(part);
+                if is_half_full(rows, size) {
+                    merged.extend(Chunk::cut(&consolidated(&std::mem::take(&mut parts), schema)?)?);
+                    (rows, size) = (0, 0);
+                }
+            }
         }
-        let mut index: Vec<(u32, u32)> = hash_rows(&self.rows, columns)?.into_iter().map(upper_half).zip(0..).collect();
-        index.sort_unstable();
-        let index = Index::from(index);
-        indexes.truncate(INDEXES_MAX - 1);
-        indexes.push_front((columns.to_vec(), Arc::clone(&index)));
-        Ok(index)
+        if rows > 0 {
+            merged.extend(Chunk::cut(&consolidated(&parts, schema)?)?);
+        }
+        Ok(Layer::new(schema, merged, &layers[0].shared.usage))
+    }
+
+    /// The live rows of a chunk, with weights.
+    fn read_live_rows(&self, chunk: usize) -> Result<Batch> {
+        let chunks = self.chunks();
+        let rows = chunks.list[chunk].rows;
+        let mut columns = chunks.read(chunk, &Vec::from_iter(chunks.all_columns()))?;
+        let copies = chunks.read_copies(chunk)?.unwrap_or_else(|| vec![1; rows].into());
+        columns.push(Arc::new(Int64Array::new(copies, None)));
+        self.without_retracted(chunk, batch_of(Arc::clone(&chunks.schema), columns, rows)?)
+    }
+
+    /// Removes the retracted rows from `rows`, which are columns of `chunk`.
+    pub fn without_retracted(&self, chunk: usize, rows: Batch) -> Result<Batch> {
+        let Some(mask) = self.mask(chunk) else { return Ok(rows) };
+        filter_record_batch(&rows, &BooleanArray::new(mask.clone(), None)).map_err(from_arrow)
+    }
+
+    /// The chunks, which include retracted rows.
+    pub fn chunks(&self) -> &Chunks {
+        &self.shared.chunks
+    }
+
+    /// The live rows of a chunk; `None` if all are.
+    pub fn mask(&self, chunk: usize) -> Option<&BooleanBuffer> {
+        self.masks[chunk].as_ref()
+    }
+
+    /// True if a row has not been retracted.
+    pub fn is_live(&self, chunk: usize, row: usize) -> bool {
+        self.mask(chunk).is_none_or(|mask| mask.value(row))
+    }
+
+    /// The estimated size of the live rows, in bytes. It is 0 only if there are none.
+    pub fn live_size(&self) -> usize {
+        self.shared.size * self.live_rows / self.shared.rows
+    }
+
+    /// True if most rows have been retracted.
+    pub fn is_sparse(&self) -> bool {
+        2 * self.live_rows < self.shared.rows
+    }
+
+    /// The memory that spilling would free at least, in bytes.
+    pub fn memory(&self) -> usize {
+        self.chunks().memory() + self.shared.row_index.get().map_or(0, |index| index.memory())
+    }
+
+    /// Moves the layer to the disk. Queries have to build their indexes again.
+    pub fn spill(&mut self) -> Result<()> {
+        let usage = &self.shared.usage;
+        let mut spilled = Shared::new(self.chunks().spill(usage)?, usage);
+        if let Some(index) = self.shared.row_index.get() {
+            spilled.row_index = OnceLock::from(index.spill(usage)?);
+        }
+        self.shared = Arc::new(spilled);
+        Ok(())
+    }
+
+    /// The index for retractions, which is built on first use.
+    pub fn row_index(&self) -> Result<&Arc<Index>> {
+        let Shared { chunks, row_index, usage, .. } = self.shared.as_ref();
+        if let Some(index) = row_index.get() {
+            return Ok(index);
+        }
+        let index = Index::build(chunks, &Vec::from_iter(chunks.all_columns()), usage)?;
+        Ok(row_index.get_or_init(|| Arc::new(index)))
+    }
+
+    /// Removes all copies of the `sought` rows, and adds their number to the `weights` at the entries' numbers.
+    pub fn remove(&mut self, sought: &[Entry], weights: &mut [i64]) -> Result<()> {
+        let found = self.find_live_rows(self.row_index()?, sought)?;
+        for of_chunk in found.chunk_by(|one, next| one.chunk() == next.chunk()) {
+            let chunk = of_chunk[0].chunk();
+            let rows = self.chunks().list[chunk].rows;
+            let mut mask = BooleanBufferBuilder::new(rows);
+            match self.mask(chunk) {
+                Some(before) => mask.append_buffer(before),
+                None => mask.append_n(rows, true),
+            }
+            let copies = self.chunks().read_copies(chunk)?;
+            for found in of_chunk {
+                mask.set_bit(found.row(), false);
+                weights[found.sought as usize] += copies.as_ref().map_or(1, |copies| copies[found.row()]);
+            }
+            Arc::make_mut(&mut self.masks)[chunk] = Some(mask.finish());
+        }
+        self.live_rows -= found.len();
+        Ok(())
+    }
+
+    /// The live rows that have one of `keys`, in their order. The first query of these columns builds their index.
+    pub fn look_up(&self, keys: &Keys) -> Result<Vec<Match>> {
+        // held while an index is built, so that concurrent queries build it once
+        let mut indexes = lock(&self.shared.key_indexes);
+        let known = indexes.iter().position(|(columns, _)| *columns == keys.columns);
+        let index = match known.and_then(|at| indexes.remove(at)) {
+            Some((_, index)) => index,
+            None => {
+                indexes.truncate(KEY_INDEXES_MAX - 1);
+                Arc::new(Index::build(self.chunks(), &keys.columns, &self.shared.usage)?)
+            }
+        };
+        indexes.push_front((keys.columns.clone(), Arc::clone(&index)));
+        drop(indexes);
+        self.find_live_rows(&index, &keys.entries)
+    }
+
+    fn find_live_rows(&self, index: &Index, sought: &[Entry]) -> Result<Vec<Match>> {
+        let mut found = index.look_up(sought)?;
+        found.retain(|found| self.is_live(found.chunk(), found.row()));
+        Ok(found)
     }
 }

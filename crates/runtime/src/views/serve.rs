@@ -4,7 +4,8 @@
 //! back. After a restart collections send their rows again; these belong to the epoch before the first one, which is that of
 //! the checkpoint. The changes of [partial epochs](super::partial_epochs) are published with the next whole one.
 
-use super::view_store::{Layers, ViewStore};
+use super::view_store::ViewStore;
+use super::view_writer::ViewWriter;
 use crate::dataflow::exchange::Router;
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
@@ -48,13 +49,13 @@ pub fn serve<'scope>(
     let mut held = Vec::new();
     for ViewInput { rows, router, site, watermarks } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
-        held.push((Layers::new(Arc::clone(&schema)), watermarks));
         if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
             local.partial_epochs.watch();
         }
         // only worker 0 has views to finish
         if scope.index() == 0 {
             site.finished_until(site.local.first_epoch());
+            held.push((ViewWriter::new(site.clone()), watermarks));
         }
         inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
     }
@@ -72,8 +73,9 @@ pub fn serve<'scope>(
     let restored = local.backfill().state_times(first).end.saturating_sub(1);
     let partial_epochs = Rc::clone(&local.partial_epochs);
     builder.build(move |_| {
-        // the last epoch that was added to the layers, if it is not published
+        // the last epoch that was given to the writers, if it is not published
         let mut withheld: Option<Epoch> = None;
+        let mut has_begun = false;
         let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
         move |frontiers: &[MutableAntichain<Epoch>]| {
             for (view, (batches, site, schema)) in inputs.iter_mut().enumerate() {
@@ -101,29 +103,37 @@ pub fn serve<'scope>(
             if !is_local {
                 return;
             }
-            let publish = |epoch: Epoch, held: &mut [(Layers, Watermarks)]| {
-                let updates = held.iter_mut().zip(&inputs).map(|((layers, _), (_, site, _))| {
-                    let _busy = site.busy();
-                    site.attempt(|| layers.take_update(&site.counters))
-                });
-                updates.collect::<Option<_>>().into_iter().for_each(|updates| view_store.publish(epoch, updates));
+            let publish = |epoch: Epoch, held: &mut [(ViewWriter, Watermarks)]| {
+                view_store.publish(epoch, held.iter_mut().map(|(writer, _)| writer.take_update()).collect());
             };
-            while let Some((epoch, mut gathered)) = stash.complete(frontiers) {
-                for (view, (layers, watermarks)) in held.iter_mut().enumerate() {
+            let add = |changes: Vec<(usize, Batch)>, held: &mut [(ViewWriter, Watermarks)]| {
+                changes.into_iter().try_for_each(|(view, changes)| {
                     let site = &inputs[view].1;
                     let _busy = site.busy();
-                    let changes: Vec<Batch> =
-                        gathered.items.extract_if(.., |(of, _)| *of == view).map(|(_, changes)| changes).collect();
+                    site.attempt(|| held[view].0.add(&changes))
+                })
+            };
+            while let Some((epoch, gathered)) = stash.complete(frontiers) {
+                if add(gathered.items, &mut held).is_none() {
+                    return;
+                }
+                withheld = (epoch + 1 < first || partial_epochs.advance_to(epoch)).then_some(epoch);
+                for ((writer, watermarks), (_, site, _)) in held.iter_mut().zip(&inputs) {
+                    let _busy = site.busy();
                     let mark = watermarks.complete(gathered.reports.iter().cloned());
-                    if site.attempt(|| layers.add(&changes, mark)).is_none() {
+                    let ended = site.attempt(|| {
+                        writer.end_epoch(mark)?;
+                        if withheld.is_some() { writer.withhold() } else { Ok(()) }
+                    });
+                    if ended.is_none() {
                         return;
                     }
                     site.counters.complete(mark, 0);
                     site.finished_until(first.max(epoch + 1));
                 }
-                withheld = (epoch + 1 < first || partial_epochs.advance_to(epoch)).then_some(epoch);
                 if withheld.is_none() {
                     publish(epoch, &mut held);
+                    has_begun = true;
                 }
             }
             let Some(least) = least(frontiers) else {
@@ -133,11 +143,17 @@ pub fn serve<'scope>(
             // restored rows may still arrive until the frontier reaches the run's first epoch, so no epoch is complete before that
             let complete = least.checked_sub(1).filter(|_| least >= first);
             if let Some(epoch) = complete.filter(|epoch| !partial_epochs.advance_to(*epoch)) {
-                match withheld.take() {
-                    Some(_) => publish(epoch, &mut held),
-                    None => view_store.reach(epoch),
+                // the writers keep changes for subscribers only after their first update
+                if withheld.take().is_some() || !has_begun {
+                    publish(epoch, &mut held);
+                    has_begun = true;
+                } else {
+                    view_store.reach(epoch);
                 }
             }
+            // The rows of a restore or of a large epoch may not fit into memory, so they do not wait for its end. No earlier epoch is left
+            // to publish.
+            add(stash.take_items(least.max(restored)), &mut held);
         }
     });
     done

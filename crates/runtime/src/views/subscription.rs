@@ -3,12 +3,14 @@
 //! The SELECT of a subscription, which chooses columns, expressions and a WHERE, is applied to each batch of changes. An epoch
 //! whose changes cancel out gives no changes, but still its progress.
 
+use super::chunks::size_of_rows;
 use super::query::{QueryConnectors, wait};
+use super::scan::Scan;
 use super::view_store::{Lagged, Recent, ViewChanges};
 use super::{ViewStore, Views};
 use crate::process::control::RunControl;
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::changes::{added, consolidated, with_unit_weights};
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
@@ -25,11 +27,14 @@ use std::time::Duration;
 /// Interval at which the end of the run is checked for.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The rows that a subscription begins with are read in portions of this size.
+const PORTION_BYTES: usize = 1 << 20;
+
 /// An event of a subscription.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// The rows that an epoch has added or retracted, in one event. The first such event has the rows that the view had at the
-    /// beginning.
+    /// beginning, unless the subscription gives those [in batches](Subscription::in_batches).
     Changes {
         /// The epoch.
         epoch: Epoch,
@@ -54,25 +59,74 @@ pub struct Subscription {
     projection: Projection,
     /// The last epoch whose changes have been given, or are in `ready`.
     since: Epoch,
+    /// The rows that it begins with, until all of them have been given.
+    initial: Option<InitialRows>,
+    is_in_batches: bool,
     ready: VecDeque<Event>,
     ended: bool,
+}
+
+/// The rows that a view had when it was subscribed to.
+struct InitialRows {
+    scan: Scan,
+    /// The view's columns and the weight.
+    schema: SchemaRef,
+    watermark: Watermark,
+    /// The results of the portions that have been read, but not given.
+    portions: Vec<Batch>,
+    is_read: bool,
+}
+
+impl InitialRows {
+    fn read_portion(&mut self, projection: &mut Projection) -> Result<()> {
+        let mut portion = Vec::new();
+        let mut size = 0;
+        while size < PORTION_BYTES {
+            let Some(rows) = self.scan.next().transpose()? else {
+                self.is_read = true;
+                break;
+            };
+            size += size_of_rows(&rows);
+            portion.push(added(&rows, &self.schema)?);
+        }
+        self.portions.push(projection.apply(&portion)?);
+        Ok(())
+    }
 }
 
 pub(super) fn subscribe(views: &Views, what: &str) -> Result<Subscription> {
     let (view, projection) = Projection::of(views, what)?;
     let snapshot = wait(views, |timeout| views.view_store.subscribe(view, timeout))?;
-    let (view_store, control) = (Arc::clone(&views.view_store), Arc::clone(&views.control));
-    let since = snapshot.epoch;
     // `subscribe` has counted this subscription; its drop must undo that, so it is created before anything can fail
-    let mut subscription =
-        Subscription { view_store, control, view, projection, since, ready: VecDeque::new(), ended: false };
-    let (layers, mark) = &snapshot.views[view];
-    let layers: Vec<Batch> = layers.iter().map(|layer| layer.rows.clone()).collect();
-    subscription.push(since, *mark, &layers)?;
+    let mut subscription = Subscription {
+        view_store: Arc::clone(&views.view_store),
+        control: Arc::clone(&views.control),
+        view,
+        projection,
+        since: snapshot.epoch,
+        initial: None,
+        is_in_batches: false,
+        ready: VecDeque::new(),
+        ended: false,
+    };
+    let (rows, watermark) = &snapshot.views[view];
+    let schema = with_weight(&views.list()[view].schema);
+    let scan = rows.scan(&Vec::from_iter(0..schema.fields().len() - 1), None);
+    let mut initial = InitialRows { scan, schema, watermark: *watermark, portions: Vec::new(), is_read: false };
+    // an expression that fails for the first rows refuses the subscription
+    initial.read_portion(&mut subscription.projection)?;
+    subscription.initial = Some(initial);
     Ok(subscription)
 }
 
 impl Subscription {
+    /// Gives the rows that the subscription begins with in several [`Event::Changes`], so that they need not fit into memory together.
+    /// They are complete at the first [`Event::Progress`].
+    pub fn in_batches(mut self) -> Self {
+        self.is_in_batches = true;
+        self
+    }
+
     /// The columns of the rows, weight included.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.projection.output)
@@ -89,11 +143,29 @@ impl Subscription {
     /// The pipeline's own error if that has failed. [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if the
     /// subscription is so far behind that changes it needs were dropped. The subscription has ended then.
     pub fn poll(&mut self, timeout: Duration) -> Result<Option<Event>> {
-        if self.ready.is_empty() && !self.ended {
+        if let Some(initial) = self.initial.take() {
+            self.give_initial_rows(initial).inspect_err(|_| self.ended = true)?;
+        } else if self.ready.is_empty() && !self.ended {
             let received = self.view_store.changes_after(self.view, self.since, timeout);
             self.receive(received).inspect_err(|_| self.ended = true)?;
         }
         Ok(self.ready.pop_front())
+    }
+
+    fn give_initial_rows(&mut self, mut initial: InitialRows) -> Result<()> {
+        while !initial.is_read && (initial.portions.is_empty() || !self.is_in_batches) {
+            initial.read_portion(&mut self.projection)?;
+        }
+        let rows = with_unit_weights(sum_of(std::mem::take(&mut initial.portions))?)?;
+        if rows.num_rows() > 0 {
+            self.ready.push_back(Event::Changes { epoch: self.since, rows });
+        }
+        if initial.is_read {
+            self.ready.push_back(Event::Progress { epoch: self.since, watermark: initial.watermark });
+        } else {
+            self.initial = Some(initial);
+        }
+        Ok(())
     }
 
     fn receive(&mut self, received: Result<Option<ViewChanges>, Lagged>) -> Result<()> {
@@ -111,7 +183,8 @@ impl Subscription {
             }
         };
         for Recent { epoch, mark, changes } in recent {
-            self.push(epoch, mark, &[changes])?;
+            // the SELECT must not see a row that a later batch of the epoch retracts
+            self.push(epoch, mark, &[sum_of(changes)?])?;
         }
         if epoch > self.since {
             self.ready.push_back(Event::Progress { epoch, watermark: mark });
@@ -129,6 +202,14 @@ impl Subscription {
         self.ready.push_back(Event::Progress { epoch, watermark });
         self.since = epoch;
         Ok(())
+    }
+}
+
+/// Sums up `batches` of changes, which are consolidated each. There must be at least one.
+fn sum_of(batches: Vec<Batch>) -> Result<Batch> {
+    match batches.as_slice() {
+        [only] => Ok(only.clone()),
+        several => consolidated(several, several[0].schema_ref()),
     }
 }
 

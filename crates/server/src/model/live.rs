@@ -86,7 +86,7 @@ pub struct Step {
     pub watermark: Option<String>,
     /// Lag of a source, in rows
     pub lag: Option<u64>,
-    /// Of a materialized view: rows in memory
+    /// Of a materialized view: its rows
     pub state_rows: Option<u64>,
     /// Size of its state, in memory and on local disks
     #[serde(default)]

@@ -1,0 +1,127 @@
+//! Reads a snapshot of a view, one chunk at a time.
+
+use super::index::{Keys, Match};
+use super::layer::Layer;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, take_rows};
+use highwater_core::error::Result;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Limit for the size of a batch of repeated rows, in bytes.
+const REPEATED_BYTES_MAX: usize = 1 << 20;
+
+/// Some columns of a view's rows, without weights, in batches of at most [`BATCH_ROWS`] rows.
+///
+/// A step reads one chunk or searches one layer, so that the reader can stop soon. Its batch may be empty.
+pub struct Scan {
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    keys: Option<Keys>,
+    /// The layers that are left. Dropping each after its last chunk frees those that the view has replaced meanwhile.
+    layers: VecDeque<Layer>,
+    /// Without keys, the next chunk of the first layer.
+    next_chunk: usize,
+    /// With keys, the unread matches in the first layer. Empty until it is searched.
+    matches: VecDeque<Match>,
+    selection: Option<Selection>,
+}
+
+/// The rows of a chunk that are still to be returned.
+struct Selection {
+    chunk: Batch,
+    /// The number of each row, and of its copies.
+    rows: VecDeque<(u32, usize)>,
+    batch_rows: usize,
+}
+
+impl Scan {
+    /// A scan of the `columns` of `layers`, which have `schema`. With `keys`, it returns only the rows that have one of them.
+    pub fn new(schema: &Schema, layers: &[Layer], columns: &[usize], keys: Option<Keys>) -> Self {
+        let fields: Fields = columns.iter().map(|column| Arc::clone(&schema.fields()[*column])).collect();
+        Scan {
+            columns: columns.to_vec(),
+            schema: Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone())),
+            keys,
+            layers: layers.iter().cloned().collect(),
+            next_chunk: 0,
+            matches: VecDeque::new(),
+            selection: None,
+        }
+    }
+
+    fn read_next_chunk(&mut self, layer: &Layer) -> Result<Batch> {
+        let chunk = self.next_chunk;
+        self.next_chunk += 1;
+        if self.next_chunk == layer.chunks().list.len() {
+            self.next_chunk = 0;
+            self.layers.pop_front();
+        }
+        if layer.mask(chunk).is_some_and(|mask| mask.count_set_bits() == 0) {
+            return Ok(Batch::new_empty(Arc::clone(&self.schema)));
+        }
+        let Some(copies) = layer.chunks().read_copies(chunk)? else {
+            return layer.without_retracted(chunk, self.read_columns(layer, chunk)?);
+        };
+        let live = (0..copies.len()).filter(|row| layer.is_live(chunk, *row));
+        self.select(layer, chunk, live.map(|row| (row as u32, copies[row] as usize)).collect())
+    }
+
+    fn read_next_matches(&mut self, layer: &Layer) -> Result<Batch> {
+        if let Some(keys) = self.keys.as_ref().filter(|_| self.matches.is_empty()) {
+            self.matches = layer.look_up(keys)?.into();
+        }
+        let chunk = self.matches.front().map(|found| found.chunk());
+        let count = self.matches.partition_point(|found| Some(found.chunk()) == chunk);
+        if count == self.matches.len() {
+            self.layers.pop_front();
+        }
+        let Some(chunk) = chunk else { return Ok(Batch::new_empty(Arc::clone(&self.schema))) };
+        let copies = layer.chunks().read_copies(chunk)?;
+        let with_copies = |row: usize| (row as u32, copies.as_ref().map_or(1, |copies| copies[row] as usize));
+        let rows = self.matches.drain(..count).map(|found| with_copies(found.row())).collect();
+        self.select(layer, chunk, rows)
+    }
+
+    fn read_columns(&self, layer: &Layer, chunk: usize) -> Result<Batch> {
+        let columns = layer.chunks().read(chunk, &self.columns)?;
+        batch_of(Arc::clone(&self.schema), columns, layer.chunks().list[chunk].rows)
+    }
+
+    /// Begins to return the `rows` of a chunk.
+    fn select(&mut self, layer: &Layer, chunk: usize, rows: VecDeque<(u32, usize)>) -> Result<Batch> {
+        let stored = &layer.chunks().list[chunk];
+        let batch_rows = (REPEATED_BYTES_MAX * stored.rows / stored.size).clamp(1, BATCH_ROWS);
+        let chunk = self.read_columns(layer, chunk)?;
+        self.selection.insert(Selection { chunk, rows, batch_rows }).take_batch()
+    }
+}
+
+impl Iterator for Scan {
+    type Item = Result<Batch>;
+
+    fn next(&mut self) -> Option<Result<Batch>> {
+        self.selection.take_if(|selection| selection.rows.is_empty());
+        if let Some(selection) = &mut self.selection {
+            return Some(selection.take_batch());
+        }
+        let layer = self.layers.front()?.clone();
+        let rows = if self.keys.is_some() { self.read_next_matches(&layer) } else { self.read_next_chunk(&layer) };
+        Some(rows.inspect_err(|_| self.layers.clear()))
+    }
+}
+
+impl Selection {
+    fn take_batch(&mut self) -> Result<Batch> {
+        let mut taken = Vec::new();
+        while taken.len() < self.batch_rows {
+            let Some((row, copies)) = self.rows.pop_front() else { break };
+            let count = copies.min(self.batch_rows - taken.len());
+            taken.extend(std::iter::repeat_n(row, count));
+            if count < copies {
+                self.rows.push_front((row, copies - count));
+            }
+        }
+        take_rows(&self.chunk, taken)
+    }
+}

@@ -1,0 +1,32 @@
+//! The rows of a view at the end of one epoch.
+
+use super::index::Keys;
+use super::layer::Layer;
+use super::scan::Scan;
+use arrow::datatypes::SchemaRef;
+use std::sync::Arc;
+
+/// An immutable snapshot of a view. It keeps its memory and its files, whatever is merged or spilled meanwhile.
+#[derive(Clone)]
+pub struct ViewRows {
+    schema: SchemaRef,
+    layers: Arc<[Layer]>,
+    count: usize,
+}
+
+impl ViewRows {
+    /// The `count` live rows of `layers`.
+    pub fn new(schema: &SchemaRef, layers: &[Layer], count: usize) -> Self {
+        ViewRows { schema: Arc::clone(schema), layers: layers.into(), count }
+    }
+
+    /// The number of rows.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Reads `columns` lazily, in no particular order: of all rows, or of those that have one of `keys`.
+    pub fn scan(&self, columns: &[usize], keys: Option<Keys>) -> Scan {
+        Scan::new(&self.schema, &self.layers, columns, keys)
+    }
+}
