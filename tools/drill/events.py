@@ -24,6 +24,7 @@ def first_start(rig: Rig, _: OnCall) -> None:
     """The pipelines are submitted. This always comes first."""
     for pipeline in PIPELINES:
         rig.submit(pipeline)
+    rig.dashboard.start()
 
 
 @event

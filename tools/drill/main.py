@@ -1,5 +1,5 @@
 """Puts three servers, a bucket, PostgreSQL and three Kafka brokers through routine events.
-Fails if a pipeline needs an intervention or writes a wrong row.
+Fails if a pipeline needs an intervention, writes a wrong row, or gives a dashboard a wrong answer.
 """
 
 import argparse
@@ -70,6 +70,7 @@ def run_events(rig: Rig) -> bool:
         interventions += len(result.interventions)
     compared = sum(len(output.rows) for output in rig.outputs.values())
     print(f"\nCompared {compared:,} rows with a recomputation from {len(rig.feed.orders):,} orders.")
+    print(f"The dashboard's {len(rig.dashboard.readers)} readers got {rig.dashboard.count_answers():,} right answers.")
     return not interventions and not wrong_rows
 
 

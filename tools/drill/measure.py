@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+import dashboard
 from events import Event
 from on_call import OnCall
 from pipelines import Row
@@ -32,6 +33,8 @@ def measure(rig: Rig, event: Event, already_wrong: WrongRows) -> Result:
     on_call.wait_for_output()
 
     wrong_rows = compare(rig, on_call, already_wrong)
+    wrong_answers = {("dashboard", key): description for key, description in rig.dashboard.wrong_answers().items()}
+    wrong_rows |= {key: description for key, description in wrong_answers.items() if key not in already_wrong}
     pause = max(output.longest_pause_seconds for output in rig.outputs.values())
     return Result(on_call.interventions, wrong_rows, pause, rig.peak_memory_bytes)
 
@@ -41,10 +44,12 @@ def compare(rig: Rig, on_call: OnCall, already_wrong: WrongRows) -> WrongRows:
     expected = {name: list(output.pipeline.recompute(rig.feed.orders)) for name, output in rig.outputs.items()}
 
     def find_wrong_rows() -> WrongRows:
+        differences = {name: output.differences(expected[name]) for name, output in rig.outputs.items()}
+        differences[dashboard.PIPELINE] |= rig.dashboard.differences(expected[dashboard.PIPELINE])
         return {
             (name, key): description
-            for name, output in rig.outputs.items()
-            for key, description in output.differences(expected[name]).items()
+            for name, rows in differences.items()
+            for key, description in rows.items()
             if (name, key) not in already_wrong
         }
 

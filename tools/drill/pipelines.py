@@ -17,6 +17,11 @@ Recomputation = Callable[[list[Order]], Iterable[Row]]
 # Kafka's default for `max.message.bytes`. The sinks skip larger rows.
 OUTPUT_RECORD_BYTES_MAX = 1_048_588
 
+# The views that dashboard.py reads. With so little memory, the orders are soon on the disk.
+VIEWS = """SET 'state_memory' = '1 MiB';
+CREATE MATERIALIZED VIEW all_orders AS SELECT id, customer, cents FROM orders;
+CREATE MATERIALIZED VIEW customers AS SELECT customer, count(*) AS orders, sum(cents) AS cents, max(id) AS id FROM orders GROUP BY customer"""
+
 
 @dataclass(frozen=True)
 class Pipeline:
@@ -49,6 +54,8 @@ class Pipeline:
 )"""
         if "FROM carts" in self.query:
             source = f"CREATE TABLE carts WITH ('connector' = 'postgres', 'url' = '{database_url}', 'table-name' = 'carts')"
+        if "FROM customers" in self.query:
+            source += f";\n{VIEWS}"
         return f"""SET 'checkpoint_interval' = '5 s';
 SET 'tick' = '500 ms';
 SET 'expression_errors' = 'bad_record';
@@ -132,6 +139,11 @@ def totals(orders: list[Order]) -> Iterable[Row]:
     SELECT customer, n, spent, newest FROM swapped""",
 )
 def totals_with_swapped_aggregates(orders: list[Order]) -> Iterable[Row]:
+    return totals(orders)
+
+
+@pipeline("SELECT * FROM customers", key="customer", values="orders cents id", is_upsert=True)
+def totals_with_views(orders: list[Order]) -> Iterable[Row]:
     return totals(orders)
 
 

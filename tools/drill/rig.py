@@ -11,6 +11,7 @@ import acls
 from brokers import Brokers
 from bucket import serve_bucket
 from credentials import Credentials
+from dashboard import Dashboard
 from database import Database
 from feed import Feed
 from outputs import Output
@@ -59,9 +60,11 @@ class Rig:
         self.feed = Feed(self.brokers, options.seed, options.rate, options.partitions)
         self.database = Database(self.feed)
         self.outputs = {pipeline.name: Output(self.brokers, pipeline) for pipeline in PIPELINES}
+        self.dashboard = Dashboard(self.servers, self.feed, options.seed)
         self.peak_memory_bytes = 0
         tasks = [(self.feed.send_due_orders, 1.0), (self.database.apply_new_orders, 1.0), (self.sample_memory, 0.5)]
         tasks.extend((output.read, 0.25) for output in self.outputs.values())
+        tasks.extend((reader.refresh, 2.0) for reader in self.dashboard.readers)
         self.threads = [cleanup.enter_context(repeating(*task)) for task in tasks]
 
     def sample_memory(self) -> None:

@@ -23,8 +23,9 @@ class Server:
         self.folder = folder
         self.env = env
         self.url = f"http://127.0.0.1:{port}"
-        own_flags = f"--name {name} --dir {name} --store {STORE} --port {port} --mesh-ports {port + 1}-{port + PORTS_PER_SERVER - 1}"
-        self.flags = [*own_flags.split(), *flags]
+        self.postgres_port = port + PORTS_PER_SERVER - 1
+        own_flags = f"--name {name} --dir {name} --store {STORE} --port {port} --mesh-ports {port + 1}-{port + PORTS_PER_SERVER - 2}"
+        self.flags = [*own_flags.split(), "--postgres", str(self.postgres_port), *flags]
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
