@@ -63,7 +63,9 @@ fn compare(settings: &str, calls: &str, group_by: &str) {
             let expired = if settings.contains("'state_ttl'") { 20 * epoch } else { 0 };
             sql += &format!("ASSERT VIEW v IS {select} WHERE ts > TIMESTAMP {} {group_by};\n", time(expired));
         }
-        check(&sql, Some(rng.random()), &Extensions::new());
+        // restores take five runs, and all calls are rebuilt in the same way
+        let has_restores = group_by.is_empty() || highwater_testkit::is_soak();
+        check(&sql, has_restores.then(|| rng.random()), &Extensions::new());
     });
 }
 
