@@ -419,7 +419,7 @@ fn readers_that_get_different_random_values_are_warned_of() {
     }
     for sql in [
         format!("CREATE VIEW v AS {rows}; SELECT r FROM v; SELECT r, now() FROM v"),
-        format!("WITH v AS ({rows}) SELECT r FROM v WHERE k > 0 UNION ALL SELECT r FROM v WHERE now() > seen"),
+        format!("WITH v AS ({rows}) SELECT r FROM v WHERE k > 0 UNION ALL SELECT r FROM v WHERE PROCTIME() > seen"),
         format!("WITH v AS ({rows}) SELECT r FROM v; WITH v AS ({rows} WHERE k > 0) SELECT r FROM v"),
     ] {
         assert_eq!(warnings(&sql), "", "{sql}");
@@ -534,7 +534,7 @@ fn every_setting_is_walked_or_changes_no_result() {
         ["state_ttl", "unbounded_state", "idle_timeout", "when_all_idle", "max_future", "dialect", "state_memory"];
     let of_epochs_and_resources = ["tick", "inflight_bytes", "inflight_epochs", "memory_limit", "pipeline.name"];
     let of_checkpoints = ["checkpoint_store", "checkpoint_interval", "checkpoint_retain", "plan_revision"];
-    let with_tests_of_their_own = ["expression_errors"];
+    let with_tests_of_their_own = ["expression_errors", "temporal_filters"];
     let known = [&walked[..], &of_epochs_and_resources, &of_checkpoints, &with_tests_of_their_own].concat();
     let unknown: Vec<&str> = sql::SETTINGS.iter().map(|spec| spec.name).filter(|name| !known.contains(name)).collect();
     assert_eq!(unknown, [""; 0]);

@@ -14,3 +14,4 @@ mod ordered_deltas;
 pub mod recovery;
 mod replay;
 mod restore;
+mod temporal_filters;

@@ -71,6 +71,16 @@ impl EncodedChanges {
         self.changes[start..].sort_by_key(|change| change.weight > 0);
     }
 
+    /// The row, the tag and the weight of each change.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], u64, i64)> {
+        self.changes.iter().map(|change| (&self.bytes[change.row.clone()], change.tag, change.weight))
+    }
+
+    /// Memory in use, in bytes.
+    pub fn memory(&self) -> usize {
+        self.bytes.capacity() + self.changes.capacity() * size_of::<Change>()
+    }
+
     /// The tag of each change.
     pub fn tags(&self) -> impl Iterator<Item = u64> {
         self.changes.iter().map(|change| change.tag)
@@ -96,7 +106,8 @@ impl EncodedChanges {
         Ok(Table::new(name, rows, keys.to_vec()))
     }
 
-    fn with_weights(&self, mut columns: Vec<ArrayRef>, schema: &SchemaRef) -> Result<Batch> {
+    /// The changes as a batch with the values `columns` and weights of any size. `schema` includes the weight.
+    pub fn with_weights(&self, mut columns: Vec<ArrayRef>, schema: &SchemaRef) -> Result<Batch> {
         columns.push(Arc::new(Int64Array::from_iter_values(self.changes.iter().map(|change| change.weight))));
         batch_of(Arc::clone(schema), columns, self.changes.len())
     }

@@ -1,9 +1,9 @@
 //! The parameters of operators. Lineages and state descriptors are both composed of these.
 
-use super::{Encoder, Scope, node, optional, unordered};
+use super::{Encoder, Scope, named_columns, node, optional, unordered};
 use crate::{
-    EarliestStep, End, Grouping, JoinCondition, JoinKind, JoinScope, JoinStep, Lateness, Matching, Navigation, Ranking,
-    Reading, Skip, SortColumn, Step, TopStep, WindowShape, Windows,
+    EarliestStep, End, Grouping, JoinCondition, JoinKind, JoinScope, JoinStep, Lateness, Matching, Navigation,
+    RangeCondition, Ranking, Reading, Skip, SortColumn, Step, TopStep, WindowShape, Windows,
 };
 use highwater_core::time::Micros;
 
@@ -114,6 +114,16 @@ impl Encoder {
             node(if input == side { "own" } else { "other" }, [inputs[input].column(column)])
         };
         self.expr(expr, Scope { columns: &Vec::from_iter(reads.iter().map(read)), schema })
+    }
+
+    /// Encodes the condition of a temporal filter over `rows`.
+    pub fn range(&mut self, condition: &RangeCondition, rows: Scope) -> String {
+        let RangeCondition { value, bounds, exempt } = condition;
+        let schema = RangeCondition::clock_schema();
+        let clock = Scope { columns: &named_columns(&schema), schema: &schema };
+        let bounds = bounds.iter().map(|(comparison, bound)| node(comparison.symbol(), [self.expr(bound, clock)]));
+        let bounds = unordered("bounds", bounds);
+        node("range", [bounds, self.expr(value, rows), optional(exempt.as_ref().map(|exempt| self.expr(exempt, rows)))])
     }
 
     /// Encodes all that decides the matches of a pattern, which its measures do not.

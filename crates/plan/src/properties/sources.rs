@@ -15,6 +15,8 @@ pub struct Sources {
     pub has_event_time: bool,
     /// True if it makes dead letters, or reads them.
     pub has_dead_letters: bool,
+    /// True if it is a temporal filter or reads one, so that its rows change without input.
+    pub has_clock: bool,
 }
 
 impl Sources {
@@ -26,6 +28,7 @@ impl Sources {
                 unbounded,
                 has_event_time: source.time.is_some(),
                 has_dead_letters: false,
+                has_clock: false,
             };
         }
         let inherited = inputs.iter().flat_map(|input| &input.sources.all);
@@ -40,6 +43,8 @@ impl Sources {
             has_event_time: inputs.iter().any(|input| input.sources.has_event_time),
             has_dead_letters: matches!(step.action, Action::DeadLetters)
                 || inputs.iter().any(|input| input.sources.has_dead_letters),
+            has_clock: matches!(step.action, Action::TemporalFilter(_))
+                || inputs.iter().any(|input| input.sources.has_clock),
         }
     }
 }

@@ -52,6 +52,7 @@ fn ties_in(steps: &Steps, id: StepId, compared: Compared) -> Option<StepId> {
         | Action::Consolidate
         | Action::MatchRetractions(_)
         | Action::KeptResults(_)
+        | Action::TemporalFilter(_)
         | Action::ProcessingTime
         | Action::EmitAtEnd => of_input(compared),
         _ => Some(id),

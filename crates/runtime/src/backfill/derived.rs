@@ -39,6 +39,7 @@ pub(super) fn depends_on_history(step: &Step) -> bool {
             Action::CollectionInput(spec) => spec.presence != PresentEpochs::Before,
             Action::Upsert { every, .. } => *every,
             Action::Top(_)
+            | Action::TemporalFilter(_)
             | Action::Sort(_)
             | Action::Reduce(_)
             | Action::Round

@@ -173,7 +173,7 @@ impl SpilledOperator {
         for table in state.iter().filter(|table| table.rows.num_rows() > 0) {
             self.table(Header::of(table))?;
             self.event_timers.set(self.scheme.event_timers(table, mark)?)?;
-            self.processing_timers.set(self.scheme.processing_timers(table)?)?;
+            self.processing_timers.set(self.scheme.processing_timers(table, self.now)?)?;
             self.due = self.due.into_iter().chain(self.scheme.all_due(table)?).min();
         }
         for (n, DiskTable { codec, tree }) in self.tables.iter_mut().enumerate() {

@@ -48,6 +48,7 @@ const SETTING_FIELDS: &[Field] = &[
     setting(14),
     setting(15),
     setting(16),
+    setting(17),
 ];
 
 /// Field for a setting of SQL, by its index. SQL calls the first one `pipeline.name`.

@@ -3,5 +3,6 @@
 mod expression_errors;
 mod float_keys;
 mod stages;
+mod temporal_filter;
 mod union;
 mod volatile;

@@ -10,6 +10,7 @@ mod columns;
 mod filters;
 mod later;
 mod subqueries;
+pub(crate) mod temporal;
 
 use crate::names::tables::{ColumnDef, TableDef};
 use crate::text::calls::{call, function_call, hidden};
@@ -30,7 +31,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 pub(crate) use columns::{is_available, view_with_clock};
-pub(crate) use filters::filters_by_clock;
+pub(crate) use filters::{calls_now, filters_by_clock};
 pub(crate) use later::left_time;
 
 /// The extra column, after those of a table, that holds the processing time.
@@ -127,6 +128,8 @@ enum Origin {
     Attribute,
     /// A `ProcessingTime` step, which the planner inserts below the projection that has the call.
     Step,
+    /// Nothing: the call is the bound of a [`temporal`] filter.
+    Filter,
 }
 
 /// The origins of user-written calls, as opposed to those that passes insert.

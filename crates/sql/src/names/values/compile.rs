@@ -10,9 +10,11 @@ use datafusion_functions::core::expr_fn::get_field;
 use datafusion_physical_expr::aggregate::LoweredAggregateBuilder;
 use datafusion_physical_expr::{create_physical_expr, expressions as physical};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{calls_external, nondeterministic_function, reads_watermark, unsupported_context};
+use highwater_functions::volatile::{
+    calls_external, has_part, nondeterministic_function, reads_watermark, unsupported_context,
+};
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::expr::{AggregateCall, Expr, from_datafusion};
+use highwater_plan::expr::{AggregateCall, Expr, TIME_BOUND, from_datafusion};
 use std::sync::Arc;
 
 /// Compiles `expr`. `schema` describes its input under the query's names, `rows` under those that the result uses.
@@ -32,6 +34,11 @@ fn subquery_of(expr: &Logical) -> Option<&LogicalPlan> {
 
 /// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
 pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
+    if has_part(expr, |part| matches!(part, Logical::ScalarFunction(call) if call.func.name() == TIME_BOUND)) {
+        return Err(Error::invalid("a temporal filter is not supported on this input of a join or a subquery").help(
+            "move the comparison with now() to the outermost WHERE, or write PROCTIME() to compare only on arrival",
+        ));
+    }
     if reads_watermark(expr) {
         return Err(unsupported_context("current_watermark"));
     }

@@ -9,7 +9,7 @@ use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF
 use highwater_functions::Rowwise;
 use highwater_functions::cast::narrowing::{always_fits, integer_digits};
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::expr::{NULLABLE, ScalarFunction as UserFunction, TRUE_OR_FAILING};
+use highwater_plan::expr::{NULLABLE, ScalarFunction as UserFunction, TIME_BOUND, TRUE_OR_FAILING};
 use std::sync::{Arc, LazyLock};
 
 /// Functions that have a result for all arguments. A function that is missing here only loses some rewrites.
@@ -48,6 +48,7 @@ pub(crate) fn operation_can_fail(expr: &Expr, schema: &DFSchema) -> Result<bool>
         Expr::Cast(Cast { expr, field }) => {
             expr.as_literal().is_none() && !is_total_cast(&expr.get_type(schema)?, field.data_type())
         }
+        Expr::ScalarFunction(call) if call.func.name() == TIME_BOUND => false,
         Expr::ScalarFunction(ScalarFunction { func, args }) => {
             let is_in = |names: &str| names.split(' ').any(|name| name == func.name());
             // the further arguments of the JSON functions are options such as ERROR ON EMPTY

@@ -14,17 +14,26 @@ use std::sync::Arc;
 
 /// Coerces types in `value`, an expression over `schema` from DataFusion's planner, and simplifies it.
 pub(crate) fn rewrite_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
-    let datafusion = ExprSimplifier::new(SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build());
     let value = by_type::rewrite_value_by_type(value, schema)?.data;
     let value = if flink_casts::apply_in(catalog) { flink_casts::rewrite_casts(value, schema)?.data } else { value };
     let value = doubles::cast_decimals_in_value(value, schema)?.data;
-    let value = datafusion.coerce(value, schema)?;
+    let value = simplifier_over(schema).coerce(value, schema)?;
     let value = time_zone::localize_value(value, schema, catalog.options())?;
+    simplify_value(value, schema, catalog)
+}
+
+fn simplifier_over(schema: &DFSchema) -> ExprSimplifier {
+    ExprSimplifier::new(SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build())
+}
+
+/// The last passes of [`rewrite_value`], for a `value` whose types are coerced and whose times are localized.
+pub(crate) fn simplify_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
     let value = simplifier::guard_value(value, schema)?.data;
     let dialect = if flink_casts::apply_in(catalog) { Dialect::Flink } else { Dialect::Highwater };
     let value = operands::wrap_where(value, schema, dialect, &|part| !part.any_column_refs())?.data;
     // an aggregate of MATCH_RECOGNIZE must stay the call that it is
-    let value = if matches!(value, Expr::AggregateFunction(_)) { value } else { datafusion.simplify(value)? };
+    let value =
+        if matches!(value, Expr::AggregateFunction(_)) { value } else { simplifier_over(schema).simplify(value)? };
     let value = simplifier::unguard_value(value)?.data;
     Ok(operands::wrap_where(value, schema, dialect, &|_| true)?.data)
 }

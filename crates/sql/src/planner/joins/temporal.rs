@@ -8,6 +8,7 @@ use super::join::condition;
 use crate::names::from::hints::StateTtl;
 use crate::names::from::temporal::{Newest, TemporalJoin};
 use crate::names::tables::TableRead;
+use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::names::values::fallible::{can_fail, lenient, nullable_operation};
 use crate::names::values::flink_casts;
 use crate::names::values::operands::wrapped_operand;
@@ -52,6 +53,7 @@ impl Planner<'_> {
         let of_left = |part: &&Logical| {
             let columns = part.column_refs();
             !part.is_volatile()
+                && !has_temporal_filter(part)
                 && columns.iter().all(|column| join.left.schema().maybe_index_of_column(column).is_some())
         };
         let (left, mut rest): (Vec<&Logical>, Vec<&Logical>) =

@@ -10,6 +10,7 @@ use crate::names::from::match_rows::MatchRows;
 use crate::names::from::temporal::{Newest, TemporalJoin};
 use crate::names::from::windows::WindowAssign;
 use crate::names::tables::{TableRead, ViewRead, table_of_source};
+use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::planner::analytic::over::{call_of, depends_on_ties};
 use crate::planner::joins::temporal::{temporal, versioned_input, versioned_side};
 use crate::planner::stream::Role;
@@ -85,6 +86,9 @@ impl Planner<'_> {
         match plan {
             LogicalPlan::TableScan(scan) => self.derive_scan(scan, views).unwrap_or_default(),
             LogicalPlan::Values(_) | LogicalPlan::EmptyRelation(_) => Properties::append_only(),
+            LogicalPlan::Filter(filter) if has_temporal_filter(&filter.predicate) => {
+                Properties { is_updating: None, clocks: self.derive(&filter.input, views).joined_clocks(0).collect() }
+            }
             LogicalPlan::Filter(filter) => self.derive(&filter.input, views),
             LogicalPlan::SubqueryAlias(alias) if alias.alias.table() != SINGLE_ROW => self.derive(&alias.input, views),
             LogicalPlan::Projection(projection) => {

@@ -1,5 +1,6 @@
 //! Stateless stages: filters, projections and lists that become rows.
 
+use super::temporal_filter::follows_clock;
 use crate::names::time::clock::{self, reads_step_clock};
 use crate::names::values::compile::compile_with_random;
 use crate::planner::stream::{PLACE_COLUMN, PendingWindows, Place, ProjectBuilder, Role, Stream};
@@ -46,6 +47,9 @@ impl Planner<'_> {
         predicate: &Logical,
         schema: &DFSchema,
     ) -> Result<()> {
+        if follows_clock(predicate) {
+            return self.filter_by_clock(stream, predicate, schema);
+        }
         let predicates = slice::from_ref(predicate);
         let width = stream.columns.len();
         // some calls are computed by steps of their own, whose columns are dropped after the filter

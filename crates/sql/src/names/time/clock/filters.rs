@@ -1,4 +1,4 @@
-//! Finds queries that choose rows by the clock. In other engines such rows leave a view as time passes, so planning warns of them.
+//! Finds queries that choose rows by the clock. Planning warns of those in which that is no temporal filter.
 
 use super::{PROCTIME, value_of};
 use crate::text::calls::is_call;
@@ -10,6 +10,14 @@ use std::ops::ControlFlow;
 pub(crate) fn filters_by_clock(query: &Query, is_aggregate: &dyn Fn(&str) -> bool) -> bool {
     let in_aggregate = |expr: &Expr| is_call(expr, is_aggregate) && compares_with_clock(expr);
     walk(query, &mut Conditions).is_break() || has_expr(query, &in_aggregate)
+}
+
+/// True if `tree` calls `now()`, `current_date` or the like. `PROCTIME()` does not count: it always means the time of arrival.
+pub(crate) fn calls_now(tree: &impl Visit) -> bool {
+    has_expr(tree, &|expr| {
+        matches!(expr, Expr::Function(call)
+            if value_of(call, PROCTIME).is_some() && !call.name.to_string().eq_ignore_ascii_case(PROCTIME))
+    })
 }
 
 /// Breaks at the first SELECT with such a condition.
@@ -27,12 +35,11 @@ impl Visitor for Conditions {
 }
 
 fn compares_with_clock(tree: &impl Visit) -> bool {
-    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
-    let is_clock = |expr: &Expr| matches!(expr, Expr::Function(call) if value_of(call, PROCTIME).is_some());
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     let is_column = |expr: &Expr| matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
     has_expr(tree, &|expr| {
-        matches!(expr, Expr::BinaryOp { op: Eq | Gt | GtEq | Lt | LtEq, .. } | Expr::Between { .. })
-            && has_expr(expr, &is_clock)
+        matches!(expr, Expr::BinaryOp { op: Eq | Gt | GtEq | Lt | LtEq | NotEq, .. } | Expr::Between { .. })
+            && calls_now(expr)
             && has_expr(expr, &is_column)
     })
 }
