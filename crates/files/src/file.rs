@@ -29,6 +29,7 @@ pub(crate) mod partition;
 mod rows;
 pub mod sample;
 pub mod sink;
+mod size;
 #[doc(hidden)]
 pub mod stream;
 mod unpack;
@@ -630,6 +631,10 @@ impl Source for FileSource {
 
     fn bounded(&self) -> bool {
         !self.follow
+    }
+
+    fn estimated_rows(&self) -> Option<u64> {
+        size::estimate_rows(&self.files(|_| false).ok()?, &self.format, self.compression)
     }
 
     fn gives(&self) -> Gives {
