@@ -497,7 +497,7 @@ impl Plan {
             }
             _ => "the rows of its query".into(),
         };
-        format!("{bound}, in memory")
+        format!("{bound}, in memory or on disk")
     }
 
     /// True if the rows of step `id` are computed from single rows with a time to live.

@@ -19,7 +19,7 @@ pub fn fingerprint(plan: &Plan) -> [u8; 32] {
 
 /// [`Plan::explain_text`] without those parentheses.
 pub fn explain_text(plan: &Plan) -> String {
-    plan.draw_tree()
+    plan.draw_tree().replace(", in memory or on disk", ", in memory")
 }
 
 pub(super) struct Hasher(pub blake3::Hasher);
