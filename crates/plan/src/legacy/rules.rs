@@ -122,6 +122,8 @@ pub enum Old {
     FewerTableJoins,
     /// `round` of a DECIMAL gets its final type only after the types around it have been derived.
     LateRoundedTypes,
+    /// A minus sign before an interval such as `'1 day 2 hours'` applies only to its first part.
+    PartlyNegatedIntervals,
 }
 
 /// The rules by which one query, table or view is planned. The default is the current rules.

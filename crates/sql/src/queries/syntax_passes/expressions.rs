@@ -169,6 +169,13 @@ impl Syntax<'_> {
                     format: None,
                 }
             }
+            // DataFusion would put the sign before the text, which negates only its first part
+            Expr::UnaryOp { op: op @ UnaryOperator::Minus, expr }
+                if matches!(&*expr, Expr::Interval(interval) if has_several_parts(interval))
+                    && !self.catalog.rules.has(Old::PartlyNegatedIntervals) =>
+            {
+                Expr::UnaryOp { op, expr: Box::new(Expr::Nested(expr)) }
+            }
             Expr::Interval(interval) => {
                 // `DAY(3)` only allows the value three digits
                 let interval = Interval { leading_precision: None, fractional_seconds_precision: None, ..interval };
@@ -318,6 +325,11 @@ fn with_explicit_units(interval: &Interval) -> Option<Interval> {
     let value = Expr::Value(Value::SingleQuotedString(parts.join(" ")).with_span(*span));
     let (leading_field, last_field) = (None, None);
     Some(Interval { value: Box::new(value), leading_field, last_field, ..interval.clone() })
+}
+
+/// True if the text of `interval` has a number after a unit.
+fn has_several_parts(interval: &Interval) -> bool {
+    interval.value.to_string().chars().skip_while(|c| !c.is_alphabetic()).any(|c| c.is_ascii_digit())
 }
 
 /// The hidden function and the arguments of `TIMESTAMPADD(unit, …)` or `TIMESTAMPDIFF(unit, …)`, whose unit is a bare word.

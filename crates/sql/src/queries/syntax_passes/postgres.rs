@@ -24,10 +24,6 @@ pub(super) fn rewrite(expr: Expr, catalog: &Catalog, zone: Zone, span: Span) -> 
             }
             Expr::Interval(interval)
         }
-        // DataFusion would negate only the first part of the text
-        Expr::UnaryOp { op, expr } if matches!(*expr, Expr::Interval(_)) => {
-            Expr::UnaryOp { op, expr: Box::new(Expr::Nested(expr)) }
-        }
         Expr::Function(function) => rewrite_call(&function, catalog, zone, span).unwrap_or(Expr::Function(function)),
         other => other,
     }
