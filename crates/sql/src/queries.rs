@@ -18,7 +18,6 @@ use crate::names::from::hints::HintFunction;
 use crate::names::from::match_recognize::MatchRecognize;
 use crate::names::from::temporal;
 use crate::names::from::windows::WindowFunctions;
-use crate::names::time::clock::temporal::{compares_on_arrival, mark_temporal_filters};
 use crate::names::values::value_passes;
 use crate::names::{error_texts, rephrase};
 use crate::text::place::Text;
@@ -176,14 +175,8 @@ impl<'a> Queries<'a> {
         plan_passes::complete_plan(self.bind(query)?, self.catalog)
     }
 
-    /// True if `query` chooses rows by `now()` in a form that cannot be a temporal filter.
-    pub fn has_other_comparisons(&self, query: &ast::Query) -> bool {
-        let marked = self.bind(&self.with_rewritten_syntax(query)).and_then(mark_temporal_filters);
-        marked.is_ok_and(|plan| compares_on_arrival(&plan))
-    }
-
     /// Binds `query`: returns DataFusion's logical plan before decorrelation.
-    fn bind(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
+    pub fn bind(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
         let plan = |query| self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)));
         syntax_passes::repairs::plan_with_repairs(query, self.catalog, &plan)
     }

@@ -248,3 +248,59 @@ fn a_lower_bound_limits_the_state_of_joins_and_views() {
     let windowed = view(&format!("SELECT n FROM ({windows}) WHERE {RECENT}")).unwrap();
     assert!(windowed.steps.iter().any(|step| matches!(&step.action, Action::Aggregate(spec) if spec.windowed())));
 }
+
+#[test]
+fn each_condition_that_is_evaluated_on_arrival_is_warned_of_with_its_clause() {
+    let warnings = |query: &str| {
+        let sql = with_tables(&format!(
+            "SET 'unbounded_state' = 'true';
+             CREATE VIEW timed AS SELECT k, unix_timestamp() - k, now() AS seen, PROCTIME() AS arrived FROM a;
+             CREATE VIEW aged (k, age, seen, arrived) AS SELECT * FROM timed;
+             CREATE MATERIALIZED VIEW v AS {query}"
+        ));
+        plan(&sql, &Builtin::default()).warnings.concat()
+    };
+    for (query, clause) in [
+        ("SELECT k FROM a WHERE ts::date IN (current_date, current_date - 1)", "WHERE"),
+        ("SELECT k FROM aged WHERE age < 300", "WHERE"),
+        ("SELECT k FROM b WHERE k IN (SELECT age FROM aged)", "WHERE"),
+        ("SELECT k FROM (SELECT k, ts < now() AS due FROM a) WHERE due", "WHERE and in the select list"),
+        ("SELECT k FROM aged GROUP BY k HAVING min(age) < 300", "HAVING"),
+        ("SELECT b.k FROM b JOIN aged AS x ON b.k = x.k AND age < 300", "ON"),
+        ("SELECT count(*) AS n FROM aged GROUP BY age < 300", "GROUP BY"),
+        (
+            "SELECT count(*) FILTER (WHERE ts > now()) AS n FROM a WHERE ts > current_date",
+            "an aggregate's FILTER or argument",
+        ),
+    ] {
+        let said = warnings(query);
+        assert!(said.starts_with(&format!("view 'v' has a condition in {clause} that")), "{query}: {said}");
+    }
+    for query in [
+        "SELECT max(age) AS age FROM aged WHERE k > 1 AND arrived > TIMESTAMP '2026-01-01 00:00:00'",
+        "SELECT k FROM aged WHERE seen > now() - INTERVAL '1' HOUR",
+        "SELECT k FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY now()) = 1",
+    ] {
+        assert_eq!(warnings(query), "", "{query}");
+    }
+}
+
+#[test]
+fn refusals_lead_to_a_temporal_filter() {
+    let refusal = |query: &str| {
+        let sql = with_tables(&format!("CREATE MATERIALIZED VIEW v AS {query}"));
+        let planned = sql::plan(Text { name: "test", sql: &sql }, &[], &Builtin::default());
+        planned.err().map(|error| format!("{error:?}")).unwrap_or_default()
+    };
+    let windows = "SELECT window_start, count(*) AS n FROM tumble(a, ts, INTERVAL '1' MINUTE) GROUP BY window_start";
+    let having = ", window_end HAVING window_end > now() - INTERVAL '1' DAY";
+    for emit in ["", "EMIT CHANGES"] {
+        let said = refusal(&format!("{windows} {emit}"));
+        assert!(said.contains("the results of all windows") && said.contains(having), "{said}");
+        assert_eq!(refusal(&format!("{windows} {having} {emit}")), "");
+    }
+    for bound in ["mz_now()", "(SELECT now() - INTERVAL '5' MINUTE)"] {
+        let said = refusal(&format!("SELECT k FROM a WHERE ts > {bound}"));
+        assert!(said.contains(RECENT), "{said}");
+    }
+}

@@ -264,7 +264,7 @@ fn unsupported_queries_are_refused_by_name() {
     for (statement, expected) in [
         ("INSERT INTO log SELECT s, k, n FROM counts", "takes append-only rows"),
         ("INSERT INTO keyed SELECT date_trunc('day', s), k, n FROM counts", "has no bound of the windows"),
-        ("CREATE MATERIALIZED VIEW v AS SELECT * FROM counts", "has to keep all rows"),
+        ("CREATE MATERIALIZED VIEW v AS SELECT * FROM counts", "has to keep the results of all windows"),
         (
             "SELECT count(*) FROM session(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '1' HOUR) GROUP BY window_start, window_end, v",
             "needs a GROUP BY of exactly",

@@ -190,11 +190,11 @@ impl Planner<'_> {
     /// Refuses to keep all rows of step `id` if they have no end, unless the settings allow it. `what` names the step that would.
     pub(super) fn refuse_unbounded(&self, id: StepId, what: &str) -> Result<()> {
         let windows = "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = b.window_end AND …";
-        self.refuse_unbounded_with(id, what, windows)
+        self.refuse_unbounded_with(id, what, "all rows", windows)
     }
 
-    /// As [`Planner::refuse_unbounded`]. The advice begins with `rewrite`, another form of the query.
-    pub(super) fn refuse_unbounded_with(&self, id: StepId, what: &str, rewrite: &str) -> Result<()> {
+    /// As [`Planner::refuse_unbounded`]. `kept` names the rows. The advice begins with `rewrite`, another form of the query.
+    pub(super) fn refuse_unbounded_with(&self, id: StepId, what: &str, kept: &str, rewrite: &str) -> Result<()> {
         // the inputs of collections have been checked already
         let unbounded = upstream(&self.steps, id, stateless_inputs)
             .filter(|part| {
@@ -212,7 +212,7 @@ impl Planner<'_> {
             Action::Source(source) => format!("; or {}", self.ttl_advice(source)),
             _ => String::new(),
         };
-        Err(Error::invalid(format!("{what} has to keep all rows{table}"))
+        Err(Error::invalid(format!("{what} has to keep {kept}{table}"))
             .help(format!("{rewrite}{ttl}; or allow it: SET 'unbounded_state' = 'true'")))
     }
 

@@ -5,11 +5,13 @@
 
 use super::Session;
 use crate::names::tables::ViewDef;
-use crate::names::time::clock;
-use crate::names::time::clock::temporal::has_temporal_filter;
+use crate::names::time::clock::temporal::{has_temporal_filter, mark_temporal_filters};
+use crate::names::time::clock::{self, OnArrival};
+use crate::queries::Queries;
 use crate::text::dialect::normal;
 use crate::text::reads::relations_in;
 use crate::text::{CreateView, Kind, Statement};
+use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_functions::volatile::has_expression;
 use highwater_plan::{Old, Rules};
@@ -55,6 +57,8 @@ pub(crate) struct ClockViews {
     following: BTreeSet<String>,
     /// The views that an [`Attempt`] excludes and the relations that these read, each with the error.
     excluded: BTreeMap<String, String>,
+    /// The views so far that have columns computed from `now()`, each with the positions of those.
+    columns: BTreeMap<String, BTreeSet<usize>>,
 }
 
 impl Session<'_> {
@@ -121,17 +125,46 @@ impl Session<'_> {
         }
     }
 
+    /// The plan of `query` with its calls of the clock, if it may depend on `now()` and is valid.
+    fn bind_with_clock(&self, query: &ast::Query) -> Option<LogicalPlan> {
+        let mut views = relations_in(query);
+        views.retain(|name| self.clock_views.columns.contains_key(name));
+        if views.is_empty() && !clock::calls_now(query) {
+            return None;
+        }
+        // these views are scanned instead of inlined, because their plans no longer tell now() from PROCTIME()
+        let mut catalog = self.catalog.clone();
+        let versions = catalog.views.iter_mut().chain(&mut catalog.current_views).chain(&mut catalog.temporal_views);
+        for (_, view) in versions.filter(|(name, _)| views.contains(*name)) {
+            *view =
+                Arc::new(ViewDef { plan: view.plan.clone(), schema: Arc::clone(&view.schema), shared: true, ..**view });
+        }
+        let queries = Queries { text: self.text, catalog: &catalog };
+        queries.bind(&queries.with_rewritten_syntax(query)).ok()
+    }
+
     /// Warns if `query`, which is that of an INSERT or of `view`, compares with `now()` only when a row arrives.
     fn warn_of_comparisons(&mut self, subject: &str, view: Option<&str>, query: &ast::Query) {
-        if !clock::filters_by_clock(query, &|name| self.catalog.has_window_function(name)) {
+        let plan = self.bind_with_clock(query);
+        let analyse = |plan: Option<LogicalPlan>| {
+            plan.map(|plan| OnArrival::of(&plan, &self.clock_views.columns)).unwrap_or_default()
+        };
+        let written = analyse(plan.clone());
+        let unsupported = analyse(plan.and_then(|plan| mark_temporal_filters(plan).ok())).clauses;
+        if let Some(view) = view {
+            self.clock_views.columns.insert(view.to_owned(), written.columns);
+            self.clock_views.columns.retain(|_, columns| !columns.is_empty());
+        }
+        let clauses = if self.catalog.has_temporal_filters() { &unsupported } else { &written.clauses };
+        if clauses.is_empty() {
             return;
         }
-        let advice = if self.queries().has_other_comparisons(query) {
-            "Only a temporal filter follows the clock: in WHERE or HAVING, compare a value of the row with now() plus or minus a \
-             constant, once in each OR. In a query that an INSERT reads, also SET 'temporal_filters' = 'true'"
+        let clauses = Vec::from_iter(clauses.iter().copied()).join(" and in ");
+        let advice = if !unsupported.is_empty() {
+            "Only a temporal filter follows the clock: in WHERE or HAVING, compare a value of the row directly with now() plus or \
+             minus a constant, without IN and once in each OR. In a query that an INSERT reads, also SET 'temporal_filters' = 'true'. \
+             To keep this meaning without the warning, write PROCTIME()"
                 .to_owned()
-        } else if self.catalog.has_temporal_filters() {
-            return;
         } else if self.catalog.rules.has(Old::NoTemporalFilters) {
             "It keeps the meaning of an earlier release. To follow the clock, start with --recompute and without 'plan_revision', \
              and for an INSERT also SET 'temporal_filters' = 'true'"
@@ -144,7 +177,8 @@ impl Session<'_> {
                 .to_owned()
         };
         self.warnings.push(format!(
-            "{subject} compares a column with now() only when a row arrives: no row enters or leaves as time passes. {advice}"
+            "{subject} has a condition in {clauses} that depends on now() but is evaluated only when a row arrives: as time passes, \
+             no row enters or leaves or changes because of it. {advice}"
         ));
     }
 }

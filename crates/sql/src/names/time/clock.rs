@@ -31,7 +31,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 pub(crate) use columns::{is_available, view_with_clock};
-pub(crate) use filters::{calls_now, filters_by_clock};
+pub(crate) use filters::{OnArrival, calls_now};
 pub(crate) use later::left_time;
 
 /// The extra column, after those of a table, that holds the processing time.

@@ -4,10 +4,15 @@ use crate::planner::Planner;
 use crate::planner::stream::Stream;
 use highwater_connector::Table;
 use highwater_core::error::Result;
-use highwater_plan::{Action, Emit, Input, Route, StepId};
+use highwater_plan::{Action, Emit, Input, Route, StepId, stateless_inputs, upstream};
 
 /// Advice for a view whose rows would grow without bound.
-const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key";
+const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key; \
+                      or add a temporal filter, outside any OR: WHERE ts > now() - INTERVAL '1' DAY";
+
+/// The same for a view of the results of windows.
+const WINDOW_BOUNDS: &str =
+    "keep only recent windows: GROUP BY …, window_end HAVING window_end > now() - INTERVAL '1' DAY";
 
 impl Planner<'_> {
     /// Adds the step that serves `stream` as `view`. After a restart it gets its rows again if collections rebuild them; other rows are
@@ -29,7 +34,12 @@ impl Planner<'_> {
             return Ok(self.forgetting_input(stream, all));
         }
         if self.required_ttl(stream, what)?.is_none() {
-            self.refuse_unbounded_with(stream.base, what, BOUNDS)?;
+            let has_windows = upstream(&self.steps, stream.base, stateless_inputs)
+                .any(|id| matches!(&self.steps[id].action, Action::Aggregate(spec) if spec.windowed()));
+            let (kept, bounds) =
+                if has_windows { ("the results of all windows", WINDOW_BOUNDS) } else { ("all rows", BOUNDS) };
+            let advice = format!("{bounds} (if an INSERT reads the view, also SET 'temporal_filters' = 'true')");
+            self.refuse_unbounded_with(stream.base, what, kept, &advice)?;
         }
         self.collection_input(stream, all, what, None)
     }

@@ -183,8 +183,8 @@ impl Visitor for SupportCheck<'_> {
     }
 }
 
-/// Functions of Flink that are not supported, with their replacements.
-const OF_FLINK: [(&str, &str); 8] = [
+/// Functions of other systems that are not supported, with their replacements.
+const OF_OTHER_SYSTEMS: [(&str, &str); 9] = [
     ("arg_max", "it is called as arg_max(value, order)"),
     ("arg_min", "it is called as arg_min(value, order)"),
     ("current_database", "only Flink's dialect has databases: write SET 'dialect' = 'flink' in the file"),
@@ -192,6 +192,7 @@ const OF_FLINK: [(&str, &str); 8] = [
         "ml_predict",
         "call the model as a service: JOIN a table WITH ('connector' = 'http', …) FOR SYSTEM_TIME AS OF PROCTIME()",
     ),
+    ("mz_now", "write now(): in a materialized view, WHERE ts > now() - INTERVAL '5' MINUTE is a temporal filter"),
     ("raise_error", "a row with NULL in a column that is NOT NULL ends the pipeline"),
     (
         "rand_integer",
@@ -355,7 +356,7 @@ impl SupportCheck<'_> {
             name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
             name => {
                 let error = Error::invalid(format!("unknown function '{name}'"));
-                let replaced = OF_FLINK.iter().find(|(flink_name, _)| *flink_name == name);
+                let replaced = OF_OTHER_SYSTEMS.iter().find(|(other, _)| *other == name);
                 let error = match self.catalog.nearest_function(name) {
                     _ if let Some((_, replacement)) = replaced => error.help(*replacement),
                     Some(near) => error.help(format!("did you mean '{near}'?")),

@@ -251,6 +251,7 @@ pub(super) fn own_columns(plan: &LogicalPlan) -> impl Iterator<Item = Expr> + us
 fn no_source() -> DataFusionError {
     let error =
         Error::invalid("processing time is the time at which a row was read, and here it is unclear from which table");
-    let help = "write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
+    let help = "to keep recent rows, write the bound in the comparison itself: WHERE ts > now() - INTERVAL '5' MINUTE; \
+                for the time of arrival, write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
     to_datafusion(error.help(help))
 }

@@ -6,7 +6,7 @@
 use super::{Clock, Origin, is_clock, replaced};
 use crate::names::values::value_passes::simplify_value;
 use arrow::datatypes::DataType;
-use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, ScalarValue, exec_err, internal_err};
 use datafusion_expr::expr::{Between, ScalarFunction};
 use datafusion_expr::logical_plan::{Filter, LogicalPlan};
@@ -79,16 +79,6 @@ pub(crate) fn mark_temporal_filters(plan: LogicalPlan) -> Result<LogicalPlan> {
         let marked = plain_comparisons(condition).into_iter().map(mark).collect::<Result<Vec<_>>>()?;
         Ok(if marked.iter().any(has_temporal_filter) { marked } else { vec![condition.clone()] })
     })
-}
-
-/// True if a condition or an aggregate in the marked `plan` still reads the time at which a row arrives.
-pub(crate) fn compares_on_arrival(plan: &LogicalPlan) -> bool {
-    let found = plan.apply_with_subqueries(|node| {
-        let chooses_rows = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_) | LogicalPlan::Aggregate(_));
-        let is_found = chooses_rows && node.expressions().iter().any(calls_now);
-        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    matches!(found, Ok(TreeNodeRecursion::Stop))
 }
 
 /// Turns the marked conditions of `plan`, whose types must be coerced, into calls of a [`TimeBound`].
