@@ -61,13 +61,23 @@ pub(crate) struct PostgresOperators;
 
 impl ExprPlanner for PostgresOperators {
     fn plan_binary_op(&self, mut raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        use BinaryOperator::{And, ArrowAt, AtArrow, Divide, Gt, GtEq, Lt, LtEq, Or};
+        use BinaryOperator::{And, ArrowAt, AtArrow, Divide, Gt, GtEq, Lt, LtEq, Or, StringConcat};
         if matches!(raw.op, And | Or) {
             return Ok(PlannerResult::Original(raw));
         }
         let (Ok(left), Ok(right)) = (raw.left.get_type(schema), raw.right.get_type(schema)) else {
             return Ok(PlannerResult::Original(raw));
         };
+        // a NULL without a type counts as an array, not as an element
+        match (&raw.op, &left, &right) {
+            (StringConcat, DataType::List(_), DataType::Null) if raw.right.as_literal().is_some() => {
+                return Ok(PlannerResult::Planned(raw.left));
+            }
+            (StringConcat, DataType::Null, DataType::List(_)) if raw.left.as_literal().is_some() => {
+                return Ok(PlannerResult::Planned(raw.right));
+            }
+            _ => {}
+        }
         let has_json = [&left, &right].iter().any(|side| matches!(side, DataType::Struct(_) | DataType::Map(..)));
         if raw.op == ArrowAt && has_json {
             raw = RawBinaryExpr { left: raw.right, op: AtArrow, right: raw.left };
@@ -127,9 +137,12 @@ pub(crate) fn refuse_json_order<T>() -> Result<T> {
 /// Gives a string literal or a parameter the type that `op` expects beside an operand of type `other`.
 fn resolve_unknown(operand: &mut Expr, op: &BinaryOperator, other: &DataType) {
     use BinaryOperator::{Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Multiply, NotEq, Plus};
+    let is_string = string_of(operand).is_some();
     let wanted = match (op, other) {
         (Multiply | Divide, _) if is_length(other) => DataType::Float64,
+        (Eq | NotEq | Gt | GtEq | Lt | LtEq, _) if is_string && is_length(other) => INTERVAL,
         (Plus, DataType::Timestamp(..)) => INTERVAL,
+        (Minus, DataType::Timestamp(..)) if is_string => other.clone(),
         // DataFusion would compare nanoseconds, which end in the year 2262
         (Gt | GtEq | Lt | LtEq, DataType::Timestamp(..)) => other.clone(),
         (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => other.clone(),
@@ -140,7 +153,7 @@ fn resolve_unknown(operand: &mut Expr, op: &BinaryOperator, other: &DataType) {
         _ => return,
     };
     set_parameter_type(operand, &wanted);
-    if string_of(operand).is_some() {
+    if is_string {
         *operand = cast(std::mem::take(operand), wanted);
     }
 }

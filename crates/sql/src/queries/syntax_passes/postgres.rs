@@ -3,12 +3,14 @@
 use super::synonyms::arguments;
 use crate::names::catalog::Catalog;
 use crate::text::calls::{call, hidden, is_call, named};
+use crate::text::dialect::normal;
+use crate::text::nesting::joined;
 use highwater_functions::templates::is_template;
 use highwater_pgtext::Zone;
 use highwater_pgtext::datetime::parse_interval;
 use sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, Select, SelectItem, Spanned, TimezoneInfo, Value,
-    ValueWithSpan,
+    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Select,
+    SelectItem, Spanned, TimezoneInfo, Value, ValueWithSpan,
 };
 use sqlparser::tokenizer::Span;
 
@@ -19,7 +21,9 @@ pub(super) fn rewrite(expr: Expr, catalog: &Catalog, zone: Zone, span: Span) -> 
             Expr::BinaryOp { left, op: BinaryOperator::PGExp, right }
         }
         Expr::Interval(mut interval) if interval.leading_field.is_none() => {
-            if let Some((months, days, micros)) = string_of(&interval.value).map(str::trim).and_then(parse_interval) {
+            // a sign may stand apart from its number: '1 month - 1 day'
+            let text = string_of(&interval.value).map(|text| text.trim().replace("- ", "-"));
+            if let Some((months, days, micros)) = text.as_deref().and_then(parse_interval) {
                 *interval.value = string(format!("{months} months {days} days {micros} microseconds"), span);
             }
             Expr::Interval(interval)
@@ -31,6 +35,9 @@ pub(super) fn rewrite(expr: Expr, catalog: &Catalog, zone: Zone, span: Span) -> 
 
 fn rewrite_call(function: &Function, catalog: &Catalog, zone: Zone, span: Span) -> Option<Expr> {
     let name = Some(function.name.to_string().to_lowercase()).filter(|name| !catalog.is_user_defined(name))?;
+    if name == "make_interval" {
+        return make_interval(function, span);
+    }
     Some(match (name.as_str(), arguments(function)?.as_slice()) {
         ("to_date" | "to_timestamp", &[text, template]) if string_of(template).is_some_and(is_template) => {
             let reader = if name == "to_date" { "date_by_template" } else { "timestamp_by_template" };
@@ -58,12 +65,33 @@ fn rewrite_call(function: &Function, catalog: &Catalog, zone: Zone, span: Span) 
     })
 }
 
+/// `make_interval` as a sum of multiples of its units. Returns `None` if an argument is unknown or repeated.
+fn make_interval(function: &Function, span: Span) -> Option<Expr> {
+    const PARAMETERS: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+    let FunctionArguments::List(list) = &function.args else { return None };
+    let interval = |text: String| cast(string(text, span), DataType::Interval { fields: None, precision: None });
+    let mut unused = PARAMETERS.to_vec();
+    let mut terms = vec![interval("0 days".to_owned())];
+    for (index, argument) in list.args.iter().enumerate() {
+        let (unit, count) = match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(count)) => ((*PARAMETERS.get(index)?).to_owned(), count),
+            FunctionArg::Named { name, arg: FunctionArgExpr::Expr(count), .. } => (normal(name), count),
+            _ => return None,
+        };
+        unused.remove(unused.iter().position(|parameter| *parameter == unit)?);
+        let factors = vec![interval(format!("1 {unit}")), cast(count.clone(), DataType::DoublePrecision)];
+        terms.push(joined(factors, &BinaryOperator::Multiply));
+    }
+    Some(Expr::Nested(Box::new(joined(terms, &BinaryOperator::Plus))))
+}
+
 /// `value`, with a cast to `data_type` if it is a string literal.
 fn typed(value: &Expr, data_type: DataType) -> Expr {
-    if string_of(value).is_none() {
-        return value.clone();
-    }
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value.clone()), data_type, array: false, format: None }
+    if string_of(value).is_some() { cast(value.clone(), data_type) } else { value.clone() }
+}
+
+fn cast(value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
 }
 
 /// The type of a string that is one bound of a series of times, given the `other` bound.

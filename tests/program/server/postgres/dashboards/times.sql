@@ -12,6 +12,8 @@ SELECT a.id, b.id FROM sales a JOIN sales b ON a.tz::date = b.ts::date
 SELECT tz FROM sales UNION ALL SELECT ts FROM sales
 -- Arithmetic and other zones
 tz + INTERVAL '1 day'; tz + INTERVAL '24 hours'; tz - INTERVAL '6 months'; qty * INTERVAL '1 day' + tz; age(tz, '2025-06-30'); age(day) = age(current_date, day)
+tz - '2026-01-01'; '2026-07-01 12:00+02' - tz; ts - '2026-01-01 10:00'; extract(day FROM tz - '2026-01-01')
+tz + make_interval(mins => qty); tz - make_interval(days => qty); day + make_interval(0, qty)
 tz AT TIME ZONE 'Asia/Tokyo'; ts AT TIME ZONE 'America/New_York'; timezone('utc', tz); tz AT TIME ZONE '+02:00'; tz AT TIME ZONE 'UTC-3'; ts AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Berlin'; day AT TIME ZONE 'UTC'; (tz + INTERVAL '4 months') AT TIME ZONE 'CET'
 SELECT d FROM generate_series(TIMESTAMPTZ '2026-03-07', TIMESTAMPTZ '2026-03-10', INTERVAL '1 day') AS t (d)
 SELECT generate_series(DATE '2026-03-07', DATE '2026-03-10', INTERVAL '1 day')

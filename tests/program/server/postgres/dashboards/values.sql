@@ -50,6 +50,8 @@ city LIKE 'U_m'; city ILIKE 'u%'; city ~ '^[A-Z]'; city !~* 'ULM'; regexp_replac
 string_agg(city, ',' ORDER BY id); bool_and(paid); count(DISTINCT city); array_agg(qty ORDER BY id); min(city); mode() WITHIN GROUP (ORDER BY qty)
 -- Arrays
 tags[1]; tags[0]; tags[-1]; array_length(tags, 1); cardinality(tags); 'a' = ANY (tags); array_to_string(tags, ','); tags || ARRAY['q']; tags @> ARRAY['a']; string_to_array(city, ' ')
+tags || NULL; NULL || tags; ARRAY[city] || NULL::text
+SELECT ARRAY[1] || NULL, INTERVAL '2 days' > '1 day', TIMESTAMP '2026-01-03' - '2026-01-01', make_interval(days => 1)
 -- Buckets and percentiles
 width_bucket(qty, 0, 10, 5); width_bucket(price, 0, 0.7, 10); width_bucket(weight, 100, 0, 4); width_bucket(qty, ARRAY[0, 4, 9])
 percentile_disc(0.5) WITHIN GROUP (ORDER BY id); percentile_disc(0.5) WITHIN GROUP (ORDER BY price DESC); percentile_disc(0) WITHIN GROUP (ORDER BY city); percentile_disc(1) WITHIN GROUP (ORDER BY ts); percentile_cont(0.3) WITHIN GROUP (ORDER BY qty)
@@ -68,6 +70,14 @@ to_date('2026-03-03', 'YYYY-MM-DD'); to_date('3 mar 26', 'DD Mon YY'); to_date('
 ! to_date('2026-02-30', 'YYYY-MM-DD'); to_date(city, 'YYYY'); to_timestamp('2026-01-01 13', 'YYYY-MM-DD HH'); to_timestamp('2026-01-01 10:61', 'YYYY-MM-DD HH24:MI')
 -INTERVAL '1 day 2 hours' * qty; ts < '9999-12-31'; (ts, INTERVAL '1 day') OVERLAPS (ts + INTERVAL '1 day', tz); (day, day) OVERLAPS (day, day + qty); (DATE '2026-02-01', day) OVERLAPS (DATE '2026-01-01', DATE '2026-03-01')
 SELECT d::date, count(id) FROM generate_series('2026-03-07'::date, '2026-03-09', '1 day') t (d) LEFT JOIN sales ON day = d GROUP BY 1
+ts - day < '1 day'; '30 days' <= ts - day; ts - day = '36 days 02:30'; qty * INTERVAL '1 day' <> '72 hours'; age(ts, day) > '1 month'; qty * INTERVAL '1 minute' > '200'
+ts - day BETWEEN '1 hour' AND '2 months'; qty * INTERVAL '1 day' NOT BETWEEN '1 hour' AND '80 hours'
+qty * INTERVAL '1 day' IN ('72 hours', '1 week'); ts - day IN ('866:30:00', '1 day', '2 days', '3 days')
+SELECT city FROM sales WHERE tz - ts < '1 day' GROUP BY city HAVING max(ts - day) > '1 hour'
+make_interval(); make_interval(qty); make_interval(1, 2, 3, qty, 5, 6, weight); make_interval(0, 1, secs => price, days => qty + 1); -make_interval(hours := qty); make_interval(days => NULL)
+SELECT make_interval(days => qty), make_interval(mins => count(*)::int) FROM sales GROUP BY make_interval(days => qty)
+(date_trunc('month', day) + INTERVAL '1 month - 1 day')::date
+! make_interval(1, years => 2); make_interval(minutes => 1); make_interval(1, 2, 3, 4, 5, 6, 7, 8); ts - day < 'soon'; ts - '1 day'
 -- JSON
 address ->> 'city'; address -> 'city'; address -> 'zip'; address ->> 'zip'; address -> 'geo' ->> 'lat'; address -> 'lines' -> 0; address -> 'lines' ->> -1; address ->> 'none'; address ->> 'geo'; address::text
 address#>>'{geo,lat}'; address #> ARRAY['lines', '1']; address #>> ARRAY['city']::text[]; (address ->> 'zip')::int + 1; address ->> 'city' = 'Ulm'; 'Ulm' = address ->> 'city'; address ->> 'city' || '!'; address ->> 'zip' IS NULL

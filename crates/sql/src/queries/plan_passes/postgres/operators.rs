@@ -3,7 +3,7 @@
 use super::casts::as_text;
 use super::number_types::NumberType;
 use super::types::{Context, TIMESTAMP, common_type, is_instant};
-use crate::names::values::postgres::set_parameter_type;
+use crate::names::values::postgres::{set_parameter_type, string_of};
 use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -24,6 +24,12 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
             let results = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
             unify(results.chain(case.else_expr.as_deref_mut()).collect(), |_| true, context)
         }
+        Expr::Between(range) if is_length(&context.type_of(&range.expr)) => {
+            read_intervals(vec![range.low.as_mut(), range.high.as_mut()], context)
+        }
+        Expr::InList(test) if is_length(&context.type_of(&test.expr)) => {
+            read_intervals(test.list.iter_mut().collect(), context)
+        }
         Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or | StringConcat, .. }) => false,
         Expr::BinaryExpr(BinaryExpr { left, right, .. }) => {
             // the parameter has the type that the other side had before this pass
@@ -43,6 +49,15 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
         Expr::WindowFunction(call) => coerce_aggregated(call.fun.name(), &mut call.params.args, context),
         _ => false,
     }
+}
+
+/// Casts the string literals among `values` to intervals. Returns true if there are any.
+fn read_intervals(values: Vec<&mut Expr>, context: Context) -> bool {
+    let mut has_changed = false;
+    for value in values {
+        has_changed |= string_of(value).is_some() && context.convert(value, &INTERVAL);
+    }
+    has_changed
 }
 
 /// Casts `values` to their common type, if they have one that `is_wanted`.
