@@ -140,7 +140,7 @@ fn measure(budget: &Budget) -> (u64, u64) {
 
 fn no_room(used: u64, limit: u64) -> Error {
     let [used, limit] = [used, limit].map(format_bytes);
-    out_of_memory(&format!("with it the pipeline's process uses {used} of {limit}"))
+    out_of_memory(&format!("the pipeline's process uses {used} of {limit}, which leaves too little to finish it"))
 }
 
 fn out_of_memory(reason: &str) -> Error {
