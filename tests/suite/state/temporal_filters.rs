@@ -74,6 +74,25 @@ fn wait_for_view(run: &Run, view: &str, expected: &str) {
     run.wait_until(&format!("{expected} in {view}"), || rows().is_ok_and(|rows| rows == [expected]));
 }
 
+/// Runs `text` by `rules` until view `v` has the `expected` row.
+fn run_with_rules(world: &World, text: &str, rules: Rules, recompute: bool, expected: &str) {
+    let choices = Choices { rules, ..Choices::default() };
+    let plan = sql::plan_with(Text { name: "test.sql", sql: text }, &[], &choices, &Builtin::default()).unwrap();
+    let mut environment = world.environment();
+    environment.start_options.recompute = recompute;
+    let running = start_with(plan, Workers::Threads(1), environment).unwrap();
+    let rows = || running.views().query("SELECT * FROM v").map(|answer| net_rows(&answer.batches));
+    let is_right = || rows().is_ok_and(|rows| rows == [expected]);
+    let began = Instant::now();
+    while !is_right() && !running.finished() && began.elapsed() < LIMIT {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let found = rows();
+    running.control().stop();
+    running.wait().1.unwrap();
+    assert_eq!(found.unwrap(), [expected]);
+}
+
 fn wait_for_epochs(run: &Run, count: u64) {
     let first = run.running.snapshot().epochs;
     run.wait_until("more epochs", || run.running.snapshot().epochs > first + count);
@@ -127,24 +146,7 @@ fn a_restored_view_keeps_its_meaning_until_it_is_recomputed() {
     let world = World::new();
     world.append(0..2);
     let text = world.text(COUNT);
-    let run_with_rules = |rules, recompute, expected: &str| {
-        let choices = Choices { rules, ..Choices::default() };
-        let plan = sql::plan_with(Text { name: "test.sql", sql: &text }, &[], &choices, &Builtin::default()).unwrap();
-        let mut environment = world.environment();
-        environment.start_options.recompute = recompute;
-        let running = start_with(plan, Workers::Threads(1), environment).unwrap();
-        let rows = || running.views().query("SELECT * FROM v").map(|answer| net_rows(&answer.batches));
-        let is_right = || rows().is_ok_and(|rows| rows == [expected]);
-        let began = Instant::now();
-        while !is_right() && !running.finished() && began.elapsed() < LIMIT {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        let found = rows();
-        running.control().stop();
-        running.wait().1.unwrap();
-        assert_eq!(found.unwrap(), [expected]);
-    };
-    run_with_rules(Rules::OF_0_3, false, "2");
+    run_with_rules(&world, &text, Rules::OF_0_3, false, "2");
 
     world.clock.skip(3 * DAY);
     world.append(2..3);
@@ -155,7 +157,7 @@ fn a_restored_view_keeps_its_meaning_until_it_is_recomputed() {
     run.stop();
 
     // the flag --recompute also plans by the current rules
-    run_with_rules(Rules::default(), true, "1");
+    run_with_rules(&world, &text, Rules::default(), true, "1");
     assert_eq!(plan(&text, &Builtin::default()).warnings, [""; 0]);
 }
 
@@ -185,4 +187,23 @@ fn checkpoints_do_not_grow_in_a_year_and_are_skipped_while_no_row_moves() {
         run.running.snapshot().epochs > newest_manifest(&store).unwrap().epoch + 20
     });
     run.stop();
+}
+
+#[test]
+fn a_restored_view_of_keyed_tables_follows_the_clock_after_recompute_alone() {
+    let world = World::new();
+    let path = world.folder.path().join("invoices.json");
+    let due = world.clock.wall() / 1_000_000 + DAY.as_secs() as i64;
+    let line = |id: i64, due: i64| format!("{{\"op\":\"c\",\"after\":{{\"id\":{id},\"due\":{due}}}}}\n");
+    fs::write(&path, line(1, 0) + &line(2, due)).unwrap();
+    let statements = format!(
+        "CREATE TABLE invoices (id INT, due BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+         WITH ('connector' = 'file', 'path' = '{}', 'format' = 'debezium-json', 'scan.follow' = 'true');
+         CREATE MATERIALIZED VIEW v AS
+         SELECT count(*) AS n FROM invoices a JOIN invoices b ON a.id = b.id WHERE a.due < unix_timestamp();",
+        path.display()
+    );
+    run_with_rules(&world, &world.text(&statements), Rules::OF_0_3, false, "1");
+    world.clock.skip(2 * DAY);
+    run_with_rules(&world, &world.text(&statements), Rules::default(), true, "2");
 }

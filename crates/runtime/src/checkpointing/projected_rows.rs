@@ -139,7 +139,10 @@ impl<'a> NewestRows<'a> {
 
     fn add(&mut self, table: &Table) -> Result<()> {
         if table.keys.len() != self.origin.key.len() {
-            return Err(Error::corrupt(format!("table \"{}\" has a different key than the manifest lists", table.name)));
+            return Err(Error::corrupt(format!(
+                "table \"{}\" has a different key than the manifest lists",
+                table.name
+            )));
         }
         let keys = table.rows.project(&table.keys).map_err(from_arrow)?;
         let keys = with_types(keys.columns(), self.keys.schema())?;

@@ -4,6 +4,7 @@
 
 use super::Decider;
 use crate::backfill::captions::{describe_outputs, describe_table};
+use crate::backfill::derived::is_derived;
 use crate::backfill::dropped_tables::former_state;
 use crate::checkpointing::upgrade::{Advice, Loss, removed_sources, successor_of};
 use arrow::datatypes::DataType;
@@ -87,8 +88,15 @@ impl Decider<'_> {
     /// True if all sinks and views that the state with this `lineage` has fed remain, and their queries are backfilled with all earlier input.
     fn is_replaced_completely(&self, lineage: &StoredLineage) -> bool {
         let backfill = &self.decision.backfill;
+        // a query over the present rows of keyed tables reads no source again, since their states have all of its input
+        let needs_no_source = |output: StepId| {
+            let is_table_or_derived = |id: StepId| {
+                !self.plan.steps[id].has_state() || source_of(self.plan, id).is_some() || is_derived(self.plan, id)
+            };
+            self.options.recompute && !lineage.input_states.is_empty() && self.upstream(output).all(is_table_or_derived)
+        };
         let is_complete = |output: &StepId| {
-            self.upstream(*output).any(|id| backfill.rereads.contains_key(&id))
+            (self.upstream(*output).any(|id| backfill.rereads.contains_key(&id)) || needs_no_source(*output))
                 && !self
                     .upstream(*output)
                     .any(|id| backfill.outdated.contains_key(&id) || self.decision.lossy.contains(&id))
