@@ -51,7 +51,7 @@ class Reader:
             self.connection = psycopg.connect(
                 host="127.0.0.1", port=port, dbname=PIPELINE, user="drill", autocommit=True, connect_timeout=30
             )
-        return self.connection.execute(sql, parameters).fetchall()
+        return list(self.connection.execute(sql, parameters))
 
     def refresh(self) -> None:
         if self.is_started:
