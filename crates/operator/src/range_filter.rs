@@ -41,7 +41,7 @@ const TABLES: [&str; 2] = ["waiting", "passing"];
 pub struct RangeFilter {
     condition: RangeCondition,
     bounds: Bounds,
-    /// The encoded rows that passed at the end of the last epoch.
+    /// The key range that satisfied the predicate at the end of the last epoch, in row encoding.
     range: Range<Bytes>,
     /// The columns of the rows, without the weight.
     input: SchemaRef,

@@ -375,7 +375,8 @@ pub enum Action {
     /// Adds the processing time of the epoch as the last column, for rows that have not brought it from a source. Over a changelog
     /// [`Action::MatchRetractions`] has to follow.
     ProcessingTime,
-    /// Passes the rows on while they meet a comparison with the processing time. The input is partitioned by all its columns.
+    /// Emits a row when its predicate on processing time becomes true, and retracts it when that becomes false.
+    /// The input is partitioned by all its columns.
     TemporalFilter(Arc<TemporalFilterStep>),
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),

@@ -177,7 +177,7 @@ impl HashJoin {
         Ok(())
     }
 
-    /// Emits the results of the probing `rows` that are not pairs, once it is known which of them are `matched`.
+    /// Emits the probe-side `rows` of a semi, anti or mark join, or the unmatched ones of an outer join.
     fn push_single_rows(&self, rows: &Batch, matched: Vec<bool>, out: &mut Output) -> Result<()> {
         let (emitted, marks) = match self.spec.kind {
             JoinKind::Mark => (Vec::from_iter(0..rows.num_rows() as u32), Some(matched)),

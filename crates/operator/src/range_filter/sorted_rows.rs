@@ -10,7 +10,7 @@ use std::ops::Range;
 #[derive(Default)]
 pub struct SortedRows {
     weights: BTreeMap<Bytes, i64>,
-    /// The memory of the rows that are too long to lie in their entries.
+    /// The heap allocations of rows that are too long to be stored inline, in bytes.
     heap_bytes: usize,
     /// The changes since the last delta. None if no deltas are taken.
     unsaved: Option<EncodedChanges>,

@@ -151,7 +151,7 @@ pub fn serve<'scope>(
                     view_store.reach(epoch);
                 }
             }
-            // The rows of a restore or of a large epoch may not fit into memory, so they do not wait for its end. No earlier epoch is left
+            // The rows of a restore or of a large epoch may not fit into memory, so they are applied on arrival. No earlier epoch is left
             // to publish.
             add(stash.take_items(least.max(restored)), &mut held);
         }

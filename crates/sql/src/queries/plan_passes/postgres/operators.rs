@@ -70,7 +70,7 @@ fn unify(mut values: Vec<&mut Expr>, is_wanted: fn(&DataType) -> bool, context: 
     true
 }
 
-/// A mean of decimals gets the digits of a quotient.
+/// Coerces the arguments of an aggregate. A decimal in `avg` is widened to the scale of PostgreSQL's division. Returns true if it adds a cast.
 fn coerce_aggregated(function: &str, args: &mut [Expr], context: Context) -> bool {
     type_parameters(function, args, context);
     let ("avg", [value]) = (function, args) else { return false };
