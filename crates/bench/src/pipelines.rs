@@ -265,6 +265,8 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         notes: Vec::new(),
         warnings: Vec::new(),
         choices: Default::default(),
+        copies: Vec::new(),
+        set_aside: Vec::new(),
         view_planner: None,
     }
 }

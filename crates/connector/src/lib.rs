@@ -18,10 +18,12 @@ pub mod commits;
 pub mod delay;
 pub mod flink;
 pub mod memory;
+pub mod mirror_copy;
 pub mod passwords;
 pub mod pins;
 pub mod refusals;
 pub mod retry;
+pub mod table_status;
 pub mod values;
 
 pub mod background;

@@ -91,6 +91,8 @@ use crate::expr::{Accumulators, AggregateCall, Expr};
 use crate::operator::CustomOperator;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use highwater_connector::mirror_copy::MirrorCopy;
+use highwater_connector::table_status::TableStatus;
 use highwater_connector::{Changes, Delivery, Gives, RowOrder, Sink, Source};
 use highwater_core::batch::{Batch, with_types};
 use highwater_core::error::{Error, Result};
@@ -117,6 +119,10 @@ pub struct Plan {
     pub notes: Vec<String>,
     /// Parts of the definition that are valid, but unlikely to do what is meant. `highwater check` prints them.
     pub warnings: Vec<String>,
+    /// The tables that its mirrors copy.
+    pub copies: Vec<MirrorCopy>,
+    /// The tables that its mirrors match and cannot copy. They have no steps.
+    pub set_aside: Vec<TableStatus>,
     /// Translates queries of the plan's materialized views. None in a plan that cannot have any.
     pub view_planner: Option<&'static dyn ViewPlanner>,
 }

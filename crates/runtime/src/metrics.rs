@@ -10,10 +10,12 @@ mod lag_trend;
 pub mod newest_rows;
 pub mod samples;
 pub mod startup;
+mod tables;
 
 use arrow::datatypes::SchemaRef;
 use facts::{BusyShare, CheckpointFacts, Publishing, RecentWindow, Release, Retry};
 use highwater_connector::Sink;
+use highwater_connector::table_status::TableStatus;
 use highwater_core::time::{Clock, Epoch, Micros, Watermark};
 use highwater_plan::{Action, Caption, Plan, StepId, Zone};
 use newest_rows::NewestRows;
@@ -60,6 +62,9 @@ pub struct Metrics {
     sweep_error: Mutex<Option<Retry>>,
     /// Number of epochs in the checkpoint with which the run began.
     restored: AtomicU64,
+    /// The tables that planning has set aside, and those whose copies are to be repaired.
+    set_aside: Vec<TableStatus>,
+    repairs: Mutex<Vec<TableStatus>>,
     /// The newest late rows and refused records.
     pub samples: samples::SampleStore,
 }
@@ -127,6 +132,8 @@ pub struct StepCounters {
     /// For sinks: the error after which writing is retried, until it succeeds.
     retry: Mutex<Option<Retry>>,
     publishing: Mutex<Publishing>,
+    /// For sources and sinks: why the table is behind the others.
+    table_status: Mutex<Option<TableStatus>>,
     /// For sinks only.
     pub(crate) newest_rows: NewestRows,
     share: Mutex<BusyShare>,
@@ -227,6 +234,7 @@ impl StepCounters {
             slowed_until: zero(),
             retry: Mutex::default(),
             publishing: Mutex::default(),
+            table_status: Mutex::default(),
             newest_rows: NewestRows::default(),
             share: Mutex::default(),
             recent: Mutex::default(),
@@ -432,6 +440,8 @@ impl Metrics {
             checkpoint_interval: facts::checkpoint_interval(plan),
             sweep_error: Mutex::default(),
             restored: AtomicU64::new(0),
+            set_aside: tables::report_planned(plan, first),
+            repairs: Mutex::default(),
             samples: samples::SampleStore::default(),
         }
     }

@@ -285,6 +285,8 @@ impl<'a> Planner<'a> {
             choices: Default::default(),
             notes: Vec::new(),
             warnings,
+            copies: Vec::new(),
+            set_aside: Vec::new(),
             view_planner: None,
         }
     }

@@ -9,6 +9,7 @@ use super::startup::Startup;
 use super::{Metrics, Role, StepCounters, UNKNOWN};
 use highwater_connector::Delivery;
 use highwater_connector::delay::Delay;
+use highwater_connector::table_status::TableStatus;
 use highwater_core::error::poison::lock;
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::{Action, Grouping, Interval, JoinScope, Plan, Step, StepId, Tick, WhenAllIdle, Windows};
@@ -50,6 +51,9 @@ pub struct Facts {
     /// The sinks whose targets delay their writes. Each process reports its own.
     #[serde(default)]
     pub delays: Vec<(StepId, Delay)>,
+    /// The tables that are behind the others, sorted by state and name.
+    #[serde(default)]
+    pub tables: Vec<TableStatus>,
     /// The steps, in the plan's order.
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
@@ -520,6 +524,7 @@ impl Metrics {
             startups,
             ready_since: (ready_since != 0).then_some(ready_since),
             delays: (0..self.steps.len()).filter_map(delay).collect(),
+            tables: self.table_statuses(),
             steps,
             splits,
             open_transactions: Vec::new(),
@@ -561,11 +566,13 @@ impl Facts {
         for other in processes {
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);
+            all.tables.extend(other.tables);
             all.splits.extend(other.splits);
             for (step, more) in all.steps.iter_mut().zip(other.steps) {
                 step.workers.extend(more.workers);
             }
         }
+        super::tables::deduplicate(&mut all.tables);
         Some(all)
     }
 }
