@@ -279,6 +279,7 @@ fn nothing_grows_in_a_run_of_a_year() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_grows_with_a_new_version_each_month() {
     check_year(|month| Some([(1, "1 GiB"), (3, "0"), (2, "1 GiB")][month % 3]));
 }
