@@ -170,7 +170,7 @@ pub struct QueryBuilder<'a> {
     text: Text<'a>,
     /// The place of the fixed words: that of the part of the definition that the query is about.
     at: At,
-    tokens: Vec<TokenWithSpan>,
+    pub(crate) tokens: Vec<TokenWithSpan>,
     wrong: Vec<Error>,
 }
 

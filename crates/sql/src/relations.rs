@@ -12,6 +12,7 @@ use crate::text::dialect::normal;
 use crate::text::nesting::{parser, with_stack};
 use crate::text::parts::Failure;
 use crate::text::place::Text;
+use crate::text::surprises::Surprises;
 use crate::text::tokens::rewrite;
 use crate::text::{CreateView, EmitClause, Insert, TrailingClauses, settings};
 use arrow::datatypes::SchemaRef;
@@ -69,6 +70,7 @@ pub struct Relations<'a> {
     queries: Vec<Query>,
     declared: Vec<Relation>,
     written: BTreeSet<String>,
+    surprises: Surprises,
 }
 
 impl<'a> Relations<'a> {
@@ -81,6 +83,7 @@ impl<'a> Relations<'a> {
             queries: Vec::new(),
             declared: Vec::new(),
             written: BTreeSet::new(),
+            surprises: Surprises::default(),
         }
     }
 
@@ -146,7 +149,8 @@ impl<'a> Relations<'a> {
         match &parts.columns {
             Columns::Declared(columns) => {
                 for (name, kind) in columns {
-                    keep(element(text, column_words(text, name, kind), &mut table));
+                    let words = column_words(text, name, kind).inspect(|words| self.surprises.search(words.clone()));
+                    keep(element(text, words, &mut table));
                     if let (Some(column), Ok(original_name)) = (table.columns.last_mut(), name.original_name(text)) {
                         column.declared.name = original_name;
                     }
@@ -182,6 +186,7 @@ impl<'a> Relations<'a> {
 
     /// Declares a view: a query with a name.
     pub fn view(&mut self, name: &Fragment, query: QueryBuilder) -> Result<(), Vec<Error>> {
+        self.surprises.search(query.tokens.clone());
         let query = with_stack(|| query.query())?;
         let one = |error| vec![error];
         let view = CreateView {
@@ -211,6 +216,7 @@ impl<'a> Relations<'a> {
     ) -> Result<(), Vec<Error>> {
         let text = self.session.text;
         let one = |error| vec![error];
+        self.surprises.search(query.tokens.clone());
         let query = with_stack(|| query.query())?;
         let insert = Insert {
             start: table.start().into(),
@@ -239,6 +245,7 @@ impl<'a> Relations<'a> {
     /// As [`Relations::plan`], with the `choices` of an earlier plan. Like `overrides`, they apply after the queries are bound.
     pub(crate) fn plan_with(mut self, overrides: &[(String, String)], choices: &Choices) -> Result<Plan> {
         self.session.choices.clone_from(choices);
+        self.session.warnings.extend(self.surprises.warnings(self.session.text));
         let mut dialect = self.session.catalog.dialect();
         let temporal_filters = self.session.settings.temporal_filters;
         settings::set_all(&mut self.session.settings, &mut dialect, overrides)?;
