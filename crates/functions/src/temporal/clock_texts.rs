@@ -9,8 +9,8 @@ use arrow::array::timezone::Tz;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringArray, TimestampMicrosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType::{self, Utf8};
-use arrow::datatypes::{Float64Type, Int64Type, TimeUnit};
-use chrono::{DateTime, MappedLocalTime, NaiveDate, NaiveDateTime, Offset, TimeZone};
+use arrow::datatypes::{Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType};
+use chrono::{DateTime, MappedLocalTime, NaiveDate, NaiveDateTime, Offset, TimeDelta, TimeZone};
 use datafusion_common::{Result, exec_err};
 use datafusion_expr::ScalarUDF;
 use std::str::FromStr;
@@ -34,14 +34,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
             "unix_timestamp('1970-01-01 00:00:44') -- 44",
         )
         .planned(),
-        Rowwise::new("to_timestamp_ltz", moment_types, |columns, _| to_timestamp_ltz(columns))
-            .partial()
-            .documented(
-                "to_timestamp_ltz(number [, precision]) or to_timestamp_ltz(text [, pattern [, zone]])",
-                "The moment that many milliseconds (with precision 0: seconds) after 1970, or the one in a text.",
-                "to_timestamp_ltz(1766016000123, 3) -- 2025-12-18 00:00:00.123",
-            )
-            .planned(),
+        instant_function(|columns, _| with_offsets(to_timestamp_ltz(columns)?, columns)),
         Rowwise::new(
             "convert_tz",
             |arguments| coerce_arguments("convert_tz", arguments, &[Utf8, Utf8, Utf8], 0, Utf8),
@@ -57,8 +50,21 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     ]
 }
 
+fn instant_function(compute: fn(&[ArrayRef], &DataType) -> Result<ArrayRef>) -> Arc<ScalarUDF> {
+    Rowwise::new("to_timestamp_ltz", moment_types, compute)
+        .partial()
+        .documented(
+            "to_timestamp_ltz(number [, precision]) or to_timestamp_ltz(text [, pattern [, zone]])",
+            "The moment that many milliseconds (with precision 0: seconds) after 1970, or the one in a text.",
+            "to_timestamp_ltz(1766016000123, 3) -- 2025-12-18 00:00:00.123",
+        )
+        .planned()
+}
+
 pub(crate) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     vec![
+        // Flink parses an offset and ignores it
+        instant_function(|columns, _| to_timestamp_ltz(columns)),
         Rowwise::new("from_unixtime", number_types, |columns, _| from_unixtime(columns))
             .partial()
             .documented(
@@ -145,6 +151,16 @@ fn read(
     parse_mode: ParseMode,
     otherwise: impl Fn(&str) -> Option<NaiveDateTime>,
 ) -> Result<Vec<Option<NaiveDateTime>>> {
+    read_with(texts, patterns, parse_mode, |reader, text| reader.read(text).or_else(|| otherwise(text)))
+}
+
+/// As [`read`], where `parse` makes the time of a text with the reader of its pattern.
+fn read_with(
+    texts: &StringArray,
+    patterns: Option<&ArrayRef>,
+    parse_mode: ParseMode,
+    parse: impl Fn(&Reader, &str) -> Option<NaiveDateTime>,
+) -> Result<Vec<Option<NaiveDateTime>>> {
     let patterns = patterns.map(|patterns| patterns.as_string::<i32>());
     let mut known: Option<(&str, Reader)> = None;
     let mut times = Vec::with_capacity(texts.len());
@@ -161,7 +177,7 @@ fn read(
             Some((last, reader)) if *last == pattern => reader,
             _ => &known.insert((pattern, Reader::new(pattern, parse_mode)?)).1,
         };
-        times.push(reader.read(text).or_else(|| otherwise(text)));
+        times.push(parse(reader, text));
     }
     Ok(times)
 }
@@ -251,6 +267,19 @@ fn to_timestamp_ltz(columns: &[ArrayRef]) -> Result<ArrayRef> {
         _ => scaled(columns)?,
     };
     Ok(Arc::new(timestamps.with_timezone("+00:00")))
+}
+
+/// Corrects the `instants` whose texts in `columns` have their own offset, which takes precedence over any zone.
+fn with_offsets(instants: ArrayRef, columns: &[ArrayRef]) -> Result<ArrayRef> {
+    let Some(texts) = columns[0].as_string_opt() else { return Ok(instants) };
+    let in_utc = read_with(texts, columns.get(1), ParseMode::Exact, |reader, text| {
+        let offset = TimeDelta::seconds(reader.offset(text)?);
+        reader.read(text)?.checked_sub_signed(offset)
+    })?;
+    let rows = instants.as_primitive::<TimestampMicrosecondType>().iter().zip(in_utc);
+    let corrected: TimestampMicrosecondArray =
+        rows.map(|(instant, utc)| Some(utc.map_or(instant?, |utc| utc.and_utc().timestamp_millis() * 1000))).collect();
+    Ok(Arc::new(corrected.with_timezone("+00:00")))
 }
 
 /// Instants from numbers since 1970. Their precision is the digits of a second in the unit: 0 for seconds, 3 for milliseconds.

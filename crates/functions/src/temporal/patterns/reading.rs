@@ -76,6 +76,12 @@ impl Reader {
         }
     }
 
+    /// The offset from UTC in `text`, in seconds. None if it has none, or does not follow the pattern.
+    pub fn offset(&self, text: &str) -> Option<i64> {
+        self.parts.iter().find(|part| matches!(part, Part::Offset { .. }))?;
+        self.section(0, text, ParsedFields::default())?.1.offset
+    }
+
     /// Reads the parts from number `at` on, up to the end of the section that they are in. Returns the remaining text.
     fn section<'t>(
         &self,
