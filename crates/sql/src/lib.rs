@@ -67,6 +67,7 @@ use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
 use sqlparser::tokenizer::{Location, Span, Token};
 use std::collections::BTreeMap;
+use text::surprises::Surprises;
 use text::{Kind, include, nesting, statements};
 
 /// The plans of an SQL text.
@@ -150,6 +151,7 @@ fn plan_statements(
     let statements = mirrors::expand(text, statements::parse(text), connectors);
     let mut session = Session::new(text, &statements, connectors);
     session.choices.clone_from(choices);
+    session.warnings.extend(Surprises::of(text.sql).warnings(text));
     let mut wrong = session.set(&statements, overrides);
     let statements = session.prepare_old_rules(statements, connectors);
     session.find_clock_views(&statements, attempt);

@@ -8,6 +8,7 @@ pub(crate) mod inserts;
 pub(crate) mod mirrors;
 mod python_functions;
 pub(crate) mod schema_inference;
+mod sql_functions;
 pub(crate) mod steps;
 pub(crate) mod tables;
 pub(crate) mod temporal_filters;

@@ -168,6 +168,6 @@ mod files {
     highwater_testkit::test_each_file! {
         "tests/suite/sql/slt", "slt", super::check_file:
         aggregates casts changes comparisons flink_windows floats frames functions guards joins keywords lists names numbers
-        postgres queries statements subqueries sums temporal texts times types unions unnest using wildcards windows
+        postgres queries sql_functions statements subqueries sums temporal texts times types unions unnest using wildcards windows
     }
 }

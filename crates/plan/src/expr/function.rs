@@ -1,11 +1,13 @@
 //! Custom scalar functions, which an embedding program provides.
 
+use super::Expr;
+use crate::canonical::{Encoder, Mode, Scope};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::{is_null, nullif};
-use arrow::datatypes::{DataType, Field, Fields};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
 use datafusion_common::{DataFusionError, plan_err};
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-use highwater_core::batch::from_arrow;
+use highwater_core::batch::{batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -45,6 +47,8 @@ pub struct ScalarFunction {
     compute: Arc<Compute>,
     digest: Option<[u8; 32]>,
     external: Option<External>,
+    /// True if an argument is refused rather than converted with a loss. Functions in Rust and WebAssembly have always taken it.
+    refuses_lossy_arguments: bool,
 }
 
 /// The properties of an external function.
@@ -66,7 +70,32 @@ impl ScalarFunction {
         let arguments: Vec<DataType> = arguments.into_iter().collect();
         let signature = Signature::user_defined(Volatility::Immutable);
         let (name, compute) = (name.into().to_lowercase(), Arc::new(compute));
-        ScalarFunction { name, signature, arguments, returns, compute, digest: None, external: None }
+        ScalarFunction {
+            name,
+            signature,
+            arguments,
+            returns,
+            compute,
+            digest: None,
+            external: None,
+            refuses_lossy_arguments: false,
+        }
+    }
+
+    /// Makes a function that evaluates `value` over rows of its `arguments`.
+    pub fn of_expression(name: String, arguments: Schema, value: Expr) -> Result<Self> {
+        let types = Vec::from_iter(arguments.fields().iter().map(|field| field.data_type().clone()));
+        let positions = Vec::from_iter((0..types.len()).map(|position| position.to_string()));
+        let code = Encoder::new(Mode::Exact).expr(&value, Scope { columns: &positions, schema: &arguments });
+        let returns = value.data_type(&arguments)?;
+        let arguments = Arc::new(arguments);
+        let function = ScalarFunction::new(name, types, returns, move |columns| {
+            value.evaluate(&batch_of(Arc::clone(&arguments), columns.to_vec(), columns[0].len())?)
+        });
+        Ok(ScalarFunction {
+            refuses_lossy_arguments: true,
+            ..function.with_digest(blake3::hash(code.as_bytes()).into())
+        })
     }
 
     /// Adds `digest`, the hash of the function's code, to the plan's fingerprint, so that all processes must have the same code.
@@ -88,7 +117,12 @@ impl ScalarFunction {
         let outcomes: Arc<Compute> = Arc::new(outcomes);
         let external = Some(External { outcomes: Arc::clone(&outcomes), concurrency });
         let plain = ScalarFunction::new(name, arguments, returns, move |arguments| values_of(&outcomes(arguments)?));
-        ScalarFunction { signature: Signature::user_defined(Volatility::Volatile), external, ..plain }
+        ScalarFunction {
+            signature: Signature::user_defined(Volatility::Volatile),
+            external,
+            refuses_lossy_arguments: true,
+            ..plain
+        }
     }
 
     /// The outcome of a call of an external function: its value, or the text of its failure.
@@ -194,11 +228,10 @@ impl ScalarUDFImpl for ScalarFunction {
         let loses_fraction =
             |(given, wanted): (&DataType, &DataType)| given.is_numeric() && !given.is_integer() && wanted.is_integer();
         match given.iter().zip(&self.arguments).position(loses_fraction) {
-            // the other kinds of functions have always taken such an argument
-            Some(at) if self.external.is_some() => {
+            Some(at) if self.refuses_lossy_arguments => {
                 plan_err!("argument {} of {}() is an integer: CAST or round the value", at + 1, self.name)
             }
-            _ if self.external.is_some() => coerce_by_names(&self.name, given, &self.arguments),
+            _ if self.refuses_lossy_arguments => coerce_by_names(&self.name, given, &self.arguments),
             _ => coerce_arguments(&self.name, given, &self.arguments),
         }
     }

@@ -143,9 +143,10 @@ pub fn declared_functions(text: Text, connectors: &dyn Connectors) -> Result<Vec
     let text = Text { sql: &sql, ..text };
     let statements = nesting::with_stack(|| statements::parse(text));
     let mut session = Session::new(text, &statements, connectors);
+    session.set(&statements, &[]);
     for statement in statements {
         match statement.kind {
-            Kind::CreateFunction(function) => session.create_function(*function, connectors)?,
+            Kind::CreateFunction(function) => nesting::with_stack(|| session.create_function(*function, connectors))?,
             Kind::Wrong(error, _) => return Err(error),
             _ => {}
         }

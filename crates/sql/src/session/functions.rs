@@ -63,9 +63,11 @@ pub fn compile_functions(text: Text, connectors: &dyn Connectors) -> Result<Comp
     let text = Text { sql: &sql, ..text };
     let statements = nesting::with_stack(|| statements::parse(text));
     let mut session = Session::new(text, &statements, connectors);
+    // a function in SQL depends on the dialect
+    session.set(&statements, &[]);
     for statement in statements {
         if let Kind::CreateFunction(function) = statement.kind {
-            session.create_function(*function, connectors)?;
+            nesting::with_stack(|| session.create_function(*function, connectors))?;
         }
     }
     Ok(session.loaded)
@@ -80,6 +82,7 @@ impl Session<'_> {
         let specs: &[&OptionSpec] = match function.language {
             Language::Wasm => &OPTIONS,
             Language::Python => &python_functions::OPTIONS,
+            Language::Sql => &[],
         };
         let declared: Vec<NamedOption> = specs.iter().map(|spec| NamedOption::from(*spec)).collect();
         let mut wrong = std::mem::take(&mut function.wrong);
@@ -109,9 +112,10 @@ impl Session<'_> {
         let signature =
             format!("{name}({}) {}", arguments.collect::<Vec<_>>().join(", "), type_name(&function.returns));
         let (aggregate, keyed) = (function.aggregate, function.is_keyed());
-        let about = match function.language {
-            Language::Wasm => self.add_wasm_function(function, &options, connectors).map_err(located)?,
-            Language::Python => self.add_python_function(function, &options, connectors).map_err(located)?,
+        let about = match (&function.body.0, function.language) {
+            (Body::Expression(body), _) => self.add_sql_function(&function, body).map_err(located)?,
+            (_, Language::Wasm) => self.add_wasm_function(function, &options, connectors).map_err(located)?,
+            _ => self.add_python_function(function, &options, connectors).map_err(located)?,
         };
         self.functions.push(FunctionDef { name, aggregate, keyed, signature, about });
         Ok(())

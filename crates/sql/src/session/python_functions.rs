@@ -95,7 +95,7 @@ impl Session<'_> {
                     "write AS 'file.py:function', or the code between $$ and $$",
                 ));
             }
-            Body::File(_) => self.code_in(file, function.body.1, connectors)?,
+            _ => self.code_in(file, function.body.1, connectors)?,
         };
         if code.len() > CODE_BYTES_MAX {
             let message = format!("the code of {}() has more than {} MiB", function.name, CODE_BYTES_MAX >> 20);

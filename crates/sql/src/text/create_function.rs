@@ -1,12 +1,13 @@
 //! `CREATE FUNCTION`: arguments, result, and the code or its file.
 
 use super::dialect::normal;
+use super::function_body::{parse_expression, parse_quoted};
 use super::parts::{Failure, parse_name, parse_options, parse_type};
 use super::place::Text;
 use arrow::datatypes::{DataType, Field};
 use highwater_connector::OptionText;
 use highwater_core::error::{Error, Result, nearest};
-use sqlparser::ast::Ident;
+use sqlparser::ast::{Expr, Ident};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Location, Token};
@@ -59,6 +60,7 @@ impl CreateFunction {
 pub(crate) enum Language {
     Wasm,
     Python,
+    Sql,
 }
 
 /// The place of a function's code.
@@ -67,6 +69,8 @@ pub(crate) enum Body {
     File(String),
     /// The code itself, between `$$` and `$$`.
     Inline(String),
+    /// The expression of a function in SQL.
+    Expression(Box<Expr>),
 }
 
 /// The name of a function among those of tables and views: with `()` after it.
@@ -120,6 +124,10 @@ pub(super) fn parse_create_function(
         let error = Error::invalid("a function takes at least one argument");
         return wrong_at(error.help("write a constant in the query itself"), at);
     }
+    if language == Some(Language::Sql) && (aggregate || !table.is_empty()) {
+        let error = Error::invalid("only scalar functions can be written in SQL");
+        return wrong_at(error.help("use a view, or LANGUAGE python"), at);
+    }
     let may_be_keyed = !table.is_empty() && language == Some(Language::Python);
     let states = match states {
         None if aggregate => return Err(absent("STATE")),
@@ -139,6 +147,9 @@ pub(super) fn parse_create_function(
         Some((states, _)) => states,
     };
     let returns = returns.ok_or_else(|| absent("RETURNS"))?;
+    if language == Some(Language::Sql) && body.is_none() {
+        return wrong_at(Error::invalid("this function has no expression").help("end it with RETURN expression"), at);
+    }
     let (body, language) = body.zip(language).ok_or_else(|| absent("file"))?;
     Ok(CreateFunction {
         name,
@@ -172,9 +183,10 @@ struct Clauses {
 /// Parses the clauses after the arguments, up to the first word that starts none.
 fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Clauses, Failure> {
     let mut clauses = Clauses::default();
+    let mut quoted_body = None;
     loop {
         let clause = parser.peek_token();
-        let Token::Word(word) = &clause.token else { return Ok(clauses) };
+        let Token::Word(word) = &clause.token else { break };
         let first = match word.keyword {
             Keyword::RETURNS => {
                 parser.next_token();
@@ -194,6 +206,29 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                     clauses.returns.replace(parse_type(text, parser, wrong)?.1).is_none()
                 }
             }
+            Keyword::RETURN => {
+                parser.next_token();
+                let at = parser.peek_token().span.start;
+                let other_body = clauses.body.replace((Body::Expression(Box::new(parse_expression(parser)?)), at));
+                if other_body.is_some() || *clauses.language.get_or_insert(Language::Sql) != Language::Sql {
+                    let error = Error::invalid("RETURN is the code of a function in SQL");
+                    return Err(Failure::Located(
+                        text.error_over(error.help("leave LANGUAGE and AS out"), clause.span),
+                    ));
+                }
+                break;
+            }
+            Keyword::STRICT => {
+                parser.next_token();
+                clauses.strict = true;
+                true
+            }
+            // PostgreSQL's hints to its optimizer change no result
+            Keyword::IMMUTABLE | Keyword::STABLE => {
+                parser.next_token();
+                true
+            }
+            Keyword::PARALLEL if parser.parse_keywords(&[Keyword::PARALLEL, Keyword::SAFE]) => true,
             Keyword::CALLED => {
                 parser.next_token();
                 parser.expect_keywords(&[Keyword::ON, Keyword::NULL, Keyword::INPUT])?;
@@ -206,6 +241,7 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
             Keyword::AS => {
                 parser.next_token();
                 let found = parser.peek_token();
+                quoted_body = Some(found.clone());
                 let body = match found.token {
                     Token::DollarQuotedString(code) => {
                         parser.next_token();
@@ -224,22 +260,28 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                 parser.next_token();
                 clauses.states.replace((parse_typed(text, parser, wrong)?, clause.span.start)).is_none()
             }
-            _ => return Ok(clauses),
+            _ => break,
         };
         if !first {
             let error = Error::invalid(format!("{word} is given twice"));
             return Err(Failure::Located(text.error_at(error, clause.span.start)));
         }
     }
+    // LANGUAGE may follow AS
+    if let Some(literal) = quoted_body.filter(|_| clauses.language == Some(Language::Sql)) {
+        clauses.body = Some((Body::Expression(Box::new(parse_quoted(text, &literal)?)), literal.span.start));
+    }
+    Ok(clauses)
 }
 
 fn language_named(text: Text, name: &Ident) -> Result<Language, Failure> {
     let help = match name.value.to_lowercase().as_str() {
         "wasm" => return Ok(Language::Wasm),
+        "sql" => return Ok(Language::Sql),
         "python" => return Ok(Language::Python),
         other => match nearest(other, ["wasm", "python"]) {
             Some(near) => format!("did you mean '{near}'?"),
-            None => "use LANGUAGE python, or wasm: many languages compile to it; a Rust program can also register functions of its own".to_owned(),
+            None => "use LANGUAGE sql, python, or wasm: many languages compile to it; a Rust program can also register functions of its own".to_owned(),
         },
     };
     let error = Error::invalid(format!("functions in {} are not supported", name.value));

@@ -363,7 +363,8 @@ fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: Trailing
 fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) -> Result<Kind, Failure> {
     let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
     let _ = parser.parse_keyword(Keyword::TEMPORARY) || parser.parse_keyword(Keyword::TEMP);
-    if or_replace && !parser.peek_keyword(Keyword::VIEW) && !parser.peek_keyword(Keyword::MATERIALIZED) {
+    let replaceable = [Keyword::VIEW, Keyword::MATERIALIZED, Keyword::FUNCTION];
+    if or_replace && !replaceable.into_iter().any(|kind| parser.peek_keyword(kind)) {
         let found = parser.peek_token();
         let error = Error::invalid(format!("CREATE OR REPLACE {found} is not supported"));
         return Err(Failure::Located(

@@ -11,6 +11,7 @@ use crate::text::settings::Dialect;
 use crate::text::types::{arrow_type, length_of};
 use crate::text::walk::{walk, walk_mut};
 use highwater_functions::reader;
+use highwater_functions::templates::is_template;
 use highwater_plan::Old;
 use sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Fetch,
@@ -198,8 +199,10 @@ impl Syntax<'_> {
                 call(name, args, span)
             }
             Expr::Function(mut function) if reads_time(&function) && self.catalog.dialect() != Dialect::Flink => {
-                read_by_letters(&mut function);
-                Expr::Function(function)
+                read_by_template(&function, span).unwrap_or_else(|| {
+                    read_by_letters(&mut function);
+                    Expr::Function(function)
+                })
             }
             Expr::Function(function) if let Some(call) = self.with_hidden_arguments(&function, span) => call,
             Expr::Function(function)
@@ -353,6 +356,25 @@ fn text(text: String, span: Span) -> Expr {
 fn reads_time(function: &Function) -> bool {
     let name = function.name.to_string().to_lowercase();
     name == "to_date" || name == "to_time" || name.starts_with("to_timestamp") && name != "to_timestamp_ltz"
+}
+
+/// Rewrites `to_date` or `to_timestamp` if its pattern is one of PostgreSQL's templates, and reads no date in another notation.
+fn read_by_template(function: &Function, span: Span) -> Option<Expr> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    let [value, pattern] = list.args.as_slice() else { return None };
+    let Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(pattern), .. }) = unnamed(pattern)? else {
+        return None;
+    };
+    // a template would read Java's minutes as a month
+    if !is_template(pattern) || pattern.contains(":mm") {
+        return None;
+    }
+    let args = vec![unnamed(value)?.clone(), text(pattern.clone(), span), text("UTC".into(), span)];
+    match function.name.to_string().to_lowercase().as_str() {
+        "to_date" => Some(call("date_by_template", args, span)),
+        "to_timestamp" => Some(named("to_local_time", vec![call("timestamp_by_template", args, span)], span)),
+        _ => None,
+    }
 }
 
 /// Rewrites patterns such as `yyyy-MM-dd`, which DataFusion does not know, in its own notation with `%`.
