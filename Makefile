@@ -9,7 +9,7 @@ runner := python3 -B tools/runner/run.py
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak fuzz bench bench-topics bench-views bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail fuzz bench bench-topics bench-views bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -93,6 +93,13 @@ soak: ## All tests at full depth with fresh seeds, SEEDS=200 for each property, 
 	HIGHWATER_YEAR_DELIVERIES=360 HIGHWATER_LAKE_MINUTES=1 $(runner) --slow
 	HIGHWATER_SOAK_MINUTES=$(or $(MINUTES),60) $(cargo) test --locked --test program server::soak -- --ignored --nocapture
 	HIGHWATER_RUNS=$(or $(SEEDS),200) $(runner) --slow --program suite --skip views::
+	$(MAKE) wagtail
+
+wagtail: ## Wagtail's migrations under a mirror, with writes and kills: SEED=n; HIGHWATER=PATH skips the build
+	@tools/need.sh test
+	$(if $(HIGHWATER),,$(cargo) build --locked --release --bin highwater)
+	for from in postgres mysql; do for into in postgres mysql; do \
+	  tools/wagtail/run.sh $(or $(HIGHWATER),$(release)) $$from $$into $(if $(SEED),--seed $(SEED)) || exit; done; done
 
 fuzz: ## Feed a decoder until it fails or you stop it: make fuzz TARGET=log
 	@command -v cargo-fuzz >/dev/null || { echo "cargo-fuzz is missing: cargo install --locked cargo-fuzz" >&2; exit 1; }
@@ -115,6 +122,11 @@ bench-views: ## Queries of a materialized view beside PostgreSQL; needs Python a
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/views/run.sh $(release) $(WITH)
+
+bench-mirror: ## A mirror of 1,000 tables on distant servers, and one of pgbench; needs Python and PostgreSQL
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/mirror/run.sh $(release) $(WITH)
 
 bench-everyday: ## Everyday jobs beside DuckDB, live with WITH=--live, beside Flink with WITH=--flink; needs Python
 	@tools/need.sh build

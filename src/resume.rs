@@ -1,7 +1,7 @@
 //! Plans a definition for the checkpoint that it resumes.
 //!
 //! The settings name the store, the checkpoint has the planner's [`Choices`], and the definition is planned once with them. The result
-//! follows from the definition and the checkpoint alone, except for the order of new joins, which depends on the sizes of files.
+//! follows from the definition and the checkpoint alone, except for the order of new joins and the columns of new tables, which depend on data.
 
 pub(crate) mod fit;
 pub(crate) mod planner;
@@ -30,6 +30,8 @@ pub enum Purpose {
     Check,
     /// For a supervisor, which needs only settings and tables. The store is read only if the definition is refused without it.
     Supervise,
+    /// To stop the pipeline or remove its state. As `Restore`, but if that fails, mirrors are planned without their tables.
+    Manage,
 }
 
 impl Purpose {
@@ -69,6 +71,10 @@ pub fn plan_graph(text: Text, overrides: &[(String, String)], connectors: &dyn C
 
 /// The plan that resumes the checkpoint `from`.
 pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) -> Result<Plan> {
+    if purpose == Purpose::Manage {
+        let reduced = Choices { omits_mirrored_tables: true, ..Choices::default() };
+        return plan_for(planner, from, Purpose::Restore).or_else(|error| planner.plan(&reduced).map_err(|_| error));
+    }
     let fresh = || planner.plan(&Choices::default());
     let Some(location) = planner.settings.checkpoint_store.as_ref().filter(|_| !matches!(from, StartFrom::Input(_)))
     else {
@@ -78,14 +84,16 @@ pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
     let inspects = matches!(purpose, Purpose::Inspect | Purpose::Check);
     let needs_store = |plan: &Plan| {
         let may_run = purpose == Purpose::Inspect;
-        (may_run && plan.choices.has_new_join_orders) || legacy::state_depends_on_choices(planner, plan, may_run)
+        (may_run && plan.choices.depend_on_data()) || legacy::state_depends_on_choices(planner, plan, may_run)
     };
     if purpose == Purpose::Supervise || (inspects && is_remote) {
         match fresh() {
             Ok(plan) if purpose == Purpose::Supervise || !needs_store(&plan) => {
                 return Ok(plan);
             }
-            Err(error) if !legacy::may_accept(planner, &error) => return Err(error),
+            // The stored choices may set a view over a mirrored table aside.
+            Err(error) if error.is_external() && purpose == Purpose::Supervise => {}
+            Err(error) if !planner.has_inferred_tables() && !legacy::may_accept(planner, &error) => return Err(error),
             _ => {}
         }
     }

@@ -4,12 +4,18 @@
 mod cassandra;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod diffs;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod events;
 mod files;
 mod http;
 mod idempotent;
 mod kafka;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
+mod late_tables;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
 mod migrations;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod mirror_migrations;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod outages;
@@ -23,3 +29,4 @@ mod start_positions;
 mod stores;
 #[path = "../support/mod.rs"]
 mod support;
+mod variants;

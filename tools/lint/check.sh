@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=$(tools/python.sh)
 
 worker=crates/functions/src/python/worker
-folders=(python "$worker" examples/python benches/{everyday,lake,python,topics,tpch,views} tools/{docs,drill,foreign,runner,superset})
+folders=(python "$worker" examples/python benches/{everyday,lake,python,topics,tpch,views} tools/{docs,drill,foreign,runner,superset,wagtail})
 "$python" -m ruff format --no-cache --check "${folders[@]}"
 "$python" -m ruff check --no-cache "${folders[@]}"
 
@@ -15,6 +15,7 @@ check_types() { "$python" -m mypy --strict --cache-dir "${python%/bin/python}/my
 without_libraries=(--ignore-missing-imports --allow-subclassing-any)
 check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.py} "$worker" examples/python/{fraud,topics}.py benches/python/*.py
 check_types tools "${without_libraries[@]}" benches/lake/main.py tools/{docs,foreign} tools/runner/run.py tools/superset/charts.py
+check_types wagtail "${without_libraries[@]}" tools/wagtail
 check_types drill "${without_libraries[@]}" tools/drill
 check_types everyday benches/everyday
 MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics

@@ -265,6 +265,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         notes: Vec::new(),
         warnings: Vec::new(),
         choices: Default::default(),
+        mirrors: Vec::new(),
         copies: Vec::new(),
         set_aside: Vec::new(),
         view_planner: None,

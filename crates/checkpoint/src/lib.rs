@@ -8,6 +8,7 @@
 //! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
 //! <store>/<pipeline>/reservations/<hash>.json             something that a source keeps outside, such as a replication slot
 //! <store>/<pipeline>/gaps/7-<hash>                        a table in which generation 7 has found changes missing
+//! <store>/<pipeline>/repairs/<nonce>.json                 a request to repair copies of a mirror
 //! <store>/<pipeline>/starts/1043-<hash>.json              the start position of a table that no checkpoint has yet
 //! <store>/<pipeline>/worked/<hash>                        the last version of the definition that has worked
 //! <store>/<pipeline>/control/…                            requests to a running generation
@@ -30,8 +31,10 @@ pub mod manifest;
 pub mod object;
 mod pack;
 pub mod pins;
+pub mod repairs;
 pub mod reservations;
 pub mod savepoint;
+pub mod schemas;
 pub mod seal;
 pub mod sink_keys;
 pub mod spilled;

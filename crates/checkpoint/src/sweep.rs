@@ -156,7 +156,7 @@ fn unneeded_among(
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {
-            let is_kept = ["log/", "gaps/", "gc/", "pins/", "reservations/", "worked/"]
+            let is_kept = ["log/", "gaps/", "gc/", "pins/", "repairs/", "reservations/", "schemas/", "worked/"]
                 .iter()
                 .any(|folder| entry.path.starts_with(folder));
             !is_kept && !needed.paths.contains(&entry.path) && !starts::is_current(&entry.path, log)
@@ -187,7 +187,20 @@ fn list_state(store: &Store) -> Result<Vec<Entry>> {
 pub fn is_state(path: &str) -> bool {
     let folder = path.split_once('/').map_or("", |(folder, _)| folder);
     is_generation(folder)
-        || ["control", "gaps", "gc", "log", "pins", "reservations", "savepoints", "starts", "worked"].contains(&folder)
+        || [
+            "control",
+            "gaps",
+            "gc",
+            "log",
+            "pins",
+            "repairs",
+            "reservations",
+            "savepoints",
+            "schemas",
+            "starts",
+            "worked",
+        ]
+        .contains(&folder)
 }
 
 fn is_generation(folder: &str) -> bool {

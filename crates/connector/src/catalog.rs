@@ -1,15 +1,29 @@
 //! Tables as the catalog of a database describes them, for tables that declare no columns and for `CREATE MIRROR`.
 
-use crate::{OptionSpec, Preset, Takes};
+use crate::schema_change::TableSchema;
+use crate::{OptionSpec, Preset, SplitStart, Takes};
 use arrow::datatypes::DataType;
+use highwater_core::error::{Error, Result};
+use std::collections::BTreeMap;
 
 /// `scan.added-columns`: the treatment of a column that the table does not declare.
 pub const ADDED_COLUMNS: OptionSpec = OptionSpec::reading(
     "scan.added-columns",
     Takes::Choice(&["ignore", "restart"]),
     Preset::Is("ignore"),
-    "for tables without declared columns: with `restart`, as in a mirror, adding a column in the database restarts the pipeline, which takes a new snapshot that includes the column",
+    "for tables without declared columns: with `restart`, adding a column in the database restarts the pipeline, which takes a new snapshot that includes the column",
 );
+
+/// `scan.table-version`: the [version](DescribedTable::version) with which a mirror has planned the table.
+pub const TABLE_VERSION: OptionSpec = OptionSpec::reading(
+    "scan.table-version",
+    Takes::Text,
+    Preset::None(""),
+    "set by `CREATE MIRROR`: a digest of the table's definition; the pipeline is planned again when it changes",
+);
+
+/// The value of [`TABLE_VERSION`] for a source that has no rows and never ends. It keeps a mirror without tables running.
+pub const NO_TABLE: &str = "none";
 
 /// `sink.auto-create`: whether a missing table is created.
 pub const AUTO_CREATE: OptionSpec = OptionSpec::writing(
@@ -25,6 +39,14 @@ pub const CREATED_TYPE: OptionSpec = OptionSpec::writing(
     Takes::Text,
     Preset::None("the nearest to the declared one"),
     "the type with which this column is created, such as `uuid` or `varchar(40)`",
+);
+
+/// `sink.producer-group`: the tables that share a producer.
+pub const PRODUCER_GROUP: OptionSpec = OptionSpec::writing(
+    "sink.producer-group",
+    Takes::Text,
+    Preset::None("in a mirror, its name"),
+    "the name of a group of tables that share one producer and one progress topic, or `''` for none; an exactly-once table stays in the group that it began with",
 );
 
 /// Chooses tables by their schema, their name, and whether that name alone finds them.
@@ -54,4 +76,51 @@ pub struct CatalogColumn {
     pub data_type: DataType,
     /// Its type in the database's own words, if every database of that kind has it: a value for [`CREATED_TYPE`].
     pub native_type: Option<String>,
+}
+
+/// The catalog of a database whose migrations a mirror follows. Its methods may block.
+pub trait Catalog: Send + Sync {
+    /// Describes the wanted tables as they are at one moment.
+    fn describe(&self, is_wanted: TableFilter) -> Result<Vec<DescribedTable>>;
+    /// The present versions of the wanted tables. It is called about once a second, and may keep a connection open.
+    fn versions(&self, is_wanted: TableFilter) -> Result<Versions>;
+    /// The renames that the database has logged after the positions of `splits`, in order. Only a database whose tables and columns
+    /// have no ids needs this.
+    fn renames(&self, _splits: &[SplitStart]) -> Result<Vec<Rename>> {
+        Ok(Vec::new())
+    }
+}
+
+/// For each table, by schema and name: its [version](DescribedTable::version), and whether it has an obstacle.
+pub type Versions = BTreeMap<(String, String), (String, bool)>;
+
+/// A table of a [`Catalog`].
+#[derive(Debug, Clone)]
+pub struct DescribedTable {
+    /// What a pipeline declares of it.
+    pub table: CatalogTable,
+    /// What the next start compares it with. It has the same columns as `table`.
+    pub schema: TableSchema,
+    /// A digest that changes with the table's definition.
+    pub version: String,
+    /// The reason why the table cannot be read, if there is one.
+    pub obstacle: Option<Error>,
+}
+
+impl DescribedTable {
+    /// Its entry in [`Versions`].
+    pub fn version_entry(&self) -> ((String, String), (String, bool)) {
+        ((self.table.schema.clone(), self.table.name.clone()), (self.version.clone(), self.obstacle.is_some()))
+    }
+}
+
+/// A rename in a database's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rename {
+    /// The table whose column is renamed. None if a table is renamed.
+    pub column_of: Option<String>,
+    /// The old name.
+    pub from: String,
+    /// The new name.
+    pub to: String,
 }

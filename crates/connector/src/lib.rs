@@ -23,12 +23,15 @@ pub mod passwords;
 pub mod pins;
 pub mod refusals;
 pub mod retry;
+pub mod schema_change;
 pub mod table_status;
+pub mod threads;
 pub mod values;
 
 pub mod background;
 pub mod chunks;
 pub mod formats;
+pub mod groups;
 pub mod idempotent;
 pub mod key_text;
 pub mod log;
@@ -56,6 +59,7 @@ use highwater_format::ranges::ColumnRanges;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -172,6 +176,29 @@ pub trait Source: Send + Sync {
     fn read_together(&self, tables: &mut [log::LogTable], context: &Context) -> Result<()> {
         self.wrapped().map_or(Ok(()), |source| source.read_together(tables, context))
     }
+    /// Calls [`Source::resume`] for `tables` of this connector that have a [log](Source::log), so that they can share a connection. Returns the
+    /// result of each table, or an error that concerns all.
+    fn resume_together(
+        &self,
+        tables: &[log::LogTable],
+        accept_gap: bool,
+        context: &Context,
+    ) -> Result<Vec<Result<Vec<SplitStart>>>> {
+        match self.wrapped() {
+            Some(source) => source.resume_together(tables, accept_gap, context),
+            None => Ok(tables.iter().map(|table| table.source.resume(table.starts(), accept_gap, context)).collect()),
+        }
+    }
+    /// True if `host` can [admit](Source::admit) this table. It does no I/O.
+    fn can_join(&self, host: &dyn Source) -> bool {
+        self.wrapped().is_some_and(|source| source.can_join(host))
+    }
+    /// Begins a snapshot of `tables` while this source is reading its [log](Source::log), and lists the splits of each. A split of changes joins
+    /// this source's connection when it is first polled. Called on a thread that may wait; no rows are acknowledged meanwhile.
+    fn admit(&self, tables: &[log::LogTable], context: &Context) -> Result<Vec<Result<Vec<String>>>> {
+        let source = self.wrapped().ok_or_else(|| Error::internal("the source admits no tables"))?;
+        source.admit(tables, context)
+    }
     /// Opens one snapshot of `tables`, which share this source's [log](Source::log), without creating or changing anything in the database.
     /// Returns a split for each table, or none if the connector cannot do this. The splits are read one after the other. They give plain
     /// rows, whose columns are identified by name.
@@ -240,6 +267,11 @@ pub trait Source: Send + Sync {
     /// True if a [gap](Error::gap) restarts the pipeline with a [new snapshot](Source::wants_new_snapshot), instead of ending it.
     fn snapshots_after_gap(&self) -> bool {
         self.wrapped().is_some_and(Source::snapshots_after_gap)
+    }
+    /// The index that the source needs of its table's rows, if any. It is known once the splits are listed or resumed. If several processes
+    /// keep the rows, the table takes a new snapshot at each start instead.
+    fn row_index(&self) -> Option<&dyn log::RowIndex> {
+        self.wrapped()?.row_index()
     }
     /// True if only the keys of the newest rows are to be kept. The table may then only be copied into keyed sinks.
     fn keeps_only_keys(&self) -> bool {
@@ -437,9 +469,18 @@ pub trait Split {
     fn ends_with_truncation(&self) -> bool {
         self.wrapped().is_some_and(Split::ends_with_truncation)
     }
+    /// True if [`Split::poll`] has failed for a reason that concerns no other table of the [log](Source::log).
+    fn has_failed_alone(&self) -> bool {
+        self.wrapped().is_some_and(Split::has_failed_alone)
+    }
     /// The progress in the [log](Source::log), if this split reads it.
     fn log_progress(&self) -> Option<Arc<log::LogProgress>> {
         self.wrapped()?.log_progress()
+    }
+    /// A counter that is 0 only while all that the split has [fetched](log::LogProgress::fetched) was polled. An epoch can then end without
+    /// a poll of it.
+    fn unpolled_chunks(&self) -> Option<Arc<AtomicUsize>> {
+        self.wrapped()?.unpolled_chunks()
     }
     /// Called at the end of each epoch. The result is run once all rows polled so far are in a committed checkpoint or, in a
     /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before. None if neither position nor
@@ -561,6 +602,11 @@ pub trait Sink: Send + Sync {
     fn deletes_by_key_alone(&self) -> bool {
         self.wrapped().is_some_and(Sink::deletes_by_key_alone)
     }
+    /// True if the sink can write an event for each change. A copy of a table that has the [event column](highwater_format::change::event)
+    /// then gets it after the sink's own columns, and its changes are not consolidated.
+    fn writes_events(&self) -> bool {
+        self.wrapped().is_some_and(Sink::writes_events)
+    }
     /// True if the sink writes to the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
         self.wrapped().is_some_and(Sink::embedded)
@@ -572,6 +618,11 @@ pub trait Sink: Send + Sync {
     /// The side of the sink that keeps choices from one run to the next; none if it makes no such choices.
     fn pinning(&self) -> Option<&dyn pins::Pinning> {
         self.wrapped()?.pinning()
+    }
+    /// The side of the sink that alters its target after a mirrored table has changed; none if the target has no schema, or is not the
+    /// sink's to alter.
+    fn evolution(&self) -> Option<&dyn schema_change::Evolution> {
+        self.wrapped()?.evolution()
     }
     /// Says which rows belong into the same files. Rows of an [append-only](Changes::AppendOnly) sink are then routed so that one worker
     /// writes each partition.
@@ -646,6 +697,10 @@ pub trait Staging: Send + Sync {
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>>;
     /// Publishes all shards in one commit, instead of [`Staging::publisher`].
     fn shared_commits(&self) -> Option<&dyn commits::SharedCommits> {
+        None
+    }
+    /// Publishes all shards together with those of other sinks, instead of [`Staging::publisher`].
+    fn group_member(&self) -> Option<&dyn groups::GroupMember> {
         None
     }
     /// True if records are published only at the end of the input, and not when the pipeline is stopped.
@@ -1025,6 +1080,11 @@ pub trait Connector: Send + Sync {
         _is_wanted: catalog::TableFilter,
         _context: &Context,
     ) -> Result<Option<Vec<catalog::CatalogTable>>> {
+        Ok(None)
+    }
+    /// As [`Connector::catalog`], for a connector whose migrations mirrors can follow. Its sources must take the option
+    /// [`TABLE_VERSION`](catalog::TABLE_VERSION). It does no I/O.
+    fn open_catalog(&self, _options: &Options, _context: &Context) -> Result<Option<Arc<dyn catalog::Catalog>>> {
         Ok(None)
     }
     /// `name` as a part of option `table-name`, outside quotes.

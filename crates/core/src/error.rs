@@ -71,6 +71,7 @@ pub struct Error {
     kind: ErrorKind,
     gap: Option<Gap>,
     external: bool,
+    replan: bool,
     message: Box<str>,
     /// Innermost first: each module that the error crosses pushes one.
     places: Vec<String>,
@@ -95,6 +96,7 @@ impl Error {
             kind,
             gap: None,
             external: false,
+            replan: false,
             message: message.into().into(),
             places: Vec::new(),
             excerpt: None,
@@ -112,6 +114,17 @@ impl Error {
     /// A database's log lacks changes of a table, which a new snapshot would find. Its kind is [`ErrorKind::Invalid`].
     pub fn gap(message: impl Into<String>) -> Self {
         Error { gap: Some(Gap::Table), ..Self::invalid(message) }
+    }
+
+    /// The run cannot continue with its plan, because a mirrored database has changed. A supervisor starts the next run at once, and
+    /// counts no failure. Its kind is [`ErrorKind::Unavailable`].
+    pub fn replan(message: impl Into<String>) -> Self {
+        Error { replan: true, ..Self::unavailable(message) }
+    }
+
+    /// True if it was made by [`Error::replan`].
+    pub fn is_replan(&self) -> bool {
+        self.replan
     }
 
     /// The input holds something that the definition does not allow.

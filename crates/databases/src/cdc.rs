@@ -12,14 +12,16 @@ mod feed;
 mod feeds;
 mod gtids;
 mod layout;
+mod placeholder;
 mod scans;
 mod split;
 
 pub(crate) use checks::{UniqueKey, check_digits, check_key, unlogged};
 pub(crate) use feed::Feed;
-pub(crate) use feeds::{Feeds, Gathering, Splits, fill};
+pub(crate) use feeds::{Feeds, Gathering, Membership, Splits, fill};
 pub(crate) use gtids::{Gtid, GtidSet};
 pub(crate) use layout::{Layout, TableNames, write_json, write_text};
+pub(crate) use placeholder::or_placeholder;
 pub(crate) use scans::scan_in_turn;
 pub(crate) use split::FeedSplit;
 

@@ -5,18 +5,23 @@
     allow(dead_code)
 )]
 
+pub(crate) mod alter;
 pub(crate) mod connection;
 pub(crate) mod convert;
 pub(crate) mod creation;
 mod folded_keys;
-mod limits;
 pub(crate) mod lookup;
 pub(crate) mod mapping;
+mod markers;
 mod publish;
+mod records;
+pub(crate) mod rounding;
 pub(crate) mod sink;
 pub(crate) mod sql_lookup;
+mod tables;
 pub(crate) mod tls;
 mod write;
+mod writer;
 
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{ErrorKind, Result};

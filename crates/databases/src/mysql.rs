@@ -6,11 +6,19 @@
 //! The server keeps its log for a time and not for a reader, so nothing is reserved or confirmed there.
 
 #[cfg(feature = "mysql")]
+mod alter;
+#[cfg(feature = "mysql")]
 mod binlog;
+#[cfg(feature = "mysql")]
+mod cascades;
 #[cfg(feature = "mysql")]
 mod catalog;
 #[cfg(feature = "mysql")]
+mod child_rows;
+#[cfg(feature = "mysql")]
 mod commits;
+#[cfg(feature = "mysql")]
+pub(crate) mod compared;
 #[cfg(feature = "mysql")]
 mod ddl;
 #[cfg(feature = "mysql")]
@@ -18,13 +26,23 @@ mod facts;
 #[cfg(feature = "mysql")]
 mod failover;
 #[cfg(feature = "mysql")]
+mod foreign_keys;
+#[cfg(feature = "mysql")]
 mod jdbc;
+#[cfg(feature = "mysql")]
+mod lock_watch;
 #[cfg(feature = "mysql")]
 mod lookup;
 #[cfg(feature = "mysql")]
 mod marker;
 #[cfg(feature = "mysql")]
 mod parameters;
+#[cfg(feature = "mysql")]
+mod renames;
+#[cfg(feature = "mysql")]
+mod retention;
+#[cfg(feature = "mysql")]
+mod schemas;
 #[cfg(feature = "mysql")]
 mod server;
 #[cfg(feature = "mysql")]
@@ -44,15 +62,15 @@ mod values;
 
 use crate::postgres::LOOKUP_KEY;
 use crate::scan::{
-    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SNAPSHOT_VERSION, TABLE, TRUNCATE,
+    CHANGES, COMMIT_TIME, DATABASE, EVERY_CHANGE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SNAPSHOT_VERSION, TABLE, TRUNCATE,
 };
-use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
+use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, TABLE_VERSION};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
 #[cfg(feature = "mysql")]
-use highwater_connector::{Context, Options, Sample, catalog::CatalogTable, catalog::TableFilter};
+use highwater_connector::{Context, Options, Sample, catalog::Catalog, catalog::CatalogTable, catalog::TableFilter};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -88,6 +106,14 @@ pub const STARTUP_MODE: OptionSpec = OptionSpec::reading(
     "a snapshot followed by changes, only a snapshot, or only new changes",
 );
 
+/// `scan.cascades`: the treatment of rows that foreign keys change.
+pub const CASCADES: OptionSpec = OptionSpec::reading(
+    "scan.cascades",
+    Takes::Choice(&["follow", "ignore"]),
+    Preset::Is("follow"),
+    "whether a mirror derives the changes of cascading foreign keys, for which it keeps the keys of the child rows in memory",
+);
+
 /// `sink.progress-table`: the table that has the markers.
 pub const PROGRESS_TABLE: OptionSpec =
     OptionSpec { preset: Preset::None("`highwater_progress`"), ..crate::postgres::PROGRESS_TABLE };
@@ -100,12 +126,15 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &PASSWORD,
     &STARTUP_MODE,
     &CHANGES,
+    &EVERY_CHANGE,
     &TRUNCATE,
+    &CASCADES,
     &SNAPSHOT_VERSION,
     &RESUMABLE,
     &ON_GAP,
     &KEEP,
     &ADDED_COLUMNS,
+    &TABLE_VERSION,
     &HEARTBEAT,
     &PROGRESS_TABLE,
     &AUTO_CREATE,
@@ -153,7 +182,13 @@ impl Connector for MysqlConnector {
         is_wanted: TableFilter,
         context: &Context,
     ) -> Result<Option<Vec<CatalogTable>>> {
-        ddl::tables(options, is_wanted, context).map(Some)
+        let tables = schemas::open(options, context)?.describe(is_wanted)?;
+        Ok(Some(tables.into_iter().map(|described| described.table).collect()))
+    }
+
+    #[cfg(feature = "mysql")]
+    fn open_catalog(&self, options: &Options, context: &Context) -> Result<Option<Arc<dyn Catalog>>> {
+        schemas::open(options, context).map(Some)
     }
 
     fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
@@ -171,7 +206,7 @@ impl Connector for MysqlConnector {
 /// The source that `table` describes. Its rows have `columns` and the key columns.
 #[cfg(feature = "mysql")]
 pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-    Ok(Arc::new(source::MysqlSource::new(table, columns)?))
+    Ok(crate::cdc::or_placeholder(Arc::new(source::MysqlSource::new(table, columns)?), table))
 }
 
 /// Rejects `table`: this build lacks the cargo feature `mysql`.
@@ -183,7 +218,7 @@ pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 #[cfg(feature = "mysql")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Ok(Arc::new(sink::new(table)?))
+    alter::evolving(Arc::new(sink::new(table)?), table)
 }
 
 /// Rejects `table`: this build lacks the cargo feature `mysql`.

@@ -1,7 +1,7 @@
 //! `postgres`: tables of PostgreSQL, and of databases that speak its protocol and its SQL.
 //!
 //! ```text
-//! rows ─ stage ─▶ records in the checkpoint ─ committed ─▶ one transaction: BEGIN, the shard's marker, rows …, COMMIT
+//! rows ─ stage ─▶ records in the checkpoint ─ committed ─▶ one transaction: BEGIN, rows of all tables, markers, COMMIT
 //! ```
 //! The marker is a row in a table of its own, in the same database, so rows and marker become visible together: that is what
 //! makes it exactly once. Without checkpoints the same statements write rows as they come.
@@ -13,7 +13,11 @@
 //! All values of a column travel as one array (`INSERT … SELECT … FROM unnest($1, $2, …)`), so a statement has thousands of rows.
 
 #[cfg(feature = "postgres")]
+mod alter;
+#[cfg(feature = "postgres")]
 mod catalog;
+#[cfg(feature = "postgres")]
+pub(crate) mod compared;
 #[cfg(feature = "postgres")]
 mod ddl;
 #[cfg(feature = "postgres")]
@@ -26,6 +30,8 @@ mod jdbc;
 pub mod lookup;
 #[cfg(feature = "postgres")]
 mod marker;
+#[cfg(feature = "postgres")]
+mod monitor;
 #[cfg(feature = "postgres")]
 mod nesting;
 #[cfg(feature = "postgres")]
@@ -40,6 +46,8 @@ mod publication;
 mod release;
 #[cfg(feature = "postgres")]
 mod replication;
+#[cfg(feature = "postgres")]
+mod schemas;
 #[cfg(feature = "postgres")]
 mod server;
 #[cfg(feature = "postgres")]
@@ -64,15 +72,16 @@ mod wire;
 mod writers;
 
 use crate::scan::{
-    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TABLE, TRUNCATE,
+    CHANGES, COMMIT_TIME, DATABASE, EVERY_CHANGE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TABLE,
+    TRUNCATE,
 };
-use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
+use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, TABLE_VERSION};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
 #[cfg(feature = "postgres")]
-use highwater_connector::{Context, Options, Sample, catalog::CatalogTable, catalog::TableFilter};
+use highwater_connector::{Context, Options, Sample, catalog::Catalog, catalog::CatalogTable, catalog::TableFilter};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -161,12 +170,14 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &STARTUP_MODE,
     &BOUNDED_MODE,
     &CHANGES,
+    &EVERY_CHANGE,
     &TRUNCATE,
     &SNAPSHOT_VERSION,
     &RESUMABLE,
     &ON_GAP,
     &KEEP,
     &ADDED_COLUMNS,
+    &TABLE_VERSION,
     &SLOT_NAME,
     &PUBLICATION_NAME,
     &HEARTBEAT,
@@ -221,7 +232,13 @@ impl Connector for PostgresConnector {
         is_wanted: TableFilter,
         context: &Context,
     ) -> Result<Option<Vec<CatalogTable>>> {
-        ddl::tables(options, is_wanted, context).map(Some)
+        let tables = schemas::open(options, context)?.describe(is_wanted)?;
+        Ok(Some(tables.into_iter().map(|described| described.table).collect()))
+    }
+
+    #[cfg(feature = "postgres")]
+    fn open_catalog(&self, options: &Options, context: &Context) -> Result<Option<Arc<dyn Catalog>>> {
+        schemas::open(options, context).map(Some)
     }
 
     fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
@@ -241,7 +258,7 @@ impl Connector for PostgresConnector {
 /// The source that `table` describes. Its rows have `columns` and the key columns.
 #[cfg(feature = "postgres")]
 pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-    Ok(Arc::new(source::PostgresSource::new(table, columns)?))
+    Ok(crate::cdc::or_placeholder(Arc::new(source::PostgresSource::new(table, columns)?), table))
 }
 
 /// Rejects `table`: this build lacks the cargo feature `postgres`.
@@ -253,7 +270,7 @@ pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 #[cfg(feature = "postgres")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Ok(Arc::new(sink::new(table)?))
+    alter::evolving(Arc::new(sink::new(table)?), table)
 }
 
 /// Rejects `table`: this build lacks the cargo feature `postgres`.

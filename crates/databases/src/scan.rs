@@ -11,6 +11,14 @@ pub const CHANGES: OptionSpec = OptionSpec::reading(
     "with `inserts`, updates and deletes are ignored and the table is append-only, which suits event tables",
 );
 
+/// `scan.every-change`: whether copies in topics get an event for each change.
+pub const EVERY_CHANGE: OptionSpec = OptionSpec::reading(
+    "scan.every-change",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether a copy in a Kafka topic with a Debezium format gets one event for each change, with `source` and `ts_ms`; otherwise quick changes of a row are merged",
+);
+
 /// `scan.truncate`: the treatment of TRUNCATE.
 pub const TRUNCATE: OptionSpec = OptionSpec::reading(
     "scan.truncate",
@@ -40,7 +48,7 @@ pub const ON_GAP: OptionSpec = OptionSpec::reading(
     "scan.on-gap",
     Takes::Choice(&["fail", "snapshot"]),
     Preset::Is("fail"),
-    "whether a gap in the database's log fails the pipeline, or restarts it with a new snapshot of the table",
+    "whether a gap in the database's log fails the pipeline, or restarts it with a new snapshot of the table; in a mirror the default is `snapshot`",
 );
 
 /// `scan.keep`: the state that is kept of a table with a key.

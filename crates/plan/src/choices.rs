@@ -28,6 +28,18 @@ pub struct Choices {
     /// True if one of them was chosen since the last checkpoint, so that it may depend on the present sizes of tables.
     #[serde(skip)]
     pub has_new_join_orders: bool,
+    /// A digest of the definition, if it has mirrors. If the same text has an error later, a migration is the cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror_definition: Option<String>,
+    /// True if mirrors get no tables, and the queries over these are left out. Such a plan needs no catalog, and must not run.
+    #[serde(skip)]
+    pub omits_mirrored_tables: bool,
+    /// The columns that were inferred for tables, by name. Planning adds those of new tables, and drops those of tables that are gone.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, InferredColumns>,
+    /// True if some of them were inferred since the last checkpoint, so that they depend on the present data.
+    #[serde(skip)]
+    pub has_new_columns: bool,
     /// True if the stored choices could not be read. Such a plan may only resume a checkpoint of the same plan.
     #[serde(skip)]
     pub is_guess: bool,
@@ -46,7 +58,37 @@ pub struct JoinOrder {
     pub joins: Vec<[u64; 2]>,
 }
 
+/// The columns that a table got from its data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InferredColumns {
+    /// A digest of the options and settings that select the data. If it changes, the columns are inferred again.
+    pub input: String,
+    /// For each column, the nodes of its type in preorder. A flat list has no limit of nesting in JSON.
+    pub columns: Vec<Vec<TypeNode>>,
+}
+
+/// A column, or a nested part of its type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TypeNode {
+    /// The name as the data spells it.
+    pub name: String,
+    /// `Struct`, `List`, `Map`, `Variant`, or Arrow's name for a scalar type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The number of fields of a `Struct`, or the precision of a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<usize>,
+    /// True for a NOT NULL column.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub required: bool,
+}
+
 impl Choices {
+    /// True if planning at another moment could give other choices, because they were made from data and no checkpoint has them.
+    pub fn depend_on_data(&self) -> bool {
+        self.has_new_join_orders || self.has_new_columns
+    }
+
     /// These choices with the current rules for all queries, tables and views.
     pub fn with_current_rules(&self) -> Choices {
         Choices { rules: Rules::default(), queries: BTreeMap::new(), relations: BTreeMap::new(), ..self.clone() }

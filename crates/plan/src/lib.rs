@@ -13,6 +13,7 @@ mod connectors;
 pub mod copies;
 mod earliest;
 mod emission;
+pub mod events;
 mod expiry;
 mod explain;
 pub mod expr;
@@ -27,6 +28,7 @@ pub mod legacy;
 mod lineage;
 mod lookup_sources;
 mod matching;
+pub mod mirrors;
 mod open_windows;
 pub mod operator;
 mod over_time;
@@ -54,7 +56,7 @@ pub use algorithms::{
 };
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
-pub use choices::{Choices, JoinOrder};
+pub use choices::{Choices, InferredColumns, JoinOrder, TypeNode};
 pub use collections::{CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_volatile};
 pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
@@ -119,6 +121,8 @@ pub struct Plan {
     pub notes: Vec<String>,
     /// Parts of the definition that are valid, but unlikely to do what is meant. `highwater check` prints them.
     pub warnings: Vec<String>,
+    /// The mirrors that follow migrations.
+    pub mirrors: Vec<mirrors::Mirror>,
     /// The tables that its mirrors copy.
     pub copies: Vec<MirrorCopy>,
     /// The tables that its mirrors match and cannot copy. They have no steps.
@@ -170,6 +174,8 @@ pub struct Settings {
     pub expression_errors: ExpressionErrors,
     /// True if comparisons with `now()` follow the clock in all queries, and not only in the materialized views that no INSERT reads.
     pub temporal_filters: bool,
+    /// True if tables without declared columns get the types that 0.3.0 inferred.
+    pub legacy_inference: bool,
 }
 
 /// Handling of a row for which an expression fails, as a cast or a division may.
@@ -227,6 +233,7 @@ impl Default for Settings {
             fires_early: false,
             expression_errors: ExpressionErrors::Fail,
             temporal_filters: false,
+            legacy_inference: false,
         }
     }
 }
@@ -1011,6 +1018,11 @@ impl Plan {
             .help("SET 'checkpoint_interval' to a number such as '10 epochs'"));
         }
         (0..self.steps.len()).try_for_each(|id| self.check_step(id))
+    }
+
+    /// True if a mirror that follows migrations declares the source or sink `table`, or may have done so in an earlier plan.
+    pub fn is_of_mirror(&self, table: &str) -> bool {
+        self.mirrors.iter().any(|mirror| mirror.declares(table))
     }
 
     /// Refuses step `id` if it cannot run.

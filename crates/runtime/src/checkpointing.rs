@@ -2,6 +2,7 @@
 
 mod chain;
 mod changed_inputs;
+mod changed_schemas;
 pub(crate) mod changed_sinks;
 pub(crate) mod committer;
 pub(crate) mod custom_state;
@@ -16,5 +17,6 @@ pub(crate) mod startup;
 pub(crate) mod step_checkpoint;
 pub(crate) mod stored_state;
 mod sweeper;
+pub(crate) mod unpublished;
 pub mod upgrade;
 pub(crate) mod writer;

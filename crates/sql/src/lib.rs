@@ -40,13 +40,13 @@ pub use describe::console::{Limit, Request, materialized, request, statement_end
 pub use describe::files::files_of;
 pub use describe::flink::other_in_flink;
 pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
+pub use describe::inferred::{avro_columns, json_columns, schema_columns};
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
 pub use legacy::api::{has_decimals, plan_with_doubles, sets_revision};
 pub use names::tables::table_of_source;
 pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
-pub use session::schema_inference::{avro_columns, json_columns};
 pub use session::views::all_rows;
 pub use text::place::Text;
 pub use text::settings::{SETTINGS, is_named, names_pipeline};
@@ -61,6 +61,8 @@ use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Choices, Plan, type_name};
 use names::values::compile;
+use session::mirror_dependents::Dependents;
+use session::schema_inference::{SharedSamples, plan_with_samples};
 use session::steps::nothing_written;
 use session::temporal_filters::{Attempt, plan_with_fallback};
 use session::{Session, mirrors};
@@ -122,6 +124,18 @@ pub fn settings_of(
     })
 }
 
+/// True if a table of `text` gets its columns from its data.
+pub fn has_inferred_tables(text: Text, connectors: &dyn Connectors) -> bool {
+    let is_inferred =
+        |kind: &Kind| matches!(kind, Kind::CreateTable(table) if table.query.is_none() && table.infers_columns());
+    nesting::with_stack(|| {
+        include::expanded(text, connectors.folder()).map(|sql| {
+            statements::parse(Text { sql: &sql, ..text }).iter().any(|statement| is_inferred(&statement.kind))
+        })
+    })
+    .unwrap_or(false)
+}
+
 /// Plans the pipeline that `text` describes, if it has one, and each of its EXPLAINs.
 ///
 /// # Errors
@@ -136,7 +150,14 @@ fn planned(
     choices: &Choices,
     connectors: &dyn Connectors,
 ) -> Result<Script> {
-    plan_with_fallback(&|attempt| plan_statements(text, overrides, choices, connectors, attempt))
+    let (mut script, warning) = plan_with_samples(&choices.columns, &|samples| {
+        plan_with_fallback(&|attempt| plan_statements(text, overrides, choices, connectors, samples, attempt))
+    })?;
+    if let Some(plan) = &mut script.plan {
+        plan.choices.has_new_columns |= plan.choices.columns != choices.columns;
+        plan.warnings.extend(warning);
+    }
+    Ok(script)
 }
 
 fn plan_statements(
@@ -144,16 +165,23 @@ fn plan_statements(
     overrides: &[(String, String)],
     choices: &Choices,
     connectors: &dyn Connectors,
+    samples: &SharedSamples,
     attempt: &mut Attempt,
 ) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let statements = mirrors::expand(text, statements::parse(text), connectors);
+    let statements = statements::parse(text);
+    let mode = mirror_mode(text, &statements, overrides, choices, connectors);
+    let (statements, expanded) = mirrors::expand(text, statements, mode, connectors);
     let mut session = Session::new(text, &statements, connectors);
+    let mut dependents = Dependents::new(text, mode, &expanded, choices);
+    session.mirrors = expanded;
     session.choices.clone_from(choices);
+    session.choices.columns.clear();
+    session.samples.clone_from(samples);
     session.warnings.extend(Surprises::of(text.sql).warnings(text));
     let mut wrong = session.set(&statements, overrides);
-    let statements = session.prepare_old_rules(statements, connectors);
+    let statements = session.prepare_old_rules(statements, mode, connectors);
     session.find_clock_views(&statements, attempt);
     let mut inserts = Vec::new();
     let mut explains = Vec::new();
@@ -163,6 +191,7 @@ fn plan_statements(
         let start = statement.start;
         if session.reads_broken(&statement.kind) {
             // the error in its input is reported already
+            wrong.extend(dependents.on_broken_input(&statement.kind, &mut session.mirrors));
             session.broken.extend(statement.kind.declared_name());
             wrong.extend(match statement.kind {
                 Kind::Wrong(error, _) => Some(error),
@@ -174,6 +203,7 @@ fn plan_statements(
         session.choose_meaning_of_clock(&statement.kind);
         session.check_lookup_hints(&statement.kind);
         let declared_name = statement.kind.declared_name();
+        let is_view = matches!(statement.kind, Kind::CreateView(_));
         let outcome = match statement.kind {
             Kind::Set { .. } | Kind::CreateMirror(_) => Ok(()),
             Kind::Ignored(note) => {
@@ -202,9 +232,13 @@ fn plan_statements(
             Kind::Wrong(error, _) => Err(error),
         };
         if let Err(error) = outcome {
+            wrong.extend(dependents.on_error(
+                declared_name.as_deref().filter(|_| is_view),
+                error,
+                &mut session.mirrors,
+            ));
             // a name that is declared twice keeps its first definition
             session.broken.extend(declared_name.filter(|name| !session.is_declared(name)));
-            wrong.push(error);
         }
     }
     inserts.retain(|query| attempt.only.as_ref().is_none_or(|view| query.table.name == *view));
@@ -212,9 +246,30 @@ fn plan_statements(
         true => None,
         false => session.steps(&inserts, connectors).map_err(|error| wrong.push(error)).ok().map(with_view_planner),
     };
+    let plan = plan.map(|plan| dependents.record_in(session.mirrors.add_to(plan)));
     match Error::join(wrong) {
         Some(error) => Err(error),
         None => Ok(Script { plan, explains }),
+    }
+}
+
+/// The way in which the mirrors among `statements` are expanded.
+fn mirror_mode(
+    text: Text,
+    statements: &[text::Statement],
+    overrides: &[(String, String)],
+    choices: &Choices,
+    connectors: &dyn Connectors,
+) -> mirrors::Mode {
+    if !statements.iter().any(|statement| matches!(statement.kind, Kind::CreateMirror(_))) {
+        return mirrors::Mode::Fixed;
+    }
+    let mut session = Session::new(text, statements, connectors);
+    session.set(statements, overrides);
+    match session.settings.checkpoint_store {
+        _ if choices.omits_mirrored_tables => mirrors::Mode::WithoutTables,
+        Some(_) => mirrors::Mode::Following,
+        None => mirrors::Mode::Fixed,
     }
 }
 

@@ -5,6 +5,7 @@ mod copies;
 mod emit_changes;
 pub(crate) mod functions;
 pub(crate) mod inserts;
+pub(crate) mod mirror_dependents;
 pub(crate) mod mirrors;
 mod python_functions;
 pub(crate) mod schema_inference;
@@ -51,6 +52,8 @@ pub(crate) struct Session<'a> {
     pub definitions: BTreeMap<String, Rc<connector::Table>>,
     /// The columns that were inferred for tables, from their data or their query.
     pub inferred: BTreeMap<String, Vec<ColumnText>>,
+    /// The columns to plan with in place of new samples, and the alternatives to them.
+    pub samples: schema_inference::SharedSamples,
     /// The names of the views, in the order in which they are declared.
     pub views: Vec<String>,
     /// The functions of CREATE FUNCTION in order, for descriptions.
@@ -67,6 +70,8 @@ pub(crate) struct Session<'a> {
     pub notes: Vec<String>,
     /// See [`Plan::warnings`](highwater_plan::Plan::warnings).
     pub warnings: Vec<String>,
+    /// The mirrors of the text.
+    pub mirrors: mirrors::Expanded,
     /// Tables, views and functions whose statements have errors, by the names that [`Kind::declared_name`] gives them.
     pub broken: BTreeSet<String>,
     /// True if a SET names `idle_timeout`.
@@ -118,6 +123,7 @@ impl<'a> Session<'a> {
             choices: Choices::default(),
             definitions: BTreeMap::new(),
             inferred: BTreeMap::new(),
+            samples: Default::default(),
             views: Vec::new(),
             functions: Vec::new(),
             loaded: CompiledFunctions::default(),
@@ -126,6 +132,7 @@ impl<'a> Session<'a> {
             casing: NameCasing::default(),
             notes: Vec::new(),
             warnings: Vec::new(),
+            mirrors: mirrors::Expanded::default(),
             broken: BTreeSet::new(),
             is_idle_timeout_set: false,
             hinted: BTreeSet::new(),

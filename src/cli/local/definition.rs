@@ -56,8 +56,17 @@ impl Definition {
 
     /// Reads and plans the definition under the name that its checkpoints have.
     pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
-        let planned = self.planned_to(Purpose::Restore, &StartFrom::Latest, connectors)?;
-        Ok(self.replanned_as_on_server(&planned, Purpose::Restore, &StartFrom::Latest, connectors)?.unwrap_or(planned))
+        self.planned_under_stored_name(Purpose::Restore, connectors)
+    }
+
+    /// As [`Definition::planned`], for a command that must work whatever has become of a mirror's tables.
+    pub fn planned_to_manage(&self, connectors: &dyn Connectors) -> Result<Planned> {
+        self.planned_under_stored_name(Purpose::Manage, connectors)
+    }
+
+    fn planned_under_stored_name(&self, purpose: Purpose, connectors: &dyn Connectors) -> Result<Planned> {
+        let planned = self.planned_to(purpose, &StartFrom::Latest, connectors)?;
+        Ok(self.replanned_as_on_server(&planned, purpose, &StartFrom::Latest, connectors)?.unwrap_or(planned))
     }
 
     /// `planned` under the name that a server has given it, if it has none of its own and that server has begun its checkpoints.

@@ -1,9 +1,11 @@
 //! `highwater run`: a pipeline on threads, on processes of this machine, or on several machines.
 
+mod catalogs;
 pub(in crate::cli) mod child_process;
-mod join_orders;
+mod choices;
 pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
+mod repairs;
 mod stale_secrets;
 pub(in crate::cli) mod supervisor;
 mod version;
@@ -149,7 +151,7 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     if let Some(version) = version.filter(|_| result.as_ref().is_err_and(Error::is_external)) {
         child::write_refused(&version);
     }
-    result
+    result.map_err(|error| if error.is_replan() { child::exit_to_replan(error) } else { error })
 }
 
 fn run_version(
@@ -201,8 +203,11 @@ fn run_version(
         && !arguments.ask
         && std::io::stderr().is_terminal()
         && !(std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print"));
-    let (workers, role) = join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock)?;
-    let plan = join_orders::agree(plan, &workers, &arguments.definition, connectors)?;
+    let mirrors = if assignment.is_none() { plan.mirrors.clone() } else { Vec::new() };
+    let explain = |error| catalogs::explain(error, &mirrors);
+    let (workers, role) =
+        join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock).map_err(explain)?;
+    let plan = choices::agree(plan, &workers, &arguments.definition, connectors)?;
     // only process 0 looks for requests in the store: another one could pass a drain on only as a stop
     let store = match (&plan.settings.checkpoint_store, process) {
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
@@ -219,11 +224,16 @@ fn run_version(
     memory::set_first_share(own_limit, processes);
     let memory_limit = own_limit.or_else(memory::default_limit);
     let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
+    let copies = plan.copies.clone();
     signals.starting();
     let running = runtime::start_with(plan, workers, environment).map_err(|error| match &role {
         ProcessRole::Parent(children) => children.explain_start(error),
         _ => error,
-    })?;
+    });
+    let running = running.map_err(explain)?;
+    if process == 0 && !mirrors.is_empty() && !arguments.ask {
+        catalogs::watch(mirrors.clone(), running.control(), Arc::clone(&clock))?;
+    }
     if let Some(listener) = listener {
         listener.serve(&running)?;
     }
@@ -251,6 +261,7 @@ fn run_version(
     let recorder = version.zip(store.clone()).map(record).transpose()?;
     let over = Arc::new(AtomicBool::new(false));
     if let Some(store) = store {
+        repairs::start(copies, &store, &running, &clock)?;
         let (run_control, over) = (running.control(), Arc::clone(&over));
         let listen = move || stop::listen(&store, &run_control, &|| over.load(Ordering::Acquire));
         let thread = std::thread::Builder::new().name("requests".into()).spawn(listen);
@@ -259,7 +270,7 @@ fn run_version(
     let run_control = running.control();
     let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
     signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
-    let result = wait_with_progress(running, &role, live, &clock);
+    let result = wait_with_progress(running, &role, live, &clock, &explain);
     if let Some(recorder) = recorder {
         recorder.finish(&result);
     }
@@ -386,7 +397,7 @@ fn join(
         pipeline: plan.settings.name.clone(),
         // processes of two attempts never belong together
         generation: attempt.map_or(1, |attempt| attempt.number),
-        fingerprint: join_orders::handshake_fingerprint(plan),
+        fingerprint: choices::handshake_fingerprint(plan),
         secret,
     };
     let tls = arguments.tls.as_deref().map(Tls::open).transpose()?.map(Arc::new);
@@ -465,7 +476,13 @@ fn with_port_of(bind: &str, address: &str) -> Option<String> {
 }
 
 /// Shows the progress of the run until it ends, and returns its result.
-fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &Arc<dyn Clock>) -> Result<()> {
+fn wait_with_progress(
+    running: Running,
+    role: &ProcessRole,
+    live: bool,
+    clock: &Arc<dyn Clock>,
+    explain: &dyn Fn(Error) -> Error,
+) -> Result<()> {
     let run_control = running.control();
     let quiet = matches!(role, ProcessRole::Child);
     let start = clock.monotonic();
@@ -495,8 +512,10 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
         }
         result => result,
     };
+    let result = result.map_err(explain).and_then(|()| run_control.replan_reason().map_or(Ok(()), Err));
     if !quiet {
         let outcome = match (&result, run_control.stopping()) {
+            (Err(error), _) if error.is_replan() => "paused for a migration",
             (Err(_), _) => "failed",
             (_, true) => "stopped",
             _ => "finished",
@@ -504,7 +523,9 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
         progress.finish(elapsed(), &last, outcome);
     }
     match (result, role, peers) {
-        (Err(error), ProcessRole::Parent(children), Some(peers)) => Err(children.explain(error, &peers)),
+        (Err(error), ProcessRole::Parent(children), Some(peers)) if !error.is_replan() => {
+            Err(children.explain(error, &peers))
+        }
         (result, ..) => result,
     }
 }

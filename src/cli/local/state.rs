@@ -130,7 +130,7 @@ impl Place {
         let file = Path::new(&self.place);
         if self.place == "-" || file.is_file() {
             let definition = Definition { file: PathBuf::from(&self.place), set: self.set.clone() };
-            let planned = definition.planned(connectors)?;
+            let planned = definition.planned_to_manage(connectors)?;
             let settings = &planned.plan.settings;
             if let Some(location) = &settings.checkpoint_store {
                 // if the pipeline is not there, the error lists those that are
@@ -310,7 +310,7 @@ fn rm_all(RmArguments { place, attempts_ended, .. }: &RmArguments, connectors: &
             .help("--all needs the pipeline's file, which says how to reach its sources"));
     }
     let definition = Definition { file: PathBuf::from(&place.place), set: place.set.clone() };
-    let planned = definition.planned(connectors)?;
+    let planned = definition.planned_to_manage(connectors)?;
     let (store, log) = definition.stored(&planned)?;
     let has_ended = *attempts_ended && matches!(log.newest_start(), Some(Record::Start { attempt: Some(_), .. }));
     if !has_ended

@@ -64,7 +64,7 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
         let options = StopOptions { drain: arguments.drain, savepoint: arguments.savepoint.clone() };
         return pipelines::stop(&client, &name, &options, arguments.timeout);
     }
-    let (store, mut log) = arguments.definition.stored(&arguments.definition.planned(connectors)?)?;
+    let (store, mut log) = arguments.definition.stored(&arguments.definition.planned_to_manage(connectors)?)?;
     let generation = log.generation();
     let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
     if let Some((_, Record::Stop { how, .. })) = log.records().last() {
@@ -119,7 +119,7 @@ pub fn save(arguments: &SavepointArguments, connectors: &dyn Connectors) -> Resu
     let saved = match server.pipeline_named(&definition.file, &definition.set)? {
         Some((client, pipeline)) => client.put(&["pipelines", &pipeline, "savepoints", name])?,
         None => {
-            let (store, mut log) = definition.stored(&definition.planned(connectors)?)?;
+            let (store, mut log) = definition.stored(&definition.planned_to_manage(connectors)?)?;
             keep(&store, &mut log, name)?
         }
     };

@@ -1,5 +1,10 @@
 //! MySQL's change stream against a real server, started by `tools/mysql.sh`. Tests take turns, because some kill it or purge its log.
 
+mod cascades;
+#[cfg(feature = "postgres")]
+mod reconcile;
+mod snapshots;
+
 use crate::http::webhooks::json_lines;
 use crate::migrations::Database;
 use crate::support::sources::{Changes, Program, folder_with, refused, source, wait_for};
@@ -43,6 +48,12 @@ impl Server {
         shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A new database of this server.
+    fn database(&self, name: &str) -> Server {
+        self.sql(&format!("CREATE DATABASE {name} CHARACTER SET utf8mb4"));
+        Server(format!("{}/{name}", self.0.rsplit_once('/').unwrap().0))
+    }
+
     fn connect(&self) -> Conn {
         Conn::new(self.0.as_str()).unwrap()
     }
@@ -57,6 +68,17 @@ impl Server {
     fn table(&self, name: &str, columns: &str, more: &str) -> Result<Arc<dyn Source>> {
         source(columns, &format!("'connector' = 'mysql', 'url' = '{}', 'table-name' = '{name}'{more}", self.0))
     }
+}
+
+/// A mirror of all tables between the databases with these URLs.
+fn mirror_between(from: &str, into: &str) -> tempfile::TempDir {
+    let side = |url: &str| format!("'connector' = '{}', 'url' = '{url}'", url.split_once(':').unwrap().0);
+    folder_with(&format!(
+        "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms';
+         CREATE MIRROR m FROM ({}, 'table-name' = '*', 'heartbeat.interval' = '200 ms') INTO ({}, 'table-name' = '{{table}}')",
+        side(from),
+        side(into)
+    ))
 }
 
 fn numbers(from: u32, to: u32) -> String {
@@ -433,4 +455,53 @@ fn latest_offset_survives_an_early_crash() {
 #[ignore = "slow, needs MySQL"]
 fn a_diff_equals_the_except_of_both_queries() {
     with_database(|database| crate::diffs::check_diffs(database, "SHOW TABLES LIKE '%item%'"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_mirror_follows_some_random_migrations() {
+    with_database(|database| database.check_random_migrations("few", 5));
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_mirror_follows_all_migrations_in_a_random_order() {
+    with_database(|database| database.check_random_migrations("many", usize::MAX));
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_query_over_mirrored_tables_stays_right_through_migrations_and_crashes() {
+    with_database(|database| database.check_queries_over_migrated_tables("shop"));
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_mirror_follows_a_table_from_its_creation_to_its_end() {
+    with_database(|database| database.check_life_of_a_table());
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_mirror_drops_copies_and_fails_at_a_gap_on_request() {
+    with_database(|database| database.check_mirror_options("shop"));
+}
+
+#[test]
+#[ignore = "needs MySQL and kcat"]
+fn a_mirror_writes_an_event_for_each_kind_of_change() {
+    with_database(|database| crate::events::check_each_kind_of_change(database, "mysql"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_table_joins_a_mirror_at_a_commit() {
+    let transfer = "UPDATE late_a a, late_b b SET a.x = a.x - 1, b.x = b.x + 1 WHERE b.id = $id";
+    with_database(|database| database.check_late_table(transfer));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn json_columns_are_variants() {
+    with_database(crate::variants::databases::check_json_columns);
 }

@@ -106,7 +106,7 @@ fn a_renamed_table_is_not_filled_but_an_empty_one_is_even_after_a_kill() {
     run.stop();
 }
 
-fn with_database(name: &str, check: impl FnOnce(&Database)) {
+pub fn with_database(name: &str, check: impl FnOnce(&Database)) {
     let url = database(name, "SELECT");
     check(&Database {
         options: format!("'connector' = 'postgres', 'url' = '{url}?sslmode=disable'"),
@@ -240,4 +240,22 @@ fn following_the_advice_about_another_target_fills_it() {
     assert!(!refused.wait().success() && refused.log().contains("such as SELECT on a table"), "{}", refused.log());
     sql(&url, "GRANT SELECT ON third TO appender");
     fills(start("c", &as_appender, "third", ""), "third");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and kcat"]
+fn a_mirror_writes_an_event_for_each_kind_of_change() {
+    with_database("each_event", |database| crate::events::check_each_kind_of_change(database, "postgresql"));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and kcat"]
+fn a_mirror_writes_an_event_for_each_change_once_through_kills() {
+    with_database("killed_events", crate::events::check_random_changes_through_kills);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn json_columns_are_variants() {
+    with_database("json_columns", crate::variants::databases::check_json_columns);
 }

@@ -1,5 +1,6 @@
 //! `CREATE MIRROR`, and tables that take their columns from the catalog. The oracle is the text of the server's own rows.
 
+use super::backfill::with_database;
 use super::changes::database;
 use crate::support::postgres::{Server, sql};
 use crate::support::sources::{Program, folder_with};
@@ -94,9 +95,9 @@ fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
     run.stop();
     sql(&into, "DROP TABLE shop.t");
     for flags in ["", "--workers 2"] {
-        assert!(
-            refusal(folder.path(), &format!("run pipeline.sql --no-restart {flags}")).contains("--reprocess beginning")
-        );
+        let mut run = Program::run(folder.path(), flags, None);
+        run.until(|run| run.log().contains("set aside"));
+        run.stop();
     }
     Program::run(folder.path(), "--reprocess beginning", None).until(|_| is_mirrored(&from, &into));
 }
@@ -112,10 +113,10 @@ fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catal
     );
     let side = |name: &str| format!("('connector' = 'postgres', 'url' = '{url}', 'table-name' = '{name}')");
     for (from, into, expected) in [
-        ("*", "copy.{table}", "without a primary key cannot be applied: public.log"),
+        ("*", "copy.{table}", "public.log: it has no primary key"),
         ("*; !log", "copy.all", "public.a and public.b would have the same copy"),
         ("a*", "a_{table}", "the copy a_a is one of the tables that the mirror reads"),
-        ("odd.generated", "copy.{table}", "odd.generated has no columns or a generated key"),
+        ("odd.generated", "copy.{table}", "odd.generated: it has no columns or a generated key"),
         ("odd.a_b; odd_a.b", "{schema}.c{table}", "would both be read as m_from_odd_a_b"),
         ("nothing.*", "copy.{table}", "no table matches 'nothing.*'"),
     ] {
@@ -152,17 +153,14 @@ fn a_mirror_changes_no_value() {
     run.until(|_| is_mirrored(&from, &into));
     assert_eq!(sql(&into, "SELECT grid FROM shop.t WHERE id = 1"), "[0:1]={1,2}");
     sql(&from, "ALTER TABLE t ALTER price TYPE numeric(8, 4); UPDATE t SET price = 1.2345");
-    assert!(!run.wait().success() && run.log().contains("more digits than are read"), "{}", run.log());
+    assert!(!run.wait().success() && run.log().contains("was altered"), "{}", run.log());
     assert_eq!(sql(&into, "SELECT price FROM shop.t WHERE id = 1"), "1.25");
-    assert!(run.log().contains("alter the column in the copy too, and start with --allow-dropped-state"));
-    assert!(refusal(folder.path(), "run pipeline.sql --no-restart").contains("alter the columns of the sinks"));
-    sql(&into, "ALTER TABLE shop.t ALTER price TYPE numeric(8, 4)");
     // the kept rows lack the new column, and must not reach the copy without it
     for (url, table) in [(&from, "t"), (&into, "shop.t")] {
         sql(url, &format!("ALTER TABLE {table} ADD stock int NOT NULL DEFAULT 3"));
     }
     sql(&from, "DELETE FROM t WHERE id = 2");
-    Program::run(folder.path(), "--allow-dropped-state", None).until(|_| is_mirrored(&from, &into));
+    Program::run(folder.path(), "", None).until(|_| is_mirrored(&from, &into));
 
     let folder = folder_with(&as_texts.replace("shop.{table}", &format!("{}{{table}}", "x".repeat(63))));
     assert!(refusal(folder.path(), "run pipeline.sql --no-restart").contains("would cut the name"));
@@ -190,6 +188,68 @@ fn a_migration_that_waits_for_a_standby_rounds_no_value() {
     let is_waiting = || server.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") != "0";
     run.until(|_| is_waiting() || price() != "1.25");
     set_standbys("");
-    assert!(!run.wait().success() && run.log().contains("more digits than are read"), "{}", run.log());
+    assert!(!run.wait().success() && run.log().contains("was altered"), "{}", run.log());
     assert_eq!(price(), "1.25");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_mirror_follows_some_random_migrations() {
+    with_database("mirror_few", |database| database.check_random_migrations("few", 5));
+}
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_mirror_follows_all_migrations_in_a_random_order() {
+    with_database("mirror_many", |database| database.check_random_migrations("many", usize::MAX));
+}
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_query_over_mirrored_tables_stays_right_through_migrations_and_crashes() {
+    with_database("mirror_summed", |database| database.check_queries_over_migrated_tables("public"));
+}
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_mirror_follows_a_table_from_its_creation_to_its_end() {
+    with_database("mirror_life", |database| database.check_life_of_a_table());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_mirror_drops_copies_and_fails_at_a_gap_on_request() {
+    with_database("mirror_opted", |database| database.check_mirror_options("public"));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn only_migrations_that_change_rows_outside_the_log_take_a_snapshot() {
+    let from = database(
+        "unlogged_changes",
+        "CREATE TABLE t (id int PRIMARY KEY, n int, v varchar(5), old int); INSERT INTO t VALUES (1, 1, 'a'); \
+         CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
+    );
+    let into = database("unlogged_changes_copy", "SELECT");
+    let folder = folder_with(&documented(&from, &into));
+    for (migration, takes_snapshot) in [
+        ("INSERT INTO p VALUES (1)", false),
+        (
+            "ALTER TABLE t ADD a int, ALTER v TYPE text, DROP old, ALTER n SET NOT NULL; UPDATE t SET a = 1, v = 'a longer text'; \
+             CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (2)",
+            false,
+        ),
+        (
+            "ALTER TABLE t ALTER n TYPE int USING n * 100; CREATE TABLE p3 (LIKE p INCLUDING ALL); INSERT INTO p3 VALUES (3); \
+             ALTER TABLE p ATTACH PARTITION p3 FOR VALUES IN (3)",
+            true,
+        ),
+        ("ALTER TABLE p DETACH PARTITION p1", true),
+    ] {
+        sql(&from, migration);
+        let mut run = Program::run(folder.path(), "", None);
+        run.until(|_| is_mirrored(&from, &into));
+        assert_eq!(run.log().contains("new snapshot"), takes_snapshot, "{}", run.log());
+        run.stop();
+    }
 }

@@ -164,7 +164,7 @@ fn an_idle_slot_moves_when_it_is_acknowledged_and_not_before() {
     changes.split.acknowledgement().unwrap()();
     wait_for(|| (server.sql(&moved) == "t").then_some(()));
     server.sql("DROP TABLE quiet");
-    refused(changes.next(1), "one of them was dropped");
+    refused(changes.next(1), "the table was dropped");
 }
 
 #[test]

@@ -3,19 +3,22 @@
 
 use super::{Feed, START_OVER, SnapshotId, set_field};
 use crate::scan::{
-    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TRUNCATE,
+    CHANGES, COMMIT_TIME, DATABASE, EVERY_CHANGE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION,
+    TRUNCATE,
 };
 use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
 use highwater_connector::bad::{OnError, RecordDecoder};
-use highwater_connector::catalog::ADDED_COLUMNS;
+use highwater_connector::catalog::{ADDED_COLUMNS, TABLE_VERSION};
 use highwater_connector::metadata::differs_in_retractions;
 use highwater_connector::{Gives, SplitStart, Table};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, format_micros};
 use highwater_format::bad_records::OnBad;
+use highwater_format::change;
+use highwater_format::change::event::{self, EVENT, Operation, event_field};
 use highwater_format::declared::{DeclaredField, same_name};
-use highwater_format::{Format, change};
+use highwater_format::json::JsonDecoder;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +33,8 @@ pub struct Layout {
     /// The columns that a retraction needs, by index into `schema`: the PRIMARY KEY, or all if there is none.
     pub identity: Vec<usize>,
     pub has_key: bool,
+    /// True if the last column of `rows` describes each change.
+    pub has_events: bool,
     /// False if only insertions are read.
     pub retracts: bool,
     pub heartbeat: Duration,
@@ -43,6 +48,8 @@ pub struct Layout {
     pub is_resumable: bool,
     /// True if a gap in the log is followed by a new snapshot.
     pub snapshots_after_gap: bool,
+    /// The version of the definition with which a mirror has planned the table.
+    pub version: Option<String>,
     /// The names of all declared columns, if another one restarts the pipeline.
     declared: Option<Vec<String>>,
     on_bad: OnBad,
@@ -72,7 +79,9 @@ impl Layout {
         let key: &[usize] = if retracts { &table.primary_key } else { &[] };
         let keeps_all_rows = copies && !key.is_empty();
         let is_resumable = options.flag(&RESUMABLE)?;
-        let snapshots_after_gap = options.choice(&ON_GAP)? == "snapshot";
+        let version = options.text(&TABLE_VERSION).map(str::to_owned);
+        let snapshots_after_gap = options.choice(&ON_GAP)? == "snapshot"
+            || (version.is_some() && keeps_all_rows && !options.is_given(&ON_GAP));
         let keeps_only_keys = options.choice(&KEEP)? == "keys";
         let not_compared = "this table keeps no rows that a new snapshot could be compared with";
         let needing_rows = [
@@ -86,6 +95,12 @@ impl Layout {
             return Err(options.wrong(option, reason).help(format!(
                 "the option needs a PRIMARY KEY, 'scan.startup.mode' = 'initial' and 'scan.changes' = 'all'{other}"
             )));
+        }
+        let has_events = options.flag(&EVERY_CHANGE)?;
+        if has_events && !key.is_empty() && (!copies || keeps_only_keys || is_resumable) {
+            return Err(options.wrong(&EVERY_CHANGE, "an event needs the row that the table had just before its change").help(
+                "leave out 'scan.keep', 'scan.snapshot.resumable' and 'scan.startup.mode', so that the rows of one snapshot are kept",
+            ));
         }
         let mut wanted = [columns, key].concat();
         wanted.sort_unstable();
@@ -105,13 +120,15 @@ impl Layout {
             );
         }
         let schema = Arc::new(table.schema.project(&wanted).map_err(from_arrow)?);
-        let rows = Arc::new(table.schema.project(&[wanted.as_slice(), &metadata].concat()).map_err(from_arrow)?);
-        let follows_columns = options.choice(&ADDED_COLUMNS)? == "restart";
+        let rows = wanted.iter().chain(&metadata).map(|column| table.schema.field(*column).clone());
+        let rows = Arc::new(Schema::new(rows.chain(has_events.then(event_field)).collect::<Fields>()));
+        let follows_columns = options.choice(&ADDED_COLUMNS)? == "restart" && version.is_none();
         let names = |schema: &Schema| Vec::from_iter(schema.fields().iter().map(|field| DeclaredField::of(field).name));
         let digest = blake3::hash(names(&schema).join("\0").as_bytes()).to_hex()[..12].to_owned();
         let layout = Layout {
             identity: (0..wanted.len()).filter(|place| key.is_empty() || key.contains(&wanted[*place])).collect(),
             has_key: !key.is_empty(),
+            has_events,
             retracts,
             heartbeat: options.duration(&HEARTBEAT)?,
             ignores_truncate: options.choice(&TRUNCATE)? == "ignore" || !retracts,
@@ -123,10 +140,15 @@ impl Layout {
             },
             is_resumable,
             snapshots_after_gap,
+            version,
             declared: follows_columns.then(|| names(&table.schema)),
             on_bad: OnError::of(options)?.on_bad,
             labels: labels_of(&rows),
-            metadata: metadata.iter().map(|column| table.metadata[column].spec.name).collect(),
+            metadata: metadata
+                .iter()
+                .map(|column| table.metadata[column].spec.name)
+                .chain(has_events.then_some(EVENT))
+                .collect(),
             schema,
             rows,
         };
@@ -146,7 +168,7 @@ impl Layout {
     /// The columns of `rows` that have the time of a change.
     pub fn time_columns(&self) -> Vec<usize> {
         let metadata = (self.schema.fields().len()..).zip(&self.metadata);
-        metadata.filter(|(_, name)| **name == COMMIT_TIME.name).map(|(column, _)| column).collect()
+        metadata.filter(|(_, name)| [COMMIT_TIME.name, EVENT].contains(*name)).map(|(column, _)| column).collect()
     }
 
     pub fn gives(&self) -> Gives {
@@ -162,7 +184,7 @@ impl Layout {
             schema = Arc::new(Schema::new(sides.fields().iter().cloned().chain(omitted).collect::<Vec<_>>()));
         }
         let all: Vec<usize> = (0..schema.fields().len()).collect();
-        Ok(RecordDecoder::new(Format::named("json")?.decoder(&schema, &all)?, self.on_bad))
+        Ok(RecordDecoder::new(JsonDecoder::for_database(&schema, &all, self.retracts)?, self.on_bad))
     }
 
     /// Writes the record of a change of the table with `names`, made at `time`, which is 0 in a first snapshot. `value` writes one column of a
@@ -170,12 +192,26 @@ impl Layout {
     pub fn write<R: ?Sized>(
         &self,
         out: &mut Vec<u8>,
-        (names, time): (&TableNames, Micros),
+        (names, time, operation): (&TableNames, Micros, Operation),
         (before, after): (Option<&R>, Option<&R>),
         value: impl Fn(&mut Vec<u8>, &R, usize) -> Result<()>,
     ) -> Result<()> {
         let stored = self.schema.fields().len();
-        let object = |out: &mut Vec<u8>, row: &R, columns: &mut dyn Iterator<Item = usize>| -> Result<()> {
+        let mut before = before;
+        let mut operations = [operation; 2];
+        if let Some((old, new)) = before.zip(after).filter(|_| self.has_events && self.has_key) {
+            // for a table with a key, each retraction is a deletion
+            if self.key_text(old, &value)? == self.key_text(new, &value)? {
+                before = None;
+            } else {
+                operations = [Operation::Delete, Operation::Create];
+            }
+        }
+        let object = |out: &mut Vec<u8>,
+                      row: &R,
+                      columns: &mut dyn Iterator<Item = usize>,
+                      operation: Operation|
+         -> Result<()> {
             for (place, column) in columns.enumerate() {
                 out.push(if place == 0 { b'{' } else { b',' });
                 out.extend_from_slice(self.labels[column].as_bytes());
@@ -185,6 +221,7 @@ impl Layout {
                 out.push(b',');
                 out.extend_from_slice(label.as_bytes());
                 match *name {
+                    EVENT => write_event(out, names, time, operation),
                     // Flink CDC has milliseconds
                     name if name == COMMIT_TIME.name => write_text(out, format_micros(time / 1000 * 1000).as_bytes()),
                     name if name == DATABASE.name => write_text(out, names.database.as_bytes()),
@@ -197,20 +234,30 @@ impl Layout {
         };
         let mut all = 0..stored;
         if let (false, Some(row)) = (self.retracts, after) {
-            return object(out, row, &mut all);
+            return object(out, row, &mut all, operation);
         }
         out.push(b'{');
         if let Some(row) = before {
             out.extend_from_slice(b"\"before\":");
-            object(out, row, &mut self.identity.iter().copied())?;
+            object(out, row, &mut self.identity.iter().copied(), operations[0])?;
             out.extend(after.map(|_| b','));
         }
         if let Some(row) = after {
             out.extend_from_slice(b"\"after\":");
-            object(out, row, &mut all)?;
+            object(out, row, &mut all, operations[1])?;
         }
         out.push(b'}');
         Ok(())
+    }
+
+    /// The key of `row`, for comparisons.
+    fn key_text<R: ?Sized>(&self, row: &R, value: &impl Fn(&mut Vec<u8>, &R, usize) -> Result<()>) -> Result<Vec<u8>> {
+        let mut text = Vec::new();
+        for column in &self.identity {
+            value(&mut text, row, *column)?;
+            text.push(b',');
+        }
+        Ok(text)
     }
 
     /// Adds to the record at the end of `out` that its new row omits the values of `columns`, which are those of the key's kept row.
@@ -240,27 +287,67 @@ impl Layout {
         Ok(())
     }
 
+    /// Fails if a mirror has planned the table with another version than `read_version` finds, which is none for a missing table.
+    pub fn check_version(&self, read_version: impl FnOnce() -> Result<Option<String>>) -> Result<()> {
+        let Some(planned) = &self.version else { return Ok(()) };
+        match read_version()? {
+            // What follows a dot does not affect how changes are read.
+            Some(now) if planned.split('.').next() == Some(now.as_str()) => Ok(()),
+            Some(_) => Err(Error::replan("the table was altered")),
+            None => Err(Error::replan("the table was dropped or renamed")),
+        }
+    }
+
+    /// True if an event that may have changed rows outside the log counts as a gap.
+    pub fn expects_exact_rows(&self) -> bool {
+        self.snapshots_after_gap || (self.version.is_some() && self.follows_truncate)
+    }
+
+    /// The advice for a value that its column's type cannot hold.
+    pub fn advise_other_type(&self) -> &'static str {
+        if self.version.is_some() {
+            "name the column in the mirror's option 'text-columns', or set 'on_error'"
+        } else {
+            "declare a type that takes the value, such as STRING, or set 'on_error'"
+        }
+    }
+
+    /// True if an [added column](Layout::added_column) restarts the pipeline.
+    pub fn follows_columns(&self) -> bool {
+        self.declared.is_some()
+    }
+
     /// The reason for a restart, if the table has got a column that it is to follow. `stored` lists the table's columns.
     pub fn added_column(&self, stored: impl FnOnce() -> Result<Vec<String>>) -> Result<Option<Error>> {
         let Some(declared) = &self.declared else { return Ok(None) };
         let added = stored()?.into_iter().find(|name| !declared.iter().any(|own| same_name(own, name)));
         Ok(added.map(|name| {
-            Error::unavailable(format!("column \"{name}\" was added, so the pipeline restarts to read it")).help(
-                "a mirror continues automatically; a table that declares its columns has to declare this one, too",
-            )
+            Error::unavailable(format!("column \"{name}\" was added, so the pipeline restarts to read it"))
+                .help("a table that declares its columns has to declare this one, too")
         }))
     }
 
-    /// Fails if the table follows the catalog, and its column `name` now has more `digits` of fractions than at the start, which would be rounded.
-    pub fn check_scale(&self, name: &str, digits: Option<i32>) -> Result<()> {
+    /// Fails if column `name` `now` has more digits of fractions than are read, which would be rounded. A column that had more `before` was
+    /// declared that way on purpose.
+    pub fn check_scale(&self, name: &str, before: Option<i32>, now: Option<i32>) -> Result<()> {
         let field = self.schema.fields().iter().find(|field| same_name(&DeclaredField::of(field).name, name));
-        match field.filter(|_| self.declared.is_some()).map(|field| field.data_type()) {
-            Some(DataType::Decimal128(_, scale)) if digits.is_none_or(|digits| digits > i32::from(*scale)) => {
-                Err(Error::invalid(format!("the type of column \"{name}\" was changed to more digits than are read ({scale} after the point), so values would be rounded"))
-                    .help("alter the column in the copy too, and start with --allow-dropped-state, which takes a new snapshot of the table"))
-            }
-            _ => Ok(()),
+        let Some(DataType::Decimal128(_, scale)) = field.map(|field| field.data_type()) else { return Ok(()) };
+        let fits = |digits: Option<i32>| digits.is_some_and(|digits| digits <= i32::from(*scale));
+        if !fits(before) || fits(now) {
+            return Ok(());
         }
+        let message = format!(
+            "the type of column \"{name}\" was changed to more digits than are read ({scale} after the point), so values would be rounded"
+        );
+        // A table without declared columns gets the new type at its next start.
+        Err(Error::invalid(message)
+            .external()
+            .help("if the table declares its columns, declare the new type, or accept rounding with --accept-gap"))
+    }
+
+    /// True if the options allow a snapshot beside the other tables to take the place of any changes that cannot be read.
+    pub fn may_be_absent(&self) -> bool {
+        self.snapshots_after_gap && !self.is_resumable && (self.follows_truncate || self.ignores_truncate)
     }
 
     /// Handles a TRUNCATE of the whole table.
@@ -285,6 +372,20 @@ impl Layout {
         Error::gap(format!("its changes have no column \"{name}\": it was dropped, renamed, or added after them"))
             .help(format!("read these changes without the column, or {START_OVER}"))
     }
+}
+
+/// Writes the value of the event column.
+fn write_event(out: &mut Vec<u8>, names: &TableNames, time: Micros, operation: Operation) {
+    out.extend_from_slice(format!("{{\"op\":\"{}\",\"ts_ms\":{}", operation.code(), time / 1000).as_bytes());
+    let connector = if names.schema.is_empty() { "mysql" } else { "postgresql" };
+    let values = [connector, names.database.as_str(), names.schema.as_str(), names.table.as_str()];
+    for (field, value) in event::NAMES.into_iter().zip(values).filter(|(_, value)| !value.is_empty()) {
+        out.push(b',');
+        write_text(out, field.as_bytes());
+        out.push(b':');
+        write_text(out, value.as_bytes());
+    }
+    out.push(b'}');
 }
 
 /// Writes `text` as a JSON string. The decoder checks that it is UTF-8.

@@ -7,11 +7,14 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::log::{LogProgress, Offset};
 use highwater_connector::{Acknowledgement, Context, Phase, Polled, Split, SplitStart};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::task::Waker;
 use std::time::Duration;
 
 /// Time that the thread gets at the end of a run to pass the last acknowledgement on.
@@ -47,8 +50,10 @@ pub struct FeedSplit {
     /// Table and server, for messages.
     place: String,
     decoder: RecordDecoder,
+    /// The advice for a record that cannot be decoded.
+    advice: &'static str,
     /// The chunk that is being read, and the index of its next record.
-    chunk: Option<(Chunk, usize)>,
+    chunk: Option<(Box<Chunk>, usize)>,
     /// The records of the last poll.
     polled: BinaryArray,
     /// True if the last of them stands for a TRUNCATE.
@@ -91,6 +96,7 @@ impl FeedSplit {
             unstarted: Some((feed, Box::new(begin))),
             place: place.to_owned(),
             decoder: layout.decoder()?,
+            advice: layout.advise_other_type(),
             chunk: None,
             polled: BinaryArray::new_null(0),
             ends_with_truncation: false,
@@ -120,6 +126,9 @@ impl FeedSplit {
                         return Err(Error::internal("the thread that reads it has died").within(&self.place));
                     }
                 };
+                if self.chunk.as_ref().is_some_and(|(chunk, _)| chunk.has_place) {
+                    self.handle.shared.places.try_recv().unwrap_or_default();
+                }
                 self.ended = self.chunk.is_none();
                 continue;
             };
@@ -148,6 +157,9 @@ impl FeedSplit {
             self.cursor = self.cursor.and(Some(cursor));
             self.gtids = chunk.gtids_at(cursor);
             self.chunk = following.map(|_| (chunk, end));
+            if following.is_none() {
+                self.handle.shared.unpolled.fetch_sub(1, SeqCst);
+            }
             if let Some(last) = last {
                 progress.begun.raise(last.offset + 1);
                 return Ok(true);
@@ -174,8 +186,9 @@ impl Split for FeedSplit {
             return Ok(if self.ended { Polled::Ended } else { Polled::Pending });
         }
         let rows = self.decoder.decode(self.polled.clone()).map_err(|bad| {
+            self.handle.shared.has_failed_alone.store(true, SeqCst);
             let error = Error::data(bad.reason).within(self.place_of_record(bad.index));
-            error.help("declare a type that takes the value, such as STRING, or set 'on_error'")
+            error.help(self.advice)
         })?;
         Ok(Polled::Rows { rows, bytes: self.polled.offsets().lengths().sum() })
     }
@@ -195,8 +208,21 @@ impl Split for FeedSplit {
         self.ends_with_truncation
     }
 
+    fn has_failed_alone(&self) -> bool {
+        self.handle.shared.has_failed_alone.load(SeqCst)
+    }
+
+    fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        lock(&self.handle.shared.waker).get_or_insert_with(|| waker.clone());
+        self.chunk.is_none() && self.handle.receiver.is_empty()
+    }
+
     fn log_progress(&self) -> Option<Arc<LogProgress>> {
         self.cursor.map(|_| Arc::clone(&self.handle.shared.progress))
+    }
+
+    fn unpolled_chunks(&self) -> Option<Arc<AtomicUsize>> {
+        Some(Arc::clone(&self.handle.shared.unpolled))
     }
 
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {

@@ -63,6 +63,18 @@ impl Creation {
         self.columns.iter().map(|(name, _)| name.as_str())
     }
 
+    /// The type of column `name`, if the table has it.
+    pub fn type_of(&self, name: &str) -> Option<&str> {
+        let exact = self.columns.iter().find(|(own, _)| own == name);
+        let found = exact.or_else(|| self.columns.iter().find(|(own, _)| same_name(own, name)));
+        found.map(|(_, type_name)| type_name.as_str())
+    }
+
+    /// The names of the key's columns.
+    pub fn key(&self) -> &[String] {
+        &self.key
+    }
+
     /// The columns and the key in parentheses, for CREATE TABLE.
     pub fn elements(&self, quoted: fn(&str) -> String) -> String {
         let columns = self.missing(&[], quoted).into_iter();
@@ -82,18 +94,14 @@ impl Creation {
         self.has_existed.store(true, Ordering::SeqCst);
     }
 
-    /// The names of the table's columns, as `list` finds them; none if it is to be created. Fails if it was dropped, because a new one would
-    /// lack the rows that were written.
-    pub fn existing_columns(&self, list: impl FnOnce() -> Result<Vec<String>>) -> Result<Vec<String>> {
-        // read first, since another worker may create the table at any time
-        let has_existed = self.has_existed.load(Ordering::SeqCst);
-        let existing = list()?;
-        if existing.is_empty() && has_existed {
+    /// Fails if the missing table was dropped, because a new one would lack the rows that were written.
+    pub fn expect_new(&self) -> Result<()> {
+        if self.has_existed.load(Ordering::SeqCst) {
             return Err(Error::invalid("the table is missing, and with it the rows that were written").help(
                 "restore it, or have it copied again: leave it out of its mirror for one run, or use --reprocess beginning if it is the only table; to continue without these rows, create it yourself",
             ));
         }
-        Ok(existing)
+        Ok(())
     }
 }
 

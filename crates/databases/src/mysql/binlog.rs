@@ -5,6 +5,7 @@
 //! ```
 //! The cursor is the place of a transaction's Gtid event, which servers without GTIDs write, too.
 
+use super::cascades::Cascades;
 use super::catalog::{FILE_START, LogFiles, Relation, SourceTable, file_number, offset};
 use super::facts::{Facts, FileIdentity};
 use super::failover::Learner;
@@ -14,6 +15,7 @@ use super::values::{self, LoggedColumn, undecodable};
 use crate::cdc::{Feed, Feeds, Gtid, START_OVER, unlogged};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Micros;
+use highwater_format::change::event::Operation;
 use highwater_format::declared::same_name;
 use mysql::binlog::EventType;
 use mysql::binlog::events::{Event, EventData, RotateEvent, RowsEventData, TableMapEvent};
@@ -48,7 +50,7 @@ pub(super) struct Member {
     pub facts: Option<Facts>,
 }
 
-/// Reads until the splits are dropped.
+/// Reads until the splits are dropped, or further tables want to join.
 pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     let result = feeds.reconnecting(|feeds| session(members, feeds));
     result.map_err(|error| if error.place().is_none() { error.of_whole_log() } else { error })
@@ -92,10 +94,19 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
         query::<(u16, String)>(&mut conn, "SELECT id, character_set_name FROM information_schema.collations", ())?;
     let charsets = collations.into_iter().collect();
     let is_case_sensitive = query::<u8>(&mut conn, "SELECT @@lower_case_table_names", ())? == [0];
+    let tables = Vec::from_iter(members.iter().map(|member| Arc::clone(&member.table)));
+    let mut cascades = Cascades::new(&tables, &monitor, &charsets, is_case_sensitive, backlog_end, feeds)?;
     let mut decoders = Vec::new();
-    for (member, feed) in members.iter_mut().zip(feeds.iter_mut()) {
-        let relation = member.describe(&mut conn).map_err(|error| error.within(feed.place()))?;
+    let relations = Relation::describe_all(&mut conn, &Vec::from_iter(members.iter().map(|member| &*member.table)))?;
+    // the tables of a connection are in one database
+    relations.iter().flatten().take(1).try_for_each(|relation| relation.check_not_filtered(&mut conn))?;
+    for ((member, relation), feed) in members.iter_mut().zip(relations).zip(feeds.iter_mut()) {
+        let relation = relation.map_err(|error| error.within(feed.place()))?;
+        if member.facts.is_none() {
+            member.facts = Some(Facts::adopt(&relation, &member.table.layout, 0)?);
+        }
         let facts = member.facts.as_mut().expect("a table that was described has facts");
+        facts.cascades = member.table.cascades_digest();
         feed.set_facts(facts);
         decoders.push(Decoder {
             monitor: &monitor,
@@ -107,6 +118,7 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
             mapped: None,
             triggering: None,
             in_xa: false,
+            is_altered: false,
         });
     }
     conn.query_drop(HEARTBEATS).map_err(error_of)?;
@@ -133,14 +145,23 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
                 feeds.iter_mut().for_each(|feed| feed.identify(gtid.as_ref()));
                 learner = learner.zip(gtid).map(|(learner, gtid)| learner.with_transaction(&gtid));
             }
-            decode(&event, &mut decoders, feeds)?;
+            decode(&event, &mut decoders, &mut cascades, feeds)?;
         }
         // After a heartbeat all is sent, so the last transaction is complete. A server that gets GTIDs meanwhile would refuse to send it again.
         let ends_transaction =
             is_heartbeat || matches!(kind, Ok(EventType::XID_EVENT | EventType::TRANSACTION_PAYLOAD_EVENT));
         if let Some(end) = place.position.filter(|_| ends_transaction) {
+            cascades.on_boundary(offset(place.file, end), is_heartbeat, feeds)?;
             feeds.iter_mut().for_each(|feed| feed.advance(offset(place.file, end)));
             learner.take_if(|learner| learner.finish(offset(place.file, end), feeds));
+        }
+        if ends_transaction && splits.has_newcomers() {
+            feeds.flush(|| ());
+            break;
+        }
+        // reading blocks, so the end of a transaction may be the last chance for a while
+        if !feeds.needs_review(event.header().event_size() as usize) && !ends_transaction {
+            continue;
         }
         splits.set_caught_up(is_heartbeat || feeds.offset() >= backlog_end);
         if feeds.is_due() {
@@ -165,18 +186,6 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     Ok(())
 }
 
-impl Member {
-    /// The table on the server. It adopts facts if it has none.
-    fn describe(&mut self, conn: &mut Conn) -> Result<Relation> {
-        let relation = Relation::describe(conn, &self.table)?;
-        relation.check_not_filtered(conn)?;
-        if self.facts.is_none() {
-            self.facts = Some(Facts::adopt(conn, &relation, &self.table.layout, 0)?);
-        }
-        Ok(relation)
-    }
-}
-
 /// The GTID of the transaction that `event` begins; none if it is anonymous.
 fn gtid_of(event: &Event) -> Option<Gtid> {
     let Ok(Some(EventData::GtidEvent(gtid))) = event.read_data() else { return None };
@@ -184,7 +193,7 @@ fn gtid_of(event: &Event) -> Option<Gtid> {
 }
 
 /// Passes `event` to the `decoders`, which are in the order of their `feeds`.
-fn decode(event: &Event, decoders: &mut [Decoder], feeds: &mut Feeds) -> Result<()> {
+fn decode(event: &Event, decoders: &mut [Decoder], cascades: &mut Cascades, feeds: &mut Feeds) -> Result<()> {
     if GTIDS.contains(&event.header().event_type_raw()) {
         decoders.iter_mut().for_each(|decoder| decoder.in_xa = false);
         return Ok(());
@@ -198,7 +207,7 @@ fn decode(event: &Event, decoders: &mut [Decoder], feeds: &mut Feeds) -> Result<
             let format = event.fde().clone().with_footer(footer);
             let mut events = payload.decompressed().map_err(undecodable)?;
             while events.has_data_left().map_err(undecodable)? {
-                decode(&Event::read(&format, &mut events).map_err(undecodable)?, decoders, feeds)?;
+                decode(&Event::read(&format, &mut events).map_err(undecodable)?, decoders, cascades, feeds)?;
                 if feeds.is_due() {
                     feeds.flush(|| ());
                 }
@@ -210,7 +219,7 @@ fn decode(event: &Event, decoders: &mut [Decoder], feeds: &mut Feeds) -> Result<
     for (decoder, feed) in decoders.iter_mut().zip(feeds.iter_mut()).filter(|(_, feed)| !feed.is_in_old_transaction()) {
         decoder.on_event(event, &data, feed).map_err(|error| error.within(feed.place()))?;
     }
-    Ok(())
+    cascades.on_event(event, &data, feeds)
 }
 
 /// The position of a connection in the log.
@@ -270,6 +279,8 @@ struct Decoder<'a> {
     triggering: Option<Vec<(String, String)>>,
     /// True in an XA transaction, whose rows are logged before it is known whether it commits.
     in_xa: bool,
+    /// True from an ALTER TABLE, which is logged a moment before the catalog shows it, to the next change of a row.
+    is_altered: bool,
 }
 
 impl Decoder<'_> {
@@ -295,10 +306,15 @@ impl Decoder<'_> {
 
     /// Finds the columns by their names, so that other columns may be added or dropped.
     fn on_map(&mut self, map: &TableMapEvent, version: (u8, u8, u8)) -> Result<()> {
-        if map.database_name() != self.relation.names.database || map.table_name() != self.relation.names.table {
+        // with lower_case_table_names = 2 the catalog keeps capitals, and the log does not
+        let target = self.target();
+        if !target.is_same(&map.table_name(), target.table) || !target.is_same(&map.database_name(), target.database) {
             // a server that restarts gives ids again
             self.mapped.take_if(|(known, _)| known.table_id() == map.table_id());
         } else if self.mapped.as_ref().is_none_or(|(known, _)| known != map) {
+            if std::mem::take(&mut self.is_altered) {
+                self.check_version()?;
+            }
             let map = map.clone().into_owned();
             let mut all = LoggedColumn::all(&map, version).map_err(undecodable)?;
             if all.is_empty() {
@@ -337,7 +353,7 @@ impl Decoder<'_> {
             feed.push(|out| {
                 self.table.layout.write(
                     out,
-                    (&self.relation.names, time),
+                    (&self.relation.names, time, Operation::of(before.is_some(), after.is_some())),
                     (before.as_ref(), after.as_ref()),
                     |out, row, column| {
                         let local = self.table.layout.schema.field(column).data_type();
@@ -357,10 +373,23 @@ impl Decoder<'_> {
 
     fn on_statement(&mut self, statement: &Statement, feed: &mut Feed) -> Result<()> {
         match statement.effect(self.target()) {
-            Some(Effect::Truncates) => self.table.layout.on_truncate(feed),
+            Some(Effect::Truncates) => {
+                self.table.child_rows().into_iter().for_each(|rows| rows.clear());
+                self.table.layout.on_truncate(feed)
+            }
             Some(Effect::TruncatesPartition) => self.table.layout.on_rows_removed("a partition"),
             Some(Effect::Drops) => Err(Error::gap("the table was dropped").help(START_OVER)),
             Some(Effect::Writes) => Err(logged_without("binlog_format = 'ROW'")),
+            Some(Effect::Renames) if self.table.layout.expects_exact_rows() && self.is_past_accepted_gap(feed) => {
+                Err(unlogged("the table was renamed or replaced"))
+            }
+            Some(Effect::Alters(_))
+                if self.table.layout.snapshots_after_gap
+                    && self.table.layout.version.is_some()
+                    && statement.may_change_values() =>
+            {
+                Err(unlogged("the table was altered"))
+            }
             // tools for online schema changes swap in a copy with the same rows
             Some(Effect::Renames) => {
                 let table = &self.relation.names.table;
@@ -368,8 +397,10 @@ impl Decoder<'_> {
                 self.check_definition(feed)
             }
             Some(Effect::Alters(removed)) => {
+                self.is_altered = true;
+                self.check_version()?;
                 let is_read = |column: &&String| self.relation.columns.iter().any(|(name, ..)| same_name(name, column));
-                match removed.iter().find(is_read).filter(|_| feed.cursor().offset >= self.facts.accepted_until) {
+                match removed.iter().find(is_read).filter(|_| self.is_past_accepted_gap(feed)) {
                     Some(column) => Err(unlogged(&format!("column \"{column}\" was dropped or renamed"))),
                     None => self.check_definition(feed),
                 }
@@ -387,13 +418,25 @@ impl Decoder<'_> {
         Target { database: &names.database, table: &names.table, is_case_sensitive: self.is_case_sensitive }
     }
 
+    fn is_past_accepted_gap(&self, feed: &Feed) -> bool {
+        feed.cursor().offset >= self.facts.accepted_until
+    }
+
+    /// Fails if a mirror has planned the table with another definition.
+    fn check_version(&self) -> Result<()> {
+        if self.table.layout.version.is_some() {
+            Relation::describe(&mut self.monitor.borrow_mut(), self.table)?;
+        }
+        Ok(())
+    }
+
     /// Compares the table as it is now with the facts.
     fn check_definition(&mut self, feed: &mut Feed) -> Result<()> {
         let mut monitor = self.monitor.borrow_mut();
         match Relation::describe(&mut monitor, self.table) {
             // in the middle of a migration; the log will tell of a table or a column that stays away
             Err(error) if error.kind() == ErrorKind::Invalid => {}
-            relation => self.facts.check(&mut monitor, &relation?, &self.table.layout)?,
+            relation => self.facts.check(&relation?, &self.table.layout)?,
         }
         feed.set_facts(self.facts);
         Ok(())

@@ -1,12 +1,15 @@
 //! A table and the binary log as the server describes them, and the checks that changes can be followed.
 
+use super::child_rows::ChildRows;
+use super::foreign_keys::ForeignKeys;
+use super::retention::{KEEP_LONGER, warn_if_short};
 use super::server::{Server, query};
 use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::declared::{DeclaredField, same_name};
 use mysql::{Conn, Row, Value};
 use std::collections::BTreeMap;
-use tracing::warn;
+use std::sync::{Arc, OnceLock};
 
 const OF_TABLE: &str = "table_schema = DATABASE() AND table_name = ?";
 
@@ -27,14 +30,30 @@ pub(super) struct SourceTable {
     pub server: Server,
     pub name: String,
     pub layout: Layout,
+    pub follows_cascades: bool,
+    /// Set by [`find_cascades`].
+    pub children: Arc<OnceLock<Option<ChildRows>>>,
+}
+
+impl SourceTable {
+    /// The index of its rows, if it has foreign keys whose actions are followed.
+    pub(super) fn child_rows(&self) -> Option<&ChildRows> {
+        self.children.get()?.as_ref()
+    }
+
+    /// Identifies these foreign keys in a checkpoint.
+    pub(super) fn cascades_digest(&self) -> Option<String> {
+        self.child_rows().map(|rows| rows.links.digest())
+    }
 }
 
 /// The table as defined on the server.
 pub(super) struct Relation {
     pub names: TableNames,
-    engine: Option<String>,
+    pub engine: Option<String>,
     /// Name, type and character set of each column that is read.
     pub columns: Vec<(String, String, Option<String>)>,
+    unique_keys: Vec<UniqueKey>,
 }
 
 /// `name` quoted for SQL.
@@ -42,18 +61,71 @@ pub(super) fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
+/// What the catalog has about a table.
+#[derive(Default)]
+struct Definition {
+    database: String,
+    engine: Option<String>,
+    /// Name, type and character set of all columns.
+    columns: Vec<(String, String, Option<String>)>,
+    /// Index and column of each part of a unique key. A part without a column is an expression.
+    key_parts: Vec<(String, Option<String>)>,
+}
+
 impl Relation {
     pub(super) fn describe(conn: &mut Conn, table: &SourceTable) -> Result<Self> {
-        let tables = format!("SELECT table_schema, table_name, engine FROM information_schema.tables WHERE {OF_TABLE}");
-        let Some((database, name, engine)) = query(conn, &tables, (&table.name,))?.pop() else {
-            return Err(Error::invalid("there is no such table, or this user may not see it")
-                .external()
-                .help("'table-name' names one table of the database in 'url'; it is no pattern"));
-        };
-        let columns = format!(
-            "SELECT column_name, column_type, character_set_name FROM information_schema.columns WHERE {OF_TABLE}"
+        Relation::describe_all(conn, &[table])?.remove(0)
+    }
+
+    /// Describes one or more `tables` by three queries.
+    pub(super) fn describe_all(conn: &mut Conn, tables: &[&SourceTable]) -> Result<Vec<Result<Self>>> {
+        let names = Vec::from_iter(tables.iter().map(|table| table.name.as_str()));
+        let wanted = format!("table_schema = DATABASE() AND table_name IN ({})", vec!["?"; names.len()].join(", "));
+        let mut found: BTreeMap<String, Definition> = BTreeMap::new();
+        let mut ignores_case = false;
+        let select = format!(
+            "SELECT table_name, table_schema, engine, @@lower_case_table_names <> 0 FROM information_schema.tables WHERE {wanted}"
         );
-        let known: Vec<(String, String, Option<String>)> = query(conn, &columns, (&table.name,))?;
+        for (name, database, engine, is_folded) in
+            query::<(String, String, Option<String>, bool)>(conn, &select, names.clone())?
+        {
+            found.insert(name, Definition { database, engine, ..Definition::default() });
+            ignores_case = is_folded;
+        }
+        let select = format!(
+            "SELECT table_name, column_name, column_type, character_set_name FROM information_schema.columns WHERE {wanted} \
+             ORDER BY ordinal_position"
+        );
+        for (table, name, kind, charset) in
+            query::<(String, String, String, Option<String>)>(conn, &select, names.clone())?
+        {
+            found.entry(table).and_modify(|table| table.columns.push((name, kind, charset)));
+        }
+        let select = format!(
+            "SELECT table_name, index_name, column_name FROM information_schema.statistics WHERE {wanted} AND non_unique = 0 \
+             ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index"
+        );
+        for (table, index, column) in query::<(String, String, Option<String>)>(conn, &select, names)? {
+            found.entry(table).and_modify(|table| table.key_parts.push((index, column)));
+        }
+        let describe = |table: &&SourceTable| {
+            let folded =
+                || found.iter().find(|(name, _)| ignores_case && name.to_lowercase() == table.name.to_lowercase());
+            let Some((name, definition)) = found.get_key_value(&table.name).or_else(folded) else {
+                table.layout.check_version(|| Ok(None))?;
+                return Err(Error::invalid("there is no such table, or this user may not see it")
+                    .external()
+                    .help("'table-name' names one table of the database in 'url'; it is no pattern"));
+            };
+            Relation::new(table, name, definition)
+        };
+        Ok(tables.iter().map(describe).collect())
+    }
+
+    fn new(table: &SourceTable, name: &str, definition: &Definition) -> Result<Self> {
+        let known = &definition.columns;
+        let key = definition.key_parts.iter().filter(|(index, _)| index == "PRIMARY").flat_map(|(_, column)| column);
+        table.layout.check_version(|| Ok(Some(version_of(known, key))))?;
         let columns = table.layout.schema.fields().iter().map(|field| {
             let declared = DeclaredField::of(field).name;
             known.iter().find(|(name, ..)| same_name(name, &declared)).cloned().ok_or_else(|| {
@@ -62,38 +134,27 @@ impl Relation {
                     .help(format!("its columns are {}", names.join(", ")))
             })
         });
-        let names = TableNames { database, schema: String::new(), table: name };
-        Ok(Relation { names, engine, columns: columns.collect::<Result<_>>()? })
+        let keys = definition.key_parts.chunk_by(|one, other| one.0 == other.0);
+        let keys = keys.filter_map(|parts| parts.iter().map(|part| part.1.clone()).collect());
+        Ok(Relation {
+            names: TableNames { database: definition.database.clone(), schema: String::new(), table: name.to_owned() },
+            engine: definition.engine.clone(),
+            columns: columns.collect::<Result<_>>()?,
+            unique_keys: keys.map(|columns| UniqueKey { columns, is_deferrable: false }).collect(),
+        })
+    }
+
+    /// Fails unless the server logs whole rows for the table's database.
+    pub(super) fn check_server(&self, conn: &mut Conn) -> Result<()> {
+        check_settings(conn)?;
+        warn_if_short(conn);
+        self.check_not_filtered(conn)
     }
 
     /// Fails if the log would lack something that is read.
-    pub(super) fn check_logged(&self, conn: &mut Conn, layout: &Layout) -> Result<()> {
-        check_settings(conn)?;
-        self.check_not_filtered(conn)?;
-        self.check_key(conn, layout)?;
-        if self.engine.as_deref() != Some("InnoDB") {
-            return Err(Error::invalid(
-                "only an InnoDB table has a snapshot that is consistent with a position in the binary log",
-            )
-            .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
-        }
-        for (name, kind, charset) in &self.columns {
-            if let Some(charset) = charset.as_deref().filter(|set| *set != "latin1" && !UNCONVERTED.contains(set)) {
-                return Err(unknown_charset(name, charset));
-            }
-            // the library decodes their negative values wrongly
-            if matches!(kind.as_str(), "time(1)" | "time(2)") {
-                return Err(Error::invalid(format!("changes of column \"{name}\", a {kind}, cannot be read"))
-                    .help("make it a TIME(3), or leave it out"));
-            }
-        }
-        let cascades = "SELECT constraint_name FROM information_schema.referential_constraints \
-            WHERE constraint_schema = DATABASE() AND table_name = ? \
-            AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))";
-        for key in query::<String>(conn, cascades, (&self.names.table,))? {
-            warn!(table = self.names.table, key, "changes that this foreign key cascades are not in the binary log");
-        }
-        Ok(())
+    pub(super) fn check_logged(&self, layout: &Layout) -> Result<()> {
+        self.check_key(layout)?;
+        check_readable(self.engine.as_deref(), &self.columns)
     }
 
     /// Fails if the server leaves the table's changes out of its log.
@@ -121,22 +182,12 @@ impl Relation {
     }
 
     /// Fails if the table's unique keys contradict the declared one.
-    pub(super) fn check_key(&self, conn: &mut Conn, layout: &Layout) -> Result<()> {
+    pub(super) fn check_key(&self, layout: &Layout) -> Result<()> {
         if !layout.has_key {
             return Ok(());
         }
-        let parts = format!(
-            "SELECT index_name, column_name FROM information_schema.statistics WHERE {OF_TABLE} AND non_unique = 0 \
-             ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index"
-        );
-        let parts: Vec<(String, Option<String>)> = query(conn, &parts, (&self.names.table,))?;
-        // a part without a column is an expression
-        let keys = parts
-            .chunk_by(|one, other| one.0 == other.0)
-            .filter_map(|parts| parts.iter().map(|part| part.1.clone()).collect());
-        let unique: Vec<UniqueKey> = keys.map(|columns| UniqueKey { columns, is_deferrable: false }).collect();
         let declared: Vec<&str> = layout.identity.iter().map(|column| self.columns[*column].0.as_str()).collect();
-        check_key(&declared, &unique)
+        check_key(&declared, &self.unique_keys)
     }
 
     /// The value that `column` has in changes which have only the columns `logged`, because it was added after them. None if it may be
@@ -160,6 +211,49 @@ impl Relation {
             _ => None,
         })
     }
+}
+
+/// Finds the foreign keys by which the server changes `tables` without logging it, and prepares the indexes of those that are followed.
+pub(super) fn find_cascades(conn: &mut Conn, tables: &[&SourceTable]) -> Result<()> {
+    let keys = ForeignKeys::read(conn)?;
+    for table in tables.iter().filter(|table| table.follows_cascades) {
+        table.children.get_or_init(|| {
+            let links = keys.links_of(&table.name, &table.layout);
+            keys.warn_of_unfollowed(&table.name, links.as_ref());
+            links.map(|links| ChildRows::new(links, &table.layout))
+        });
+    }
+    Ok(())
+}
+
+/// Fails if the changes of a table with this `engine` and these `columns` cannot be read.
+pub(super) fn check_readable(engine: Option<&str>, columns: &[(String, String, Option<String>)]) -> Result<()> {
+    if engine != Some("InnoDB") {
+        return Err(Error::invalid(
+            "only an InnoDB table has a snapshot that is consistent with a position in the binary log",
+        )
+        .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
+    }
+    for (name, kind, charset) in columns {
+        if let Some(charset) = charset.as_deref().filter(|set| *set != "latin1" && !UNCONVERTED.contains(set)) {
+            return Err(unknown_charset(name, charset));
+        }
+        // the library decodes their negative values wrongly
+        if matches!(kind.as_str(), "time(1)" | "time(2)") {
+            return Err(Error::invalid(format!("changes of column \"{name}\", a {kind}, cannot be read"))
+                .help("make it a TIME(3), or leave it out"));
+        }
+    }
+    Ok(())
+}
+
+/// A digest of a table's `columns`, each with type and character set, and of its primary `key`.
+pub(super) fn version_of<'a>(
+    columns: &[(String, String, Option<String>)],
+    key: impl Iterator<Item = &'a String>,
+) -> String {
+    let text = serde_json::json!([columns, Vec::from_iter(key)]).to_string();
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
 /// The rows of a SHOW, which has the first of these names in newer servers.
@@ -187,11 +281,13 @@ fn check_settings(conn: &mut Conn) -> Result<()> {
             .help("let Debezium write them to a topic: 'connector' = 'kafka', 'format' = 'debezium-json'"));
     }
     if value("log_bin") != "ON" {
-        return Err(Error::invalid("the server has no binary log").help("start it with --log-bin"));
+        return Err(Error::invalid("the server has no binary log")
+            .help("start it with --log-bin; on Amazon RDS, turn automated backups on"));
     }
     match SETTINGS.iter().find(|(name, wanted)| value(name) != *wanted) {
-        Some((name, wanted)) => Err(Error::invalid(format!("the server's {name} is {}", value(name)))
-            .help(format!("SET PERSIST {name} = '{wanted}'"))),
+        Some((name, wanted)) => Err(Error::invalid(format!("the server's {name} is {}", value(name))).help(format!(
+            "SET PERSIST {name} = '{wanted}'; on a managed server, such as Amazon RDS, set it in the parameter group"
+        ))),
         None => Ok(()),
     }
 }
@@ -207,6 +303,9 @@ pub(super) struct LogFiles {
 /// The position of a file's first event.
 pub(super) const FILE_START: u32 = 4;
 
+/// The size of an encrypted file includes this header, but positions do not count it.
+const ENCRYPTION_HEADER_BYTES: u64 = 512;
+
 pub(super) fn offset(file: u32, position: u32) -> u64 {
     u64::from(file) << 32 | u64::from(position)
 }
@@ -220,7 +319,10 @@ impl LogFiles {
     pub(super) fn list(conn: &mut Conn) -> Result<Self> {
         let file = |row: Row| {
             let name: String = row.get_opt(0)?.ok()?;
-            Some((file_number(&name)?, (name, row.get_opt(1)?.ok()?)))
+            let size: u64 = row.get_opt(1)?.ok()?;
+            let is_encrypted = row.get_opt::<String, _>(2).and_then(Result::ok).as_deref() == Some("Yes");
+            let header = if is_encrypted { ENCRYPTION_HEADER_BYTES } else { 0 };
+            Some((file_number(&name)?, (name, size.saturating_sub(header))))
         };
         let files = query(conn, "SHOW BINARY LOGS", ())?.into_iter().filter_map(file).collect();
         Ok(LogFiles { server: query(conn, "SELECT @@server_uuid", ())?.pop().unwrap_or_default(), files })
@@ -257,7 +359,9 @@ impl LogFiles {
             Some((name, size)) if u64::from(position) <= *size => return Ok((name, position)),
             _ => "the binary log was purged or reset",
         };
-        Err(Error::gap(format!("{what}: the changes from file {number}, position {position} on are lost"))
+        let retention =
+            if server == self.server && offset < self.start() { format!(" ({KEEP_LONGER})") } else { String::new() };
+        Err(Error::gap(format!("{what}: the changes from file {number}, position {position} on are lost{retention}"))
             .help(format!("{START_OVER}, or skip the lost changes with --accept-gap")))
     }
 }

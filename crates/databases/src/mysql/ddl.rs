@@ -9,13 +9,11 @@ use crate::database::at_start;
 use crate::database::creation::{Creation, is_plain_type};
 use crate::database::mapping::{Column, Storage};
 use arrow::datatypes::{DataType, TimeUnit};
-use highwater_connector::catalog::{CatalogColumn, CatalogTable, TableFilter};
+use highwater_connector::catalog::{CatalogColumn, CatalogTable};
 use highwater_connector::{Context, Options};
 use highwater_core::error::Result;
 use std::collections::BTreeMap;
 use tracing::info;
-
-const TABLES: &str = "SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' ORDER BY 2";
 
 const KEY: &str = "\
 SELECT column_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY' \
@@ -47,17 +45,21 @@ pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable
     read_table(&mut session, String::new(), name.to_owned()).map_err(|error| error.within(&session.place))
 }
 
-/// The wanted tables of the database that `options` name.
-pub(super) fn tables(options: &Options, is_wanted: TableFilter, context: &Context) -> Result<Vec<CatalogTable>> {
-    let mut session = connect(options, options.required(&TABLE_NAME)?, context)?;
-    let mut all: Vec<(String, String)> = session.query(TABLES, ())?;
-    all.retain(|(database, name)| is_wanted(database, name, true));
-    all.into_iter().map(|(database, name)| read_table(&mut session, database, name)).collect()
-}
-
 fn read_table(session: &mut Session, database: String, name: String) -> Result<CatalogTable> {
     let key: Vec<String> = session.query(KEY, (&name,))?;
     let character_sets = BTreeMap::<String, String>::from_iter(session.query(CHARACTER_SETS, (&name,))?);
+    let columns = columns(session, &name, false)?;
+    Ok(catalog_table(database, name, columns, key, &character_sets))
+}
+
+/// Describes a table. `character_sets` has those of its columns that are not utf8mb4.
+pub(super) fn catalog_table(
+    database: String,
+    name: String,
+    columns: Vec<Column>,
+    key: Vec<String>,
+    character_sets: &BTreeMap<String, String>,
+) -> CatalogTable {
     let column = |column: Column| {
         // a key on a TEXT or BLOB has a prefix, which the copy would lack
         let has_prefix = key.contains(&column.name) && (column.base.ends_with("text") || column.base.ends_with("blob"));
@@ -75,9 +77,8 @@ fn read_table(session: &mut Session, database: String, name: String) -> Result<C
             name: column.name,
         }
     };
-    let stored =
-        columns(session, &name, false)?.into_iter().filter(|column| !column.is_generated || key.contains(&column.name));
-    Ok(CatalogTable { schema: database, option_value: name.clone(), name, columns: stored.map(column).collect(), key })
+    let stored = columns.into_iter().filter(|column| !column.is_generated || key.contains(&column.name));
+    CatalogTable { schema: database, option_value: name.clone(), name, columns: stored.map(column).collect(), key }
 }
 
 /// The type that holds all values of `column`.
@@ -123,25 +124,32 @@ pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
     .into()
 }
 
-/// Creates `table`, or adds the columns that it lacks.
-pub(super) fn create(session: &mut Session, table: &str, creation: &Creation) -> Result<()> {
-    let names = "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ?";
-    let existing = creation.existing_columns(|| session.query(names, (table,)))?;
-    if existing.is_empty() {
+/// Creates `tables`, each of which comes with its name.
+pub(super) fn create(session: &mut Session, tables: &[(&str, &Creation)]) -> Result<()> {
+    const TABLES_PER_REQUEST: usize = 50;
+    for tables in tables.chunks(TABLES_PER_REQUEST) {
         let exact: Vec<String> = session.query(EXACT_COLLATION, ())?;
         let collation = exact.first().map_or("utf8mb4_bin", String::as_str);
         let options = format!("ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE {collation}");
-        session.run(&format!(
-            "CREATE TABLE IF NOT EXISTS {} {} {options}",
-            quoted(table),
-            creation.elements(quoted)
-        ))?;
-        info!(table, "created");
-        return Ok(());
+        let mut statements = Vec::new();
+        for (table, creation) in tables {
+            info!(table, "creating the table");
+            statements.push(format!(
+                "CREATE TABLE IF NOT EXISTS {} {} {options}",
+                quoted(table),
+                creation.elements(quoted)
+            ));
+        }
+        session.run_all(&statements)?;
     }
-    for column in creation.missing(&existing, quoted) {
+    Ok(())
+}
+
+/// Adds the columns that are not among the `existing` ones to `table`.
+pub(super) fn add_columns(session: &mut Session, table: &str, creation: &Creation, existing: &[String]) -> Result<()> {
+    for column in creation.missing(existing, quoted) {
         match session.run(&format!("ALTER TABLE {} ADD COLUMN {column}", quoted(table))) {
-            // another worker was first
+            // another process was first
             Err(error) if code(&error) == Some(DUPLICATE_COLUMN) => {}
             added => added.map(|()| info!(table, column, "added"))?,
         }

@@ -4,7 +4,6 @@
 use super::catalog::Relation;
 use crate::cdc::{Layout, START_OVER, check_digits};
 use highwater_core::error::{Error, ErrorKind, Result};
-use mysql::Conn;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tracing::warn;
@@ -20,6 +19,9 @@ pub(super) struct Facts {
     /// The last file of the log that was opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileIdentity>,
+    /// A digest of the foreign keys whose actions were followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cascades: Option<String>,
 }
 
 /// Tells a file of the log from a later one of its name, as a server writes after a reset or a restore of its disk.
@@ -32,15 +34,15 @@ pub(super) struct FileIdentity {
 
 impl Facts {
     /// The facts as they are now. A wrong key only gets a warning: a first start has refused it before, and an older pipeline must go on.
-    pub(super) fn adopt(conn: &mut Conn, relation: &Relation, layout: &Layout, accepted_until: u64) -> Result<Self> {
-        let is_key_checked = match relation.check_key(conn, layout) {
+    pub(super) fn adopt(relation: &Relation, layout: &Layout, accepted_until: u64) -> Result<Self> {
+        let is_key_checked = match relation.check_key(layout) {
             Err(error) if error.kind() == ErrorKind::Invalid => {
                 warn!(table = relation.names.table, "{error}: {}", error.advice().unwrap_or_default());
                 false
             }
             checked => checked.map(|()| true)?,
         };
-        Ok(Facts { digits: digits_of(relation), is_key_checked, accepted_until, file: None })
+        Ok(Facts { digits: digits_of(relation), is_key_checked, accepted_until, file: None, cascades: None })
     }
 
     /// Notes that reading has come to `file`. Fails if another file of that number was read before.
@@ -59,14 +61,16 @@ impl Facts {
     }
 
     /// Takes the facts of `relation` over, unless rows have changed or may be merged since these.
-    pub(super) fn check(&mut self, conn: &mut Conn, relation: &Relation, layout: &Layout) -> Result<()> {
+    pub(super) fn check(&mut self, relation: &Relation, layout: &Layout) -> Result<()> {
         let digits = digits_of(relation);
         for (column, now) in digits.iter().filter(|_| layout.retracts) {
             check_digits(column, self.digits.get(column).copied(), Some(*now))?;
         }
-        digits.iter().try_for_each(|(column, now)| layout.check_scale(column, Some(*now)))?;
+        digits
+            .iter()
+            .try_for_each(|(column, now)| layout.check_scale(column, self.digits.get(column).copied(), Some(*now)))?;
         if self.is_key_checked {
-            relation.check_key(conn, layout)?;
+            relation.check_key(layout)?;
         }
         self.digits = digits;
         Ok(())

@@ -1,5 +1,6 @@
 //! Finds out what a statement in the binary log does to a table.
 
+use highwater_connector::catalog::Rename;
 use highwater_format::declared::same_name;
 use sqlparser::dialect::MySqlDialect;
 use sqlparser::keywords::Keyword::{self, *};
@@ -127,6 +128,84 @@ impl<'a> Statement<'a> {
         is_altered.then_some(Effect::Alters(removed))
     }
 
+    /// True if this ALTER TABLE may give existing rows other values: by a new column that is not NULL, or by a conversion.
+    pub(super) fn may_change_values(&self) -> bool {
+        let is_any = |at: usize, words: &[&str]| {
+            self.word(at).is_some_and(|word| words.iter().any(|other| same_name(word, other)))
+        };
+        let keeps_values = |at: usize| is_any(at, &["varchar", "text", "mediumtext", "longtext", "enum"]);
+        self.clauses().into_iter().any(|clause| {
+            let words = &self.keywords[clause.clone()];
+            let column = clause.start + 1 + usize::from(words.get(1) == Some(&COLUMN));
+            match words {
+                [ADD, INDEX | KEY | UNIQUE | PRIMARY | FOREIGN | CHECK | CONSTRAINT | PARTITION, ..] => false,
+                [ADD, ..] => {
+                    words.contains(&AUTO_INCREMENT)
+                        || words.windows(2).any(|two| two == [NOT, NULL] || (two[0] == DEFAULT && two[1] != NULL))
+                }
+                [MODIFY, ..] => !keeps_values(column + 1),
+                [CHANGE, ..] => !keeps_values(column + 2),
+                _ => is_any(clause.start, &["import"]),
+            }
+        })
+    }
+
+    /// The tables of `database` that it renames, and their columns.
+    pub(super) fn renames(&self, database: &str) -> Vec<Rename> {
+        let table = |at: usize| {
+            let is_qualified = self.after_name(at) > at + 1;
+            let owner = if is_qualified { self.word(at)? } else { self.current };
+            self.word(self.after_name(at) - 1).filter(|_| same_name(owner, database)).map(str::to_owned)
+        };
+        let of_table = |from, to| Some(Rename { column_of: None, from: table(from)?, to: table(to)? });
+        let of_column = |from, to| {
+            Some(Rename {
+                column_of: Some(table(2)?),
+                from: self.word(from)?.to_owned(),
+                to: self.word(to)?.to_owned(),
+            })
+        };
+        let of_clause = |Range { start, end }: Range<usize>| match self.keywords[start..end] {
+            _ if self.keywords[0] == RENAME => of_table(start, self.after_name(start) + 1),
+            [RENAME, INDEX | KEY, ..] => None,
+            [RENAME, COLUMN, ..] => of_column(start + 2, start + 4),
+            [RENAME, TO | AS, ..] => of_table(2, start + 2),
+            [RENAME, ..] => of_table(2, start + 1),
+            [CHANGE, COLUMN, ..] => of_column(start + 2, start + 3),
+            [CHANGE, ..] => of_column(start + 1, start + 2),
+            _ => None,
+        };
+        let mut renames: Vec<Rename> = self.clauses().into_iter().filter_map(of_clause).collect();
+        renames.sort_by_key(|rename| rename.column_of.is_none());
+        renames
+    }
+
+    /// The places of the comma-separated parts of an ALTER TABLE or a RENAME TABLE.
+    fn clauses(&self) -> Vec<Range<usize>> {
+        let first = match self.keywords[..] {
+            [ALTER, TABLE, ..] => self.after_name(2).min(self.tokens.len()),
+            [RENAME, TABLE | TABLES, ..] => 2,
+            _ => return Vec::new(),
+        };
+        let mut clauses = Vec::new();
+        let mut start = first;
+        let mut depth = 0;
+        for (at, token) in self.tokens.iter().enumerate().skip(first) {
+            depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+            if depth == 0 && *token == Token::Comma {
+                clauses.push(start..at);
+                start = at + 1;
+            }
+        }
+        clauses.push(start..self.tokens.len());
+        clauses
+    }
+
+    /// The place after the name of a table that begins at `at`.
+    fn after_name(&self, at: usize) -> usize {
+        if self.tokens.get(at + 1) == Some(&Token::Period) { at + 3 } else { at + 1 }
+    }
+
     /// The place of the first of `wanted` from `start` on, or else the end of the statement.
     fn find(&self, start: usize, wanted: &[Keyword]) -> usize {
         let is_found = |at: &usize| wanted.contains(&self.keywords[*at]) || self.tokens[*at] == Token::SemiColon;
@@ -159,7 +238,7 @@ impl<'a> Statement<'a> {
 }
 
 impl Target<'_> {
-    fn is_same(&self, one: &str, other: &str) -> bool {
+    pub(super) fn is_same(&self, one: &str, other: &str) -> bool {
         one == other || (!self.is_case_sensitive && same_name(one, other))
     }
 }

@@ -3,77 +3,111 @@
 use super::catalog::quoted;
 use super::parameters::first_unsupported;
 use super::session::Session;
+use crate::database::connection::{Definition, PROGRESS, Target};
 use crate::database::mapping::{Column, Dialect, Mapping, Storage};
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use highwater_core::error::{Error, Result, nearest};
+use mysql::prelude::FromRow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-const MYSQL: Dialect =
-    Dialect { name: "MySQL", docs: "docs/reference/connectors/mysql.md", has_booleans: false, first_unsupported };
+const MYSQL: Dialect = Dialect {
+    name: "MySQL",
+    docs: "docs/reference/connectors/mysql.md",
+    has_booleans: false,
+    second_digits: 0,
+    first_unsupported,
+};
 
 const COLUMNS: &str = "\
 SELECT column_name, column_type, data_type, character_maximum_length, numeric_precision, numeric_scale, is_nullable = 'NO', \
-  column_default IS NOT NULL, lower(extra) \
-FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ? ORDER BY ordinal_position";
+  column_default IS NOT NULL, lower(extra), table_name \
+FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name IN (?) ORDER BY ordinal_position";
 
-type ColumnRow = (String, String, String, Option<usize>, Option<u8>, Option<i8>, bool, bool, String);
+type ColumnRow = (String, String, String, Option<usize>, Option<u8>, Option<i8>, bool, bool, String, String);
 
 /// The parts of each unique index. A prefix or an expression is no column.
 const UNIQUE: &str = "\
-SELECT index_name, CASE WHEN sub_part IS NULL THEN column_name END FROM information_schema.statistics \
-WHERE table_schema = DATABASE() AND table_name = ? AND non_unique = 0 ORDER BY seq_in_index";
+SELECT index_name, CASE WHEN sub_part IS NULL THEN column_name END, table_name FROM information_schema.statistics \
+WHERE table_schema = DATABASE() AND table_name IN (?) AND non_unique = 0 ORDER BY seq_in_index";
 
 const HAS_TRANSACTIONS: &str = "\
-SELECT count(*) FROM information_schema.tables t JOIN information_schema.engines e ON e.engine = t.engine \
-WHERE t.table_schema = DATABASE() AND t.table_name = ? AND e.transactions = 'YES' AND e.savepoints = 'YES'";
+SELECT t.table_name FROM information_schema.tables t JOIN information_schema.engines e ON e.engine = t.engine \
+WHERE t.table_schema = DATABASE() AND t.table_name IN (?) AND e.transactions = 'YES' AND e.savepoints = 'YES'";
 
 /// True if a foreign key refers to the table, or it has a trigger for deletions, as far as the user may see.
-const NOTICES_DELETIONS: &str = "\
+pub(super) const NOTICES_DELETIONS: &str = "\
 SELECT EXISTS (SELECT 1 FROM information_schema.key_column_usage WHERE referenced_table_schema = DATABASE() AND referenced_table_name = ?) \
   OR EXISTS (SELECT 1 FROM information_schema.triggers \
     WHERE event_object_schema = DATABASE() AND event_object_table = ? AND event_manipulation = 'DELETE')";
 
-/// A table that is written.
-pub(super) struct SinkTarget {
-    pub(super) mapping: Arc<Mapping>,
-    /// The columns of each unique index.
-    pub(super) unique_keys: Vec<Vec<String>>,
-    /// See [`Connection::can_reinsert`](crate::database::connection::Connection::can_reinsert).
-    pub(super) can_reinsert: bool,
+/// The rows of `query` for each of `tables`, whose names replace its one parameter. `table_of` tells which table a row is about.
+fn query_each<T: FromRow + Clone>(
+    session: &mut Session,
+    query: &str,
+    tables: &[&str],
+    table_of: fn(&T) -> &String,
+) -> Result<Vec<Vec<T>>> {
+    /// MariaDB turns longer lists into subqueries, for which it opens all tables.
+    const TABLES_PER_QUERY: usize = 500;
+    let mut answers = Vec::new();
+    let mut ignores_case = false;
+    for tables in tables.chunks(TABLES_PER_QUERY) {
+        let mut found = BTreeMap::<String, Vec<T>>::new();
+        for row in session.query(&query.replace('?', &vec!["?"; tables.len()].join(",")), tables.to_vec())? {
+            found.entry(table_of(&row).clone()).or_default().push(row);
+        }
+        for table in tables {
+            let mut rows = found.get(*table);
+            if rows.is_none()
+                && let Some((_, similar)) = found.iter().find(|(name, _)| name.to_lowercase() == table.to_lowercase())
+            {
+                ignores_case = ignores_case || session.query::<u8>("SELECT @@lower_case_table_names", ())? != [0];
+                rows = ignores_case.then_some(similar);
+            }
+            answers.push(rows.cloned().unwrap_or_default());
+        }
+    }
+    Ok(answers)
 }
 
-impl SinkTarget {
-    /// Describes `table`, to which rows with the columns of `schema` are written; with a `key` the newest row of each wins.
-    pub(super) fn describe(session: &mut Session, table: &str, schema: &SchemaRef, key: &[usize]) -> Result<Self> {
-        let columns = columns(session, table, key.is_empty())?;
+/// The names of the columns of each of `tables`; none for a table that is missing.
+pub(super) fn column_names(session: &mut Session, tables: &[&str]) -> Result<Vec<Vec<String>>> {
+    let columns = query_each(session, COLUMNS, tables, |row: &ColumnRow| &row.9)?;
+    Ok(columns.into_iter().map(|rows| rows.into_iter().map(|row| row.0).collect()).collect())
+}
+
+/// Describes the `tables` that sinks write.
+pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+    let names = Vec::from_iter(tables.iter().map(|table| table.name.as_str()));
+    let columns = query_each(session, COLUMNS, &names, |row: &ColumnRow| &row.9)?;
+    let unique = query_each(session, UNIQUE, &names, |row: &(String, Option<String>, String)| &row.2)?;
+    let transactional = query_each(session, HAS_TRANSACTIONS, &names, |name: &String| name)?;
+    let describe = |(index, rows): (usize, Vec<ColumnRow>)| {
+        let Definition { name, progress, schema, key, .. } = tables[index];
+        tables[index].expect_not_dropped(rows.is_empty())?;
+        let columns = read_columns(session, name, rows, key.is_empty())?;
         let mut mapping = Mapping::new(&MYSQL, &columns, schema, key)?;
         // a unique index takes any number of rows with NULL, of which none could be replaced
         key.iter().for_each(|column| mapping.columns[*column].is_not_null = true);
         mapping.check_writable(&columns)?;
-        check_engine(session, table)?;
-        let unique = unique_keys(session, table)?;
-        mapping.check_key(&unique, &quoted(table), quoted)?;
-        let has_other_key = !key.is_empty() && unique.len() > 1;
-        let can_reinsert = has_other_key
-            && mapping.left_out(&columns).all(|column| column.is_generated)
-            && session.query::<bool>(NOTICES_DELETIONS, (table, table))? == [false];
-        Ok(SinkTarget { mapping: Arc::new(mapping), unique_keys: unique, can_reinsert })
-    }
-}
-
-/// The columns of each unique index of `table`.
-pub(super) fn unique_keys(session: &mut Session, table: &str) -> Result<Vec<Vec<String>>> {
-    let mut indexes = BTreeMap::<String, Vec<String>>::new();
-    for (index, column) in session.query::<(String, Option<String>)>(UNIQUE, (table,))? {
-        indexes.entry(index).or_default().push(column.unwrap_or_default());
-    }
-    Ok(indexes.into_values().collect())
+        if transactional[index].is_empty() {
+            check_engine(session, name)?;
+        }
+        let mut indexes = BTreeMap::<&String, Vec<String>>::new();
+        for (name, column, _) in &unique[index] {
+            indexes.entry(name).or_default().push(column.clone().unwrap_or_default());
+        }
+        mapping.check_key(&Vec::from_iter(indexes.into_values()), &quoted(name), quoted)?;
+        let progress = quoted(progress.as_deref().unwrap_or(PROGRESS));
+        let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
+        Ok(Target { name: quoted(name), progress, mapping, writes_identity: false, writes_all_columns })
+    };
+    Ok(columns.into_iter().enumerate().map(describe).collect())
 }
 
 /// Fails if what is written to `table` cannot be rolled back.
 pub(super) fn check_engine(session: &mut Session, table: &str) -> Result<()> {
-    if session.query::<u64>(HAS_TRANSACTIONS, (table,))? == [0] {
+    if session.query::<String>(HAS_TRANSACTIONS, (table,))?.is_empty() {
         return Err(Error::invalid("it is a view, or its engine has no transactions")
             .help(format!("write to a table of InnoDB: ALTER TABLE {} ENGINE = InnoDB", quoted(table))));
     }
@@ -96,7 +130,12 @@ pub(super) fn for_lookup(session: &mut Session, table: &str, schema: &SchemaRef,
 
 /// All columns of `table`. If the server `counts`, NULL for an AUTO_INCREMENT column stands for the next number.
 pub(super) fn columns(session: &mut Session, table: &str, counts: bool) -> Result<Vec<Column>> {
-    let column = |(name, type_name, base, length, precision, scale, is_not_null, has_default, extra): ColumnRow| {
+    let rows = session.query(COLUMNS, (table,))?;
+    read_columns(session, table, rows, counts)
+}
+
+fn read_columns(session: &mut Session, table: &str, rows: Vec<ColumnRow>, counts: bool) -> Result<Vec<Column>> {
+    let column = |(name, type_name, base, length, precision, scale, is_not_null, has_default, extra, _): ColumnRow| {
         let is_counter = extra.contains("auto_increment");
         Column {
             name,
@@ -108,7 +147,7 @@ pub(super) fn columns(session: &mut Session, table: &str, counts: bool) -> Resul
             is_generated: extra.contains("stored generated") || extra.contains("virtual generated"),
         }
     };
-    let columns: Vec<Column> = session.query(COLUMNS, (table,))?.into_iter().map(column).collect();
+    let columns: Vec<Column> = rows.into_iter().map(column).collect();
     if !columns.is_empty() {
         return Ok(columns);
     }
@@ -122,7 +161,7 @@ pub(super) fn columns(session: &mut Session, table: &str, counts: bool) -> Resul
 }
 
 /// The values of the type `base`. The server checks the narrower ranges, such as that of a MEDIUMINT.
-fn storage(base: &str, is_unsigned: bool, length: Option<usize>, digits: Option<(u8, i8)>) -> Storage {
+pub(super) fn storage(base: &str, is_unsigned: bool, length: Option<usize>, digits: Option<(u8, i8)>) -> Storage {
     let integer = |signed, unsigned| if is_unsigned { unsigned } else { signed };
     Storage::Scalar(match base {
         "tinyint" => integer(DataType::Int8, DataType::UInt8),

@@ -1,5 +1,6 @@
 //! A table that is read, as the server's catalog has it, and the checks that its changes can be followed.
 
+use super::schemas::VERSION;
 use super::server::{Address, Client, Server};
 use super::target::{TableName, Target, quoted};
 use super::values::Conversion;
@@ -35,7 +36,7 @@ ORDER BY NOT indisprimary";
 /// later versions are looked up by name.
 const PUBLICATION: &str = "\
 SELECT oid, xmin::text, concat(pubowner, to_jsonb(p) ->> 'pubgencols'), pubinsert AND (NOT $2 OR pubupdate AND pubdelete AND pubtruncate), \
-  (to_jsonb(p) ->> 'pubviaroot' = 'true') IS TRUE FROM pg_publication p WHERE pubname::text = $1";
+  (to_jsonb(p) ->> 'pubviaroot' = 'true') IS TRUE FROM pg_publication p WHERE pubname = $1::text::name";
 
 /// The ways in which publication `$1` has table `$2` or one of its ancestors: the oid of the catalog's row, whether it is about the table
 /// itself, whether it has a row filter, and one of the columns `$3` that its column list lacks. `pg_publication_tables` would wait for locks on
@@ -101,6 +102,7 @@ pub(super) struct Relation {
 
 impl Relation {
     pub(super) fn describe(client: &Client, table: &SourceTable) -> Result<Self> {
+        check_version(client, &table.name.sql(), &table.layout)?;
         let schema = &table.layout.schema;
         let target = Target::for_source(client, &table.name, schema)?;
         let name = target.name.sql();
@@ -141,6 +143,11 @@ impl Relation {
     /// True if the server can publish stored generated columns, and demands that for those of a replica identity.
     pub(super) fn publishes_generated_columns(&self) -> bool {
         self.version >= 180_000
+    }
+
+    /// True if the server's publications can have whole schemas.
+    pub(super) fn publishes_schemas(&self) -> bool {
+        self.version >= 150_000
     }
 
     /// Advice to log whole old rows of `table`, which is this one or a partition. With a virtual generated column the server
@@ -286,8 +293,13 @@ impl Relation {
 
     /// Fails if another table has taken this one's name, as in a migration that swaps them. The stream would follow the old one.
     pub(super) fn check_not_replaced(&self, client: &Client) -> Result<()> {
-        let others = client.query("SELECT WHERE to_regclass($1)::oid <> $2", &[&self.name, &self.oid])?;
-        if others.is_empty() { Ok(()) } else { Err(replaced()) }
+        let query = "SELECT (to_regclass($1)::oid <> $2) IS TRUE, NOT EXISTS (SELECT FROM pg_class WHERE oid = $2)";
+        match client.query(query, &[&self.name, &self.oid])?.first() {
+            Some(row) if row.get(0) => Err(replaced()),
+            Some(row) if row.get(1) => Err(Error::gap("the table was dropped")
+                .help(format!("remove it from the pipeline, or create it again and {START_OVER}"))),
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the publication leaves changes of the table out. The stream would omit them without an error.
@@ -304,7 +316,7 @@ impl Relation {
         let publication = client.query(PUBLICATION, &[name, &layout.retracts])?.pop().ok_or_else(absent)?;
         let (oid, has_all_kinds, is_via_root): (u32, bool, bool) =
             (publication.get(0), publication.get(3), publication.get(4));
-        let query = [MEMBERSHIPS, if self.version >= 150_000 { SCHEMA_MEMBERSHIPS } else { "" }].concat();
+        let query = [MEMBERSHIPS, if self.publishes_schemas() { SCHEMA_MEMBERSHIPS } else { "" }].concat();
         let rows = client.query(&query, &[&oid, &self.oid, &self.column_names()])?;
         // changes have the name of the topmost table that is published, or else that of their partition
         let has_own_name = if is_via_root { rows.iter().all(|row| row.get(1)) } else { self.kind != "p" };
@@ -322,6 +334,14 @@ impl Relation {
         let memberships = rows.iter().map(|row| row.get(0)).collect();
         Ok(Published { oid, xmin: publication.get(1), neutral: publication.get(2), memberships })
     }
+}
+
+/// Fails if a mirror has planned the table `name` with another definition than it has now.
+pub(super) fn check_version(client: &Client, name: &str, layout: &Layout) -> Result<()> {
+    layout.check_version(|| {
+        let query = format!("SELECT {VERSION} FROM pg_class c WHERE c.oid = to_regclass($1)");
+        Ok(client.query(&query, &[&name])?.first().map(|row| row.get(0)))
+    })
 }
 
 /// The error for a name that means another table than when the stream began.

@@ -6,16 +6,10 @@ use super::target::{TableName, describe, quoted};
 use crate::database::creation::{Creation, is_plain_type};
 use crate::database::mapping::{Column, Storage};
 use arrow::datatypes::{DataType, TimeUnit};
-use highwater_connector::catalog::{CatalogColumn, CatalogTable, TableFilter};
+use highwater_connector::catalog::{CatalogColumn, CatalogTable};
 use highwater_connector::{Context, Options};
 use highwater_core::error::{Error, Result};
 use tracing::info;
-
-/// Schema and name of the tables that have rows of their own, and whether the search path finds them. A partition counts as its parent.
-const TABLES: &str = "\
-SELECT n.nspname::text, c.relname::text, pg_table_is_visible(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
-ORDER BY 1, 2";
 
 /// The columns of the replica identity index of table `$1`, or else of its primary key.
 const KEY: &str = "\
@@ -38,26 +32,12 @@ pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable
     read_table(&client, &name).map_err(|error| error.within(client.place()))
 }
 
-/// The wanted tables of the database that `options` name.
-pub(super) fn tables(options: &Options, is_wanted: TableFilter, context: &Context) -> Result<Vec<CatalogTable>> {
-    let client = Server::read(options)?.connect_at_start("the database", context.clock.as_ref())?;
-    let mut tables = Vec::new();
-    for row in client.query(TABLES, &[])? {
-        let (schema, name, is_visible): (&str, &str, bool) = (row.get(0), row.get(1), row.get(2));
-        if is_wanted(schema, name, is_visible) {
-            tables
-                .push(read_table(&client, &TableName::of(schema, name)).map_err(|error| error.within(client.place()))?);
-        }
-    }
-    Ok(tables)
-}
-
 /// The names of the columns of table `name` that are not generated; none if there is no such table.
 pub(super) fn column_names(client: &Client, name: &str) -> Result<Vec<String>> {
     Ok(client.query(COLUMNS, &[&name])?.iter().map(|row| row.get(0)).collect())
 }
 
-fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
+pub(super) fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
     let described = describe(client, name)?;
     let text = described.name.sql();
     let column = |row: &tokio_postgres::Row| {
@@ -72,6 +52,17 @@ fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
         columns: client.query(COLUMNS, &[&text])?.iter().filter_map(column).collect(),
         key: client.query(KEY, &[&text])?.iter().map(|row| row.get(0)).collect(),
     })
+}
+
+/// A table that has no columns, which PostgreSQL allows.
+pub(super) fn without_columns(name: &TableName) -> CatalogTable {
+    CatalogTable {
+        schema: name.schema().unwrap_or_default().to_owned(),
+        name: name.table().to_owned(),
+        option_value: name.option_value(),
+        columns: Vec::new(),
+        key: Vec::new(),
+    }
 }
 
 /// The type for a copy of `column`. Times get full precision, so that the copy rounds nothing if the source column is widened.
@@ -123,43 +114,42 @@ pub(super) fn type_of(data_type: &DataType, _key_columns: usize) -> String {
     }
 }
 
-/// Creates table `name` with its schema, or adds the columns that it lacks.
-pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> Result<()> {
+/// The statement that creates table `name`, or adds the columns that are not among its `existing` ones. None if nothing is missing.
+pub(super) fn creation_statement(name: &TableName, creation: &Creation, existing: &[String]) -> Result<Option<String>> {
     let mut names = name.schema().into_iter().chain([name.table()]).chain(creation.names());
     if let Some(long) = names.find(|name| name.len() > NAME_BYTES) {
         return Err(Error::invalid(format!("PostgreSQL would cut the name \"{long}\" to {NAME_BYTES} bytes"))
             .help("choose a shorter name, or exclude the table from the mirror with '!' in 'table-name'"));
     }
     let table = name.sql();
-    let existing = creation.existing_columns(|| {
-        if client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(describe(client, name)?.columns.into_iter().map(|column| column.name).collect())
-    })?;
-    let missing = creation.missing(&existing, quoted);
+    if existing.is_empty() {
+        info!(table, "creating the table");
+        return Ok(Some(format!("CREATE TABLE IF NOT EXISTS {table} {}", creation.elements(quoted))));
+    }
+    let missing = creation.missing(existing, quoted);
     if missing.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
-    // one transaction; without the lock, IF NOT EXISTS fails for workers that come at the same moment
-    let mut statements = vec!["SELECT pg_advisory_xact_lock(hashtext('highwater: create a table'))".to_owned()];
-    if existing.is_empty() {
+    info!(table, columns = missing.join(", "), "adding columns");
+    let clauses = Vec::from_iter(missing.iter().map(|column| format!("ADD COLUMN IF NOT EXISTS {column}")));
+    Ok(Some(format!("ALTER TABLE {table} {}", clauses.join(", "))))
+}
+
+/// Runs the [creation statements](creation_statement) of `tables`, and creates their schemas.
+pub(super) fn create(client: &Client, tables: &[(TableName, String)]) -> Result<()> {
+    /// A transaction can lock only some thousand tables, indexes and types.
+    const TABLES_PER_TRANSACTION: usize = 50;
+    for tables in tables.chunks(TABLES_PER_TRANSACTION) {
+        // without the lock, IF NOT EXISTS fails for processes that come at the same moment
+        let mut statements = vec!["SELECT pg_advisory_xact_lock(hashtext('highwater: create a table'))".to_owned()];
         // a role may lack the right to create schemas, also one that exists
-        if let Some(schema) = name.schema().map(quoted)
-            && client.query("SELECT WHERE to_regnamespace($1) IS NOT NULL", &[&schema])?.is_empty()
-        {
-            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {schema}"));
+        let schemas = Vec::from_iter(tables.iter().filter_map(|(name, _)| name.schema().map(quoted)));
+        let missing = "SELECT DISTINCT name FROM unnest($1::text[]) AS name WHERE to_regnamespace(name) IS NULL";
+        for row in client.query(missing, &[&schemas])? {
+            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", row.get::<_, &str>(0)));
         }
-        statements.push(format!("CREATE TABLE IF NOT EXISTS {table} {}", creation.elements(quoted)));
-    } else {
-        statements
-            .extend(missing.iter().map(|column| format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column}")));
-    }
-    client.run(&statements.join("; "))?;
-    if existing.is_empty() {
-        info!(table, "created");
-    } else {
-        info!(table, columns = missing.join(", "), "added");
+        statements.extend(tables.iter().map(|(_, statement)| statement.clone()));
+        client.run(&statements.join("; "))?;
     }
     Ok(())
 }

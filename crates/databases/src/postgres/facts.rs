@@ -2,8 +2,9 @@
 //!
 //! They are kept with the cursor, so a change is also found if it is made while the pipeline is stopped, or is undone again.
 
-use super::catalog::{Published, Relation, TREE};
+use super::catalog::{Published, Relation, TREE, check_version};
 use super::server::Client;
+use super::timeline::Timeline;
 use crate::cdc::{Layout, START_OVER, check_digits, unlogged};
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -26,8 +27,9 @@ pub(super) struct Facts {
     partitions: Digest,
     /// The [flaws](Relation::flaws) that the table had when these facts were adopted.
     tolerated: BTreeSet<String>,
-    /// The timeline of the cursor; none if it is not known, as on a standby.
-    pub timeline: Option<u32>,
+    /// The timeline of the cursor.
+    #[serde(flatten)]
+    pub timeline: Timeline,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -74,12 +76,13 @@ impl Facts {
             partitions: Digest::of(&partitions(client, relation)?),
             publication: relation.check_published(client, layout)?,
             tolerated,
-            timeline: None,
+            timeline: Timeline::default(),
         })
     }
 
     /// The facts as they are now, unless changes were lost or rows have changed since these.
     pub(super) fn check(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+        check_version(client, &relation.name, layout)?;
         relation.check_not_replaced(client)?;
         let columns = self.check_columns(client, relation, layout);
         let partitions = partitions(client, relation)?;
@@ -108,12 +111,12 @@ impl Facts {
     }
 
     /// As [`Facts::check`], for the columns alone.
-    pub(super) fn check_columns(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+    fn check_columns(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
         let mut found = columns(client, relation)?;
         let mut columns = BTreeMap::new();
         for (index, (name, _)) in relation.columns.iter().enumerate() {
             let (now, labels) = found.remove(name).ok_or_else(|| layout.missing(index))?;
-            layout.check_scale(name, now.digits)?;
+            layout.check_scale(name, self.columns.get(name).and_then(|before| before.digits), now.digits)?;
             match self.columns.get(name) {
                 Some(before) if before.number != now.number => {
                     return Err(unlogged(&format!("another column has taken the name \"{name}\"")));

@@ -6,7 +6,7 @@
 //! A Relation comes before the first change of a table on a connection, and again after the table was altered. That of a partitioned table
 //! is followed by that of the partition whose change comes next.
 
-use super::catalog::Relation;
+use super::catalog::{Relation, check_version};
 use super::history::{self, Location};
 use super::overlap::Overlap;
 use super::server::Client;
@@ -14,6 +14,7 @@ use super::wire::{Fields, malformed};
 use crate::cdc::{Feed, Layout, START_OVER};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
+use highwater_format::change::event::Operation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tracing::warn;
@@ -183,11 +184,16 @@ impl<'a> Decoder<'a> {
         for (column, (name, _)) in self.relation.columns.iter().enumerate() {
             let location = match table.columns.iter().position(|other| other == name) {
                 Some(place) => Location::Logged(place),
-                None => history::locate(self.client, self.relation, &table.columns, name)?
-                    .ok_or_else(|| self.layout.missing(column))?,
+                None => {
+                    check_version(self.client, &self.relation.name, self.layout)?;
+                    history::locate(self.client, self.relation, &table.columns, name)?
+                        .ok_or_else(|| self.layout.missing(column))?
+                }
             };
             let kind = if let Location::Logged(place) = location { Some(table.kinds[place]) } else { None };
-            if before.get(column).is_some_and(|before| before.kind.is_some() && before.kind != kind) {
+            if self.layout.version.is_none()
+                && before.get(column).is_some_and(|before| before.kind.is_some() && before.kind != kind)
+            {
                 let table = &self.relation.name;
                 warn!(
                     table,
@@ -267,17 +273,23 @@ impl<'a> Decoder<'a> {
             }
             omitted.clear();
         }
-        self.layout.write(out, (&self.relation.names, self.commit_time), (old, new), |out, row, column| {
-            let (name, conversion) = &self.relation.columns[column];
-            match cell(row, column)? {
-                Cell::Value(value) => conversion.write(out, value),
-                Cell::Unchanged if !self.layout.identity.contains(&column) => {
-                    conversion.write(out, later.as_ref().and_then(|row| row.get(column)?.as_deref()))
+        let operation = Operation::of(retracts, new.is_some());
+        self.layout.write(
+            out,
+            (&self.relation.names, self.commit_time, operation),
+            (old, new),
+            |out, row, column| {
+                let (name, conversion) = &self.relation.columns[column];
+                match cell(row, column)? {
+                    Cell::Value(value) => conversion.write(out, value),
+                    Cell::Unchanged if !self.layout.identity.contains(&column) => {
+                        conversion.write(out, later.as_ref().and_then(|row| row.get(column)?.as_deref()))
+                    }
+                    Cell::Unchanged => return Err(self.left_out(name)),
                 }
-                Cell::Unchanged => return Err(self.left_out(name)),
-            }
-            Ok(())
-        })?;
+                Ok(())
+            },
+        )?;
         if !omitted.is_empty() {
             self.layout.write_omitted(out, &omitted);
         }

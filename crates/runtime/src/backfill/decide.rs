@@ -18,6 +18,7 @@ use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
 use super::inexact::find_inexact;
 use super::kept_inputs::kept_inputs;
+use super::resyncs::{Resyncs, adjust_matches};
 use super::roles::{KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::checkpointing::changed_sinks::{SinkChange, SinkChanges};
@@ -25,6 +26,7 @@ use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::Context;
+use highwater_connector::schema_change::Resync;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Lineage, Plan, StepId, upstream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,24 +39,26 @@ impl Decision {
     /// # Errors
     /// Those of [`Comparison::new`], and of a source that is asked whether it still has its rows.
     pub fn new(manifest: &Manifest, plan: &Plan, options: BackfillOptions, context: &Context) -> Result<Decision> {
-        Decision::showing(manifest, plan, options, context, false)
+        Decision::showing(manifest, plan, options, context, &Resyncs::new(), false)
     }
 
-    /// As [`Decision::new`]. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
+    /// As [`Decision::new`], with the `resyncs` of mirrored tables. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
     pub(crate) fn showing(
         manifest: &Manifest,
         plan: &Plan,
         options: BackfillOptions,
         context: &Context,
+        resyncs: &Resyncs,
         shows_keyed_sinks: bool,
     ) -> Result<Decision> {
         let mut comparison = Comparison::new(manifest, plan, context)?;
+        let resyncs = adjust_matches(plan, &mut comparison.matches, resyncs);
         let mut manifest = manifest.clone();
         comparison.drop_former_inputs(&mut manifest);
         let captions = describe_steps(plan);
         // whether a table can keep its state shows only when the backfills are known; each round takes at least one state away
         loop {
-            let mut decider = Decider::new(&manifest, plan, &comparison, &captions, options, context);
+            let mut decider = Decider::new(&manifest, plan, &comparison, &captions, &resyncs, options, context);
             decider.decide(shows_keyed_sinks)?;
             let mut unfit = decider.tables_with_placeholders();
             unfit.extend(decider.states_with_stale_readers());
@@ -136,6 +140,7 @@ impl<'a> Decider<'a> {
         plan: &'a Plan,
         comparison: &'a Comparison,
         captions: &'a [String],
+        resyncs: &'a Resyncs,
         options: BackfillOptions,
         context: &'a Context,
     ) -> Self {
@@ -148,7 +153,7 @@ impl<'a> Decider<'a> {
         let stored_names = stored_output_names(plan, &comparison.sinks);
         let names = stored_names.iter().chain(&states);
         let stored = names.filter_map(|(id, name)| Some((*id, manifest.lineages.get(name)?.clone()))).collect();
-        let dropped_tables = DroppedTable::find_all(manifest, plan, &states);
+        let dropped_tables = DroppedTable::find_all(manifest, plan, &states, resyncs);
         let is_dropped = |matched: &Match| matches!(matched.verdict, Verdict::Dropped | Verdict::Changed);
         Decider {
             plan,
@@ -162,6 +167,7 @@ impl<'a> Decider<'a> {
                 options,
                 context,
                 dropped_tables,
+                resyncs,
                 null_columns: BTreeMap::new(),
                 held: BTreeSet::new(),
                 empty: BTreeSet::new(),
@@ -191,6 +197,8 @@ impl<'a> Decider<'a> {
         let up_to_date = self.states.keys().copied().filter(has_all_values).collect();
         self.suppliers.kept_by = kept_inputs(plan, &self.lineages, &up_to_date);
         self.snapshot_widened_tables();
+        let resynced = self.suppliers.resyncs.iter().filter(|(_, resync)| **resync != Resync::None);
+        self.decision.snapshots.extend(resynced.map(|(table, _)| table.clone()));
         self.choose_recomputed()?;
         for (id, step) in plan.steps.iter().enumerate() {
             match &step.action {

@@ -3,10 +3,12 @@
 //! Such a table takes a new snapshot. A snapshot cannot tell which rows were deleted since the checkpoint, and sinks still have those.
 //! So the stored rows are first cast to the new types and replayed as the table's past, and the snapshot is compared with them (ADR 32).
 
+use super::resyncs::Resyncs;
 use arrow::array::new_null_array;
 use arrow::compute::{can_cast_types, cast, filter_record_batch, is_not_null};
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use highwater_checkpoint::manifest::{Manifest, StepState};
+use highwater_connector::schema_change::Resync;
 use highwater_core::batch::{Batch, batch_of, blank_column, from_arrow};
 use highwater_core::error::Result;
 use highwater_plan::copies::source_of;
@@ -34,6 +36,8 @@ pub(crate) enum Recovery {
     Approximated,
     /// A snapshot is taken, but the stored rows cannot be compared with it, as when the key has other columns.
     SnapshotOnly,
+    /// A mirrored table's keys have changed. A snapshot replaces its rows, and keyed sinks lose their former keys.
+    Replaced,
     /// The table is defined to take no snapshot, or the checkpoint is too old for a backfill.
     Impossible,
 }
@@ -44,12 +48,15 @@ impl DroppedTable {
         manifest: &Manifest,
         plan: &Plan,
         taken: &BTreeMap<StepId, String>,
+        resyncs: &Resyncs,
     ) -> BTreeMap<StepId, DroppedTable> {
         let find = |step: StepId| {
             let source = source_of(plan, step).filter(|source| source.source.log().is_some())?;
             let state = former_state(manifest, plan, step, taken)?;
             let recovery = if source.source.skips_earlier_rows() || manifest.predates_lineages() {
                 Recovery::Impossible
+            } else if resyncs.get(&source.table) == Some(&Resync::Refill) {
+                Recovery::Replaced
             } else if can_convert(plan, step, state) {
                 Recovery::Approximated
             } else {

@@ -1,8 +1,11 @@
 //! Finds where the rows come from that a step's inputs have given up to a checkpoint.
 
 use super::dropped_tables::{DroppedTable, Recovery};
+use super::resyncs::Resyncs;
 use super::roles::{PastSplit, back_to_state, holds_rows};
+use crate::source::absent::AWAITED_SNAPSHOT;
 use highwater_checkpoint::manifest::{Manifest, SplitState};
+use highwater_connector::schema_change::Resync;
 use highwater_connector::{Context, Gives, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
@@ -119,7 +122,7 @@ impl Supplies {
     pub(super) fn has_loss(&self) -> bool {
         let is_lossy = |supply: &Supply| match supply {
             Supply::Reread { loss, .. } => loss.is_some(),
-            Supply::Snapshot(dropped) => !dropped.is_converted(),
+            Supply::Snapshot(dropped) => dropped.recovery == Recovery::SnapshotOnly,
             _ => false,
         };
         self.newest_versions.is_some() || self.by_step.values().any(is_lossy)
@@ -140,7 +143,7 @@ impl Supplies {
                 }
                 Supply::State | Supply::StateAndInput | Supply::PartOfState(_) => format!("the state of {caption}"),
                 Supply::KeptBy(state) => format!("the state of {}, in no order", captions[*state]),
-                Supply::Snapshot(dropped) if !dropped.is_converted() => {
+                Supply::Snapshot(dropped) if dropped.recovery == Recovery::SnapshotOnly => {
                     format!(
                         "a new snapshot of {caption} (sinks may keep the rows that were deleted since the checkpoint)"
                     )
@@ -179,6 +182,7 @@ pub(super) struct Suppliers<'a> {
     pub kept_by: BTreeMap<StepId, StepId>,
     /// The database tables that lose their state, by source step.
     pub dropped_tables: BTreeMap<StepId, DroppedTable>,
+    pub resyncs: &'a Resyncs,
     pub known: BTreeMap<StepId, Supply>,
 }
 
@@ -279,7 +283,9 @@ impl Suppliers<'_> {
         let Some(step) = source_of(self.plan, id) else { return false };
         let saved = self.manifest.sources.iter().filter(|saved| saved.table == step.table);
         let open = saved.flat_map(|saved| &saved.splits).filter(|split| split.watermark != Watermark::END);
-        step.source.wants_new_snapshot(&open.map(|split| split.start.clone()).collect::<Vec<_>>())
+        self.resyncs.get(&step.table).is_some_and(|resync| *resync != Resync::None)
+            || open.clone().any(|split| split.start.name == AWAITED_SNAPSHOT)
+            || step.source.wants_new_snapshot(&open.map(|split| split.start.clone()).collect::<Vec<_>>())
     }
 
     /// True if `supplies` lack columns of a table whose rows a query holds as they are.

@@ -6,28 +6,26 @@
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
 
+use super::changed_schemas::ChangedSchemas;
 use super::changed_sinks::{SinkChanges, drop_outputs, targets_of};
 use super::restore_point::{self, Beginning, Checkpoints, skips};
-use super::step_checkpoint::{Staged, holds_output};
 use super::sweeper::make_room;
+use super::unpublished::{Handover, publish_all, shard_name};
 use crate::backfill::captions::{describe_output, describe_step};
 use crate::backfill::roles::Backfill;
-use crate::backfill::{BackfillOptions, Decision};
+use crate::backfill::{BackfillOptions, Decision, Resyncs};
 use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
-use crate::sink::publisher::{Refusals, check_history, publish_staged};
-use crate::sink::shared_commits::{commit_leftovers, shared_commits_of};
-use crate::source::resumption::resume_sources;
+use crate::source::resumption::{Resumption, resume_sources};
 use crate::source::suspect::Suspect;
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
-use highwater_checkpoint::manifest::{Manifest, StoredTarget, Targets};
-use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::manifest::{Manifest, Targets};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
+use highwater_connector::Releaser;
 use highwater_connector::pins::{Pins, SinkRun};
-use highwater_connector::{Context, Delivery, Publisher, Releaser, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Rewind};
@@ -45,12 +43,6 @@ use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::worker::Worker;
 use tracing::{info, warn};
-
-/// Time limit for publishing the records that an earlier generation left.
-const RECOVERY_WAIT: Duration = Duration::from_secs(120);
-
-/// Pause between two such attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Maximum number of times in a row that runs on one host may take over from each other. Only takeovers within
 /// [`TAKEOVERS_WITHIN`] of the one before are counted.
@@ -176,12 +168,11 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         log.started_by(starter);
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-    let decide = |manifest: &mut Manifest, has_ended: bool| {
-        translate(manifest, plan);
+    let decide = |manifest: &Manifest, has_ended: bool, resyncs: &Resyncs| {
         let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *start_options;
         // a pipeline that has finished reads no source again
         let options = BackfillOptions { from_now: from_now || has_ended, recompute, accept_gap, drop_state };
-        Decision::new(manifest, plan, options, context)
+        Decision::showing(manifest, plan, options, context, resyncs, false)
     };
     // a plan that does not fit is refused before anything is changed
     if let Some(mut found) = find(store, &log, &start_options.from).map_err(within)? {
@@ -189,7 +180,8 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             let error = Error::unavailable("it could not be read while the pipeline was planned");
             return Err(within(error.help("plan and start the pipeline again")));
         }
-        let decision = decide(&mut found.manifest, found.ended)?;
+        translate(&mut found.manifest, plan);
+        let decision = decide(&found.manifest, found.ended, &Resyncs::new())?;
         if found.ended {
             decision.comparison.expect_same_inputs()?;
             decision.expect_nothing_lost()?;
@@ -232,7 +224,6 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let restored = if let StartFrom::Savepoint(name) = &start_options.from { Some(name.as_str()) } else { None };
         savepoint::save_before_change(store, &mut log, generation, restored).map_err(within)?;
     }
-    let shard = |name| Refusals::new(name, store, generation, start_options.skip_refused);
     let rewind = if let StartFrom::Input(rewind) = start_options.from { Some(rewind) } else { None };
     let pins = pin_sinks(local, store, &log, generation, &start_options.from)?;
     let mut targets = targets_of(plan);
@@ -240,19 +231,30 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         if let Some(mut left) = find(store, &log, &StartFrom::Latest).map_err(within)? {
             SinkChanges::new(&left.manifest, plan).apply(&mut left.manifest, plan);
             drop_outputs(&mut left.manifest, &published_before_stop(&log, plan));
-            publish_all(local, store, &incarnation, &mut left.manifest, Handover::Rewound, shard)?;
+            publish_all(
+                local,
+                store,
+                &incarnation,
+                &mut left.manifest,
+                Handover::Rewound,
+                generation,
+                start_options.skip_refused,
+            )?;
             targets = left.manifest.targets;
         }
         info!(generation, from = %rewind, "reads its input again, with empty state");
     }
     let mut first = log.last_epoch().map_or(0, |epoch| epoch + 1);
-    let (mut manifest, mut states, mut new_snapshots) = (None, BTreeMap::new(), BTreeSet::new());
+    let (mut manifest, mut states, mut resumption) = (None, BTreeMap::new(), Resumption::default());
     let mut migrations = BTreeMap::new();
     let mut backfill = Backfill::default();
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let mut found = found.import(store, generation)?;
-        let decision = decide(&mut found, false)?;
+        translate(&mut found, plan);
+        let schemas = ChangedSchemas::find(plan, store, generation, Some(&mut found), start_options.accept_gap)?;
+        let decision = decide(&found, false, &schemas.resyncs)?;
         decision.expect_possible()?;
+        schemas.apply(plan, store)?;
         decision.report(plan, &found);
         decision.comparison.sinks.apply(&mut found, plan);
         targets.clone_from(&found.targets);
@@ -269,13 +271,24 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             && found.predates_lineages()
             && plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
         if found.workers as usize != workers || moves_keys {
-            publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
+            publish_all(
+                local,
+                store,
+                &incarnation,
+                &mut found,
+                Handover::Rescaled,
+                generation,
+                start_options.skip_refused,
+            )?;
         }
-        new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap, &decision.snapshots)?;
-        new_snapshots.extend(backfill.awaited_tables.iter().cloned());
+        resumption = resume_sources(local, store, &mut found, start_options.accept_gap, &decision.snapshots)?;
+        resumption.new_snapshots.extend(backfill.awaited_tables.iter().cloned());
         info!(generation, epoch = found.epoch, "resuming from a checkpoint");
         manifest = Some(found);
+    } else {
+        ChangedSchemas::find(plan, store, generation, None, start_options.accept_gap)?.apply(plan, store)?;
     }
+    let absent = resumption.choose_absent(plan, store, manifest.as_ref(), &backfill)?;
     targets.pins.extend(pins);
     fail::point("begin.recovered")?;
     let (skips, skip_refused) = (skips(&log), start_options.skip_refused);
@@ -291,7 +304,8 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         skips,
         skip_refused,
         rewind,
-        new_snapshots,
+        new_snapshots: resumption.new_snapshots,
+        absent,
         targets,
         backfill,
     })
@@ -347,9 +361,16 @@ fn end(
 ) -> Result<Beginning> {
     if !matches!(log.records().last(), Some((_, Record::Stop { .. }))) {
         let generation = log.start(workers as u32, &manifest.fingerprint, env!("CARGO_PKG_VERSION"))?;
-        let shard = |name| Refusals::new(name, store, generation, start_options.skip_refused);
         pin_sinks(local, store, log, generation, &StartFrom::Latest)?;
-        publish_all(local, store, &incarnation(log)?, &mut manifest, Handover::Ended, shard)?;
+        publish_all(
+            local,
+            store,
+            &incarnation(log)?,
+            &mut manifest,
+            Handover::Ended,
+            generation,
+            start_options.skip_refused,
+        )?;
         log.append(generation, Record::Stop { generation, how: FINISHED.into() })?;
     }
     let (generation, incarnation) = (log.generation(), incarnation(log)?);
@@ -358,6 +379,7 @@ fn end(
     Ok(Beginning {
         fingerprint: String::new(),
         new_snapshots: BTreeSet::new(),
+        absent: BTreeMap::new(),
         targets: Targets::default(),
         backfill: Backfill::default(),
         generation,
@@ -442,17 +464,6 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
     }
 }
 
-/// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Handover {
-    /// Rows go to other shards, as when the number of workers has changed.
-    Rescaled,
-    /// The checkpoint is not restored.
-    Rewound,
-    /// The input had ended.
-    Ended,
-}
-
 /// The sink steps that would [repeat](highwater_connector::Staging::repeats) the records of the latest checkpoint,
 /// although the log shows that they are published: the run stopped cleanly.
 fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
@@ -525,115 +536,4 @@ fn pin_sinks(local: &Local, store: &Store, log: &Log, generation: u64, from: &St
 /// Gives the sinks of `plan` the stored `pins`.
 pub fn use_pins(plan: &Plan, pins: &Pins) {
     plan.sinks().filter_map(|(_, step)| step.sink.pinning()).for_each(|pinning| pinning.use_pins(pins));
-}
-
-/// Publishes the records that an earlier generation left.
-fn publish_all(
-    local: &Local,
-    store: &Store,
-    incarnation: &str,
-    manifest: &mut Manifest,
-    handover: Handover,
-    refusals: impl Fn(ShardName) -> Refusals,
-) -> Result<()> {
-    let ended = handover == Handover::Ended;
-    let (plan, context) = (local.plan.as_ref(), &local.context);
-    // a sink with a single shard has the same one with any number of workers
-    let due = |sink: &SinkStep| {
-        sink.delivery == Delivery::ExactlyOnce && (handover != Handover::Rescaled || !sink.sink.single())
-    };
-    for (id, sink) in plan.sinks().filter(|(_, sink)| due(sink)) {
-        let step = &plan.steps[id].name;
-        let shards = if sink.sink.single() { 1 } else { manifest.workers as usize };
-        let names: Vec<ShardName> = (0..shards)
-            .map(|shard| shard_name(plan, sink, manifest.targets.present.get(step), incarnation, shard))
-            .collect();
-        // publishing moves the markers, after which a loss would not show any more; reprocessing writes the lost rows again
-        let checks_history =
-            handover != Handover::Rewound && sink.sink.staging().is_some_and(|staging| !staging.repeats());
-        let progress = manifest.sinks.iter().find(|progress| checks_history && progress.step == *step);
-        let reached = progress.map_or(&[][..], |progress| &progress.shards);
-        if let Some(shared) = shared_commits_of(sink.sink.as_ref()) {
-            retry_publishing(local, refusals(names[0].clone()), |_| {
-                commit_leftovers(shared, &names, step, store, &manifest.outputs, reached, context)
-            })?;
-        } else {
-            for name in names {
-                let reached = reached.get(name.shard).copied().flatten();
-                retry_publishing(local, refusals(name), |refusals| {
-                    publish_shard(sink, step, context, store, &manifest.outputs, reached, refusals)?.finish(ended)
-                })?;
-            }
-        }
-        manifest.outputs.iter_mut().for_each(|object| {
-            object.sections.retain(|section| section.kind != SectionKind::Output || section.step != *step);
-        });
-    }
-    manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
-    Ok(())
-}
-
-/// Repeats `attempt` for [`RECOVERY_WAIT`] while the target is unavailable.
-fn retry_publishing(
-    local: &Local,
-    mut refusals: Refusals,
-    mut attempt: impl FnMut(&mut Refusals) -> Result<()>,
-) -> Result<()> {
-    let clock = &local.context.clock;
-    let start = clock.monotonic();
-    let ShardName { table, shard, .. } = refusals.name().clone();
-    loop {
-        match attempt(&mut refusals) {
-            Err(error)
-                if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced)
-                    && !local.control.failed()
-                    && clock.monotonic().saturating_sub(start) < RECOVERY_WAIT =>
-            {
-                refusals.newer_generation().map_or(Ok(()), Err)?;
-                warn!(table, shard, %error, "cannot publish the records that the previous run left; trying again");
-                clock.sleep(RETRY_PAUSE);
-            }
-            outcome => return outcome.map_err(|error| error.within(format!("table \"{table}\""))),
-        }
-    }
-}
-
-/// Gives the records in `outputs` to a new publisher, and returns it. Its marker must not be before checkpoint `reached`.
-fn publish_shard(
-    sink: &SinkStep,
-    step: &str,
-    context: &Context,
-    store: &Store,
-    outputs: &[ObjectRef],
-    reached: Option<Epoch>,
-    refusals: &mut Refusals,
-) -> Result<Box<dyn Publisher>> {
-    let staging = sink.sink.staging().ok_or_else(|| Error::internal("a sink without staging has staged"))?;
-    let shard = refusals.name().shard;
-    let outputs: Vec<ObjectRef> = outputs.iter().filter(|object| holds_output(object, step, shard)).cloned().collect();
-    loop {
-        let mut publisher = refusals.open(staging, context)?;
-        check_history(publisher.published(), reached)?;
-        let mut left = Staged::of(&outputs).into_iter();
-        match left.try_for_each(|staged| publish_staged(publisher.as_mut(), store, step, shard, &staged)) {
-            Ok(()) => return Ok(publisher),
-            Err(error) => refusals.handle_failure(publisher.as_ref(), error)?,
-        }
-    }
-}
-
-/// The permanent name of a shard of `sink`, by which its target remembers what was published.
-pub fn shard_name(
-    plan: &Plan,
-    sink: &SinkStep,
-    target: Option<&StoredTarget>,
-    incarnation: &str,
-    shard: usize,
-) -> ShardName {
-    ShardName {
-        pipeline: plan.settings.name.clone(),
-        incarnation: incarnation.to_owned(),
-        table: target.and_then(|target| target.marker_name.as_ref()).unwrap_or(&sink.table).clone(),
-        shard,
-    }
 }

@@ -103,7 +103,10 @@ impl Comparison {
     /// Those of [`match_states`], and of a source that is asked whether its input was only renamed.
     pub fn new(manifest: &Manifest, plan: &Plan, context: &Context) -> Result<Comparison> {
         let sinks = SinkChanges::new(manifest, plan);
-        let unpublished = sinks.unpublished(manifest, plan).into_iter().map(|step| {
+        let mut unpublished = sinks.unpublished(manifest, plan);
+        // The copy of a table that has left its mirror is filled again if the table returns.
+        unpublished.retain(|step| !is_sink_of_mirror(plan, step) || plan.steps.iter().any(|own| own.name == *step));
+        let unpublished = unpublished.into_iter().map(|step| {
             let waits_for_end = manifest.targets.present.get(&step).is_some_and(|old| old.waits_for_end);
             let what = format!("{} (records not yet published)", describe_output(&step));
             Loss::new(what, if waits_for_end { Advice::Allow } else { Advice::StopFirst })
@@ -180,6 +183,11 @@ impl Comparison {
             info!("state dropped: {changed}");
         }
     }
+}
+
+/// True if `step` is the name that a sink step of one of the mirrors of `plan` has, or had.
+pub(crate) fn is_sink_of_mirror(plan: &Plan, step: &str) -> bool {
+    step.split_once(' ').is_some_and(|(_, table)| plan.is_of_mirror(table))
 }
 
 fn without_repetitions<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {

@@ -13,6 +13,8 @@ pub struct RunControl {
     error: Mutex<Option<Error>>,
     failed: AtomicBool,
     stop: AtomicBool,
+    /// The reason for a clean stop after which the pipeline continues with a new plan.
+    replan: Mutex<Option<Error>>,
     drain: AtomicBool,
     out_of_memory: AtomicBool,
     generation: AtomicU64,
@@ -73,6 +75,19 @@ impl RunControl {
     /// Requests a clean stop: sources end their epoch, everything that was read is written, and no window is closed early.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Release);
+    }
+
+    /// Requests a clean stop, after which the pipeline is [planned again](Error::replan), unless it is stopping already.
+    pub fn stop_to_replan(&self, reason: Error) {
+        let mut replan = lock(&self.replan);
+        if !self.stop.swap(true, Ordering::AcqRel) {
+            *replan = Some(reason);
+        }
+    }
+
+    /// The reason that was given to [`RunControl::stop_to_replan`], unless the run was drained.
+    pub fn replan_reason(&self) -> Option<Error> {
+        lock(&self.replan).clone().filter(|_| !self.draining())
     }
 
     /// Records the rows that a worker had read last when it panicked.

@@ -146,7 +146,7 @@ fn decide(
 ) -> Result<Decision> {
     let Change::After(options) = change else {
         let options = BackfillOptions { drop_state: true, ..BackfillOptions::default() };
-        return Decision::showing(manifest, plan, options, context, true);
+        return Decision::showing(manifest, plan, options, context, &Default::default(), true);
     };
     let decision = Decision::new(manifest, plan, options, context)?;
     if options.drop_state || decision.expect_possible().is_ok() {

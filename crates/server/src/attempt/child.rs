@@ -26,6 +26,8 @@ const ISOLATE_ENV: &str = "HIGHWATER_CAREFUL";
 const ERROR_ENV: &str = "HIGHWATER_ERROR";
 /// The file for the version of the definition, if an external system has refused it.
 const REFUSED_ENV: &str = "HIGHWATER_REFUSED";
+/// The file for the reason why the pipeline is to be planned again.
+const REPLAN_ENV: &str = "HIGHWATER_REPLAN";
 /// The server's attempt: its cluster and number.
 const ATTEMPT_ENV: &str = "HIGHWATER_ATTEMPT";
 /// Base folder for the definition's relative paths, if it is not the definition's own.
@@ -39,6 +41,7 @@ pub const BROKER_ENV: &str = "HIGHWATER_EMBEDDED_BROKER";
 const SUSPECT_FILE: &str = "suspect.json";
 const ERROR_FILE: &str = "error.json";
 const REFUSED_FILE: &str = "refused.json";
+const REPLAN_FILE: &str = "replan.json";
 
 /// Interval at which a child checks that its supervisor is alive.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -76,7 +79,7 @@ impl ChildEnvironment<'_> {
         }
         command.env(SUPERVISOR_ENV, std::process::id().to_string());
         command.env(SUSPECT_ENV, self.notes.join(SUSPECT_FILE)).env(ERROR_ENV, self.notes.join(ERROR_FILE));
-        command.env(REFUSED_ENV, self.notes.join(REFUSED_FILE));
+        command.env(REFUSED_ENV, self.notes.join(REFUSED_FILE)).env(REPLAN_ENV, self.notes.join(REPLAN_FILE));
         if let Some(suspect) = self.suspect {
             let text = serde_json::to_string(suspect).map_err(|error| Error::internal(error.to_string()))?;
             command.env(ISOLATE_ENV, text);
@@ -114,6 +117,8 @@ pub struct ExitReport {
     pub error: Option<Problem>,
     /// The version that it ran, if that error is [external](Error::external).
     pub refused: Option<VersionDigest>,
+    /// The reason, if it has ended to be [planned again](Error::replan).
+    pub replan: Option<String>,
 }
 
 impl ExitReport {
@@ -123,8 +128,9 @@ impl ExitReport {
             suspect: parsed(&folder.join(SUSPECT_FILE)),
             error: parsed(&folder.join(ERROR_FILE)),
             refused: parsed(&folder.join(REFUSED_FILE)),
+            replan: parsed(&folder.join(REPLAN_FILE)),
         };
-        for note in [SUSPECT_FILE, ERROR_FILE, REFUSED_FILE] {
+        for note in [SUSPECT_FILE, ERROR_FILE, REFUSED_FILE, REPLAN_FILE] {
             // a process that succeeded has written no report
             let _ = std::fs::remove_file(folder.join(note));
         }
@@ -151,6 +157,17 @@ pub fn write_suspect(suspect: &Suspect) {
 /// Writes into the exit report that an [external](Error::external) error has ended this process, which ran `version`.
 pub fn write_refused(version: &VersionDigest) {
     write(REFUSED_ENV, version);
+}
+
+/// Ends a supervised process with the request to be [planned again](Error::replan). Any other process gets `reason` back.
+pub fn exit_to_replan(reason: Error) -> Error {
+    if std::env::var_os(REPLAN_ENV).is_none() {
+        return reason
+            .help("start the pipeline again; with a 'checkpoint_store' and without --no-restart that is automatic");
+    }
+    tracing::info!("{reason}; the pipeline is planned again");
+    write(REPLAN_ENV, &reason.to_string());
+    std::process::exit(UNAVAILABLE)
 }
 
 /// Writes the error that ends this process into the exit report.

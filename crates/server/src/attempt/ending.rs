@@ -54,14 +54,14 @@ impl EndedAttempt {
         let log_summary = log_summary(store.as_ref());
         let mut ended = self.stopped(log_summary.checkpoint);
         let wanted = self.stop_requested || self.interrupted;
-        let end = end.clone().with_report(&notes, store.as_ref());
+        let end = if notes.replan.is_some() { End::Success } else { end.clone().with_report(&notes, store.as_ref()) };
         let (how, crashed) = match &end {
             End::Success if log_summary.finished => {
                 ended.how = Outcome::Finished;
                 ended.restart = false;
                 return self.saved(store.as_ref(), ended);
             }
-            // a signal from outside, such as a service manager's that stops everything, does not change the desired state
+            // neither a new plan nor a signal from outside, such as a service manager's, changes the desired state
             End::Success if !wanted && !log_summary.requested => {
                 ended.restart = true;
                 return ended;

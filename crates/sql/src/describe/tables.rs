@@ -1,6 +1,7 @@
 //! Descriptions of the tables and views that a text declares.
 
 use super::declaration::declaration;
+use crate::session::schema_inference::{SharedSamples, plan_with_samples};
 use crate::session::{Session, mirrors};
 use crate::text::create_table::{ColumnKind, CreateTable};
 use crate::text::dialect::normal;
@@ -82,14 +83,17 @@ pub struct ColumnInfo {
 /// # Errors
 /// As [`plan`](crate::plan) for a text with errors. Options are checked one by one only, not by the connectors.
 pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
-    nesting::with_stack(|| declared(text, connectors))
+    nesting::with_stack(
+        || Ok(plan_with_samples(&Default::default(), &|samples| declared(text, samples, connectors))?.0),
+    )
 }
 
-fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
+fn declared(text: Text, samples: &SharedSamples, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let statements = mirrors::expand(text, statements::parse(text), connectors);
+    let (statements, _) = mirrors::expand(text, statements::parse(text), mirrors::Mode::Following, connectors);
     let mut session = Session::new(text, &statements, connectors);
+    session.samples.clone_from(samples);
     // the dialect decides functions and types; a wrong setting does not keep tables from being described
     session.set(&statements, &[]);
     let mut relations: Vec<Relation> = Vec::new();

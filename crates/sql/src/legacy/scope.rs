@@ -23,13 +23,19 @@ use std::sync::Arc;
 
 impl Session<'_> {
     /// Gives old rules to the tables and views that the old queries in `parsed` use. Returns the statements as those rules parse them.
-    pub fn prepare_old_rules(&mut self, mut parsed: Vec<Statement>, connectors: &dyn Connectors) -> Vec<Statement> {
+    pub fn prepare_old_rules(
+        &mut self,
+        mut parsed: Vec<Statement>,
+        mode: mirrors::Mode,
+        connectors: &dyn Connectors,
+    ) -> Vec<Statement> {
         let rules = self.choices.oldest();
         if !rules.is_old() {
             return parsed;
         }
         if rules.has(Old::PartialFlinkDialect) {
-            parsed = mirrors::expand(self.text, statements::parse_by(self.text, rules), connectors);
+            (parsed, self.mirrors) =
+                mirrors::expand(self.text, statements::parse_by(self.text, rules), mode, connectors);
         }
         let is_printed = |kind: &Kind| matches!(kind, Kind::Insert(insert) if insert.table.is_none());
         let mut printed = parsed.iter().filter(|statement| is_printed(&statement.kind)).count();

@@ -3,25 +3,33 @@
 
 mod patterns;
 
-use super::schema_inference::catalog_elements;
 use super::tables::check_options;
 use crate::text::create_mirror::CreateMirror;
+use crate::text::create_table::CreateTable;
 use crate::text::dialect::normal;
 use crate::text::place::Text;
 use crate::text::statements::parse_generated;
 use crate::text::written::written_name;
 use crate::text::{Kind, Statement};
 use arrow::datatypes::DataType;
-use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, CatalogTable};
+use highwater_connector::catalog::{
+    ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, Catalog, CatalogColumn, CatalogTable, DescribedTable, NO_TABLE,
+    PRODUCER_GROUP, TABLE_VERSION,
+};
 use highwater_connector::flink::translated;
-use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options};
+use highwater_connector::mirror_copy::MirrorCopy;
+use highwater_connector::table_status::TableStatus;
+use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
-use highwater_plan::Connectors;
+use highwater_plan::mirrors::{Mirror as FollowedMirror, SharedFilter};
+use highwater_plan::{Connectors, Plan};
 use patterns::{ColumnPattern, TablePatterns};
+use sqlparser::ast::Ident;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+type SharedCatalog = Arc<dyn Catalog>;
 type OptionTexts = BTreeMap<String, OptionText>;
 
 const TABLE_NAME: &str = "table-name";
@@ -33,18 +41,63 @@ const PROGRESS_TABLE: &str = "highwater_progress";
 /// The option after FROM that names the columns to read as texts.
 const TEXT_COLUMNS: &str = "text-columns";
 
+/// The option after INTO that says what becomes of the copies of dropped tables and columns.
+const ON_DROP: OptionSpec = OptionSpec::writing("on-drop", Takes::Choice(&["keep", "drop"]), Preset::Is("keep"), "");
+
+/// What mirrors are expanded for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// A pipeline without checkpoints, which cannot continue with another plan.
+    Fixed,
+    /// A pipeline that follows migrations.
+    Following,
+    /// See [`Choices::omits_mirrored_tables`](highwater_plan::Choices::omits_mirrored_tables).
+    WithoutTables,
+}
+
+/// What the plan records of the mirrors that were expanded.
+#[derive(Default)]
+pub(crate) struct Expanded {
+    pub mirrors: Vec<FollowedMirror>,
+    pub copies: Vec<MirrorCopy>,
+    pub set_aside: Vec<TableStatus>,
+    pub warnings: Vec<String>,
+}
+
+impl Expanded {
+    /// Leaves table or view `name` out of the plan because of `error`.
+    pub fn set_aside(&mut self, name: &str, error: &Error) {
+        let advice = error.advice().map(|advice| format!("; {advice}")).unwrap_or_default();
+        self.warnings.push(format!("{name} is set aside: {error}{advice}"));
+        self.set_aside.push(TableStatus::set_aside(name, error));
+    }
+
+    pub fn add_to(self, mut plan: Plan) -> Plan {
+        plan.warnings.extend(self.warnings);
+        Plan { mirrors: self.mirrors, copies: self.copies, set_aside: self.set_aside, ..plan }
+    }
+}
+
 /// `statements` with each mirror replaced by those that it stands for, or by its error.
-pub(crate) fn expand(text: Text, statements: Vec<Statement>, connectors: &dyn Connectors) -> Vec<Statement> {
+pub(crate) fn expand(
+    text: Text,
+    statements: Vec<Statement>,
+    mode: Mode,
+    connectors: &dyn Connectors,
+) -> (Vec<Statement>, Expanded) {
+    let mut expanded = Expanded::default();
     let expand_one = |statement: Statement| match &statement.kind {
         Kind::CreateMirror(mirror) => {
-            Mirror::new(text, mirror, connectors).and_then(|mirror| mirror.statements()).unwrap_or_else(|error| {
+            let found = Mirror::new(text, mirror, connectors).and_then(|mirror| mirror.statements(mode, &mut expanded));
+            found.unwrap_or_else(|error| {
                 let error = if error.excerpt().is_some() { error } else { text.error_over(error, mirror.name.span) };
                 vec![Statement { start: statement.start, kind: Kind::Wrong(error, None) }]
             })
         }
         _ => vec![statement],
     };
-    statements.into_iter().flat_map(expand_one).collect()
+    let statements = statements.into_iter().flat_map(expand_one).collect();
+    (statements, expanded)
 }
 
 struct Mirror<'a> {
@@ -60,7 +113,9 @@ impl<'a> Mirror<'a> {
     fn new(text: Text<'a>, statement: &'a CreateMirror, connectors: &'a dyn Connectors) -> Result<Self> {
         let mut from = statement.from.clone();
         from.remove(TEXT_COLUMNS);
-        let [mut from, into] = [from, statement.into.clone()].map(|side| translated(side, false, connectors.specs()));
+        let mut into = statement.into.clone();
+        into.remove(ON_DROP.name);
+        let [mut from, into] = [from, into].map(|side| translated(side, false, connectors.specs()));
         let mut wrong = [from.wrong, into.wrong].concat();
         for side in [&from.options, &into.options] {
             wrong.extend(check_options(&Options::new(side.clone()), connectors));
@@ -72,63 +127,141 @@ impl<'a> Mirror<'a> {
         Ok(Mirror { text, statement, connectors, from: from.options, into: into.options })
     }
 
-    fn statements(&self) -> Result<Vec<Statement>> {
-        let mut statements = Vec::new();
-        for table in &self.tables()? {
-            let (source, copy) = (self.declared_name(table, "from"), self.declared_name(table, "into"));
-            statements.push(self.create_table(&source, table, self.source_options(table))?);
-            statements.push(self.create_table(&copy, table, self.copy_options(table))?);
-            statements.push(self.parse(&format!("INSERT INTO {copy} SELECT * FROM {source}"))?);
+    fn statements(&self, mode: Mode, expanded: &mut Expanded) -> Result<Vec<Statement>> {
+        self.check_path()?;
+        let drops = Options::new(self.statement.into.clone()).choice(&ON_DROP)? == "drop";
+        if mode == Mode::WithoutTables {
+            return self.placeholder();
+        }
+        let given = text_of(&self.from, TABLE_NAME);
+        let patterns = Arc::new(TablePatterns::parse(given)?);
+        let shared = Arc::clone(&patterns);
+        let is_wanted: SharedFilter = Arc::new(move |schema: &str, name: &str, is_visible| {
+            name != PROGRESS_TABLE && shared.matches(schema, name, is_visible)
+        });
+        let (mut tables, catalog) = self.read_catalog(&is_wanted)?;
+        let catalog = catalog.filter(|_| mode == Mode::Following && self.follows_migrations());
+        let versions = tables.iter().map(DescribedTable::version_entry).collect();
+        let mut unmatched = self.read_as_texts(&mut tables)?;
+        if tables.is_empty() {
+            let error = Error::invalid(format!("no table matches '{given}'")).external();
+            unmatched = vec![error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'")];
+        }
+        if catalog.is_none() {
+            // The run would never take these tables up.
+            let refusal = |table: &DescribedTable| Some(self.find_obstacle(table)?.about(&table.table.option_value));
+            Error::join(unmatched.into_iter().chain(tables.iter().filter_map(refusal)).collect())
+                .map_or(Ok(()), Err)?;
+        } else {
+            expanded.warnings.extend(unmatched.iter().map(|error| format!("mirror {}: {error} yet", self.name())));
+            tables.retain(|table| {
+                let obstacle = self.find_obstacle(table).or_else(|| table.obstacle.clone());
+                obstacle.inspect(|error| expanded.set_aside(&table.table.option_value, error)).is_none()
+            });
+        }
+        self.check_copies(&tables, &patterns)?;
+        let mut statements = if tables.is_empty() { self.placeholder()? } else { Vec::new() };
+        let mut schemas = BTreeMap::new();
+        for DescribedTable { table, schema, version, .. } in tables {
+            let from = self.source_options(&table, catalog.is_some().then_some(version.as_str()));
+            let into = self.copy_options(&table);
+            statements.extend(self.copy_statements(&table, from.clone(), into.clone())?);
+            let [source, sink] = ["from", "into"].map(|side| self.declared_name(&table, side));
+            schemas.insert(source.clone(), schema);
+            let into = translated(into, false, self.connectors.specs()).options;
+            expanded.copies.push(MirrorCopy { table, source, sink, from, into });
+        }
+        if let Some(catalog) = catalog {
+            let keeps_removed_rows = text_of(&self.from, "scan.truncate") == "ignore";
+            let name = self.name();
+            expanded.mirrors.push(FollowedMirror {
+                name,
+                catalog,
+                is_wanted,
+                versions,
+                schemas,
+                drops,
+                keeps_removed_rows,
+            });
         }
         Ok(statements)
     }
 
+    /// False if the mirror ends by itself, or is told to keep the columns with which it starts.
+    fn follows_migrations(&self) -> bool {
+        text_of(&self.from, STARTUP_MODE) != "snapshot"
+            && text_of(&self.from, "scan.bounded.mode") != "latest-offset"
+            && text_of(&self.from, ADDED_COLUMNS.name) != "ignore"
+    }
+
+    fn copy_statements(&self, table: &CatalogTable, from: OptionTexts, into: OptionTexts) -> Result<Vec<Statement>> {
+        let [source, sink] = ["from", "into"].map(|side| self.declared_name(table, side));
+        Ok(vec![
+            self.create_table(&source, table, from)?,
+            self.create_table(&sink, table, into)?,
+            self.parse(&format!("INSERT INTO {} SELECT * FROM {}", written_name(&sink), written_name(&source)))?,
+        ])
+    }
+
+    /// The statements that keep a mirror without tables running.
+    fn placeholder(&self) -> Result<Vec<Statement>> {
+        let table = CatalogTable {
+            schema: "no".to_owned(),
+            name: "tables".to_owned(),
+            option_value: NO_TABLE.to_owned(),
+            columns: vec![CatalogColumn { name: "id".to_owned(), data_type: DataType::Int32, native_type: None }],
+            key: vec!["id".to_owned()],
+        };
+        let into = [(CONNECTOR.name.to_owned(), "blackhole".into())].into();
+        self.copy_statements(&table, self.source_options(&table, Some(NO_TABLE)), into)
+    }
+
+    fn name(&self) -> String {
+        normal(&self.statement.name).replace('.', "_")
+    }
+
     /// The name of the table that the mirror declares for `table`. `side` is `from` for the source and `into` for the sink.
     fn declared_name(&self, table: &CatalogTable, side: &str) -> String {
-        let name = format!("{}_{side}_{}_{}", normal(&self.statement.name), table.schema, table.name);
-        written_name(&name.replace('.', "_"))
+        format!("{}_{side}_{}_{}", self.name(), table.schema, table.name).replace('.', "_")
     }
 
-    /// The tables to copy.
-    fn tables(&self) -> Result<Vec<CatalogTable>> {
-        self.check_path()?;
-        let given = text_of(&self.from, TABLE_NAME);
-        let patterns = TablePatterns::parse(given)?;
-        let is_wanted =
-            |schema: &str, name: &str, is_visible| name != PROGRESS_TABLE && patterns.matches(schema, name, is_visible);
+    /// The tables that match, and their catalog if its changes can be followed.
+    fn read_catalog(&self, is_wanted: &SharedFilter) -> Result<(Vec<DescribedTable>, Option<SharedCatalog>)> {
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let from = Options::new(self.from.clone());
-        let connector = self.connectors.find(text_of(&self.from, CONNECTOR.name));
-        let Some(mut tables) =
-            connector.map(|connector| connector.catalog(&from, &is_wanted, &context)).transpose()?.flatten()
-        else {
-            return Err(from.wrong(&CONNECTOR, "it has no catalog of tables").help("mirror 'postgres' or 'mysql'"));
-        };
-        if tables.is_empty() {
-            let error = Error::invalid(format!("no table matches '{given}'")).external();
-            return Err(error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'"));
+        let no_catalog = || from.wrong(&CONNECTOR, "it has no catalog of tables").help("mirror 'postgres' or 'mysql'");
+        let connector = self.connectors.find(text_of(&self.from, CONNECTOR.name)).ok_or_else(no_catalog)?;
+        if let Some(catalog) = connector.open_catalog(&from, &context)? {
+            return Ok((catalog.describe(is_wanted.as_ref())?, Some(catalog)));
         }
-        self.check_keys(&tables)?;
-        self.check_copies(&tables, &patterns)?;
-        self.read_as_texts(&mut tables)?;
-        Ok(tables)
+        let tables = connector.catalog(&from, is_wanted.as_ref(), &context)?.ok_or_else(no_catalog)?;
+        let describe =
+            |table| DescribedTable { table, schema: Default::default(), version: String::new(), obstacle: None };
+        Ok((tables.into_iter().map(describe).collect(), None))
     }
 
-    /// Gives type STRING to the columns that [`TEXT_COLUMNS`] names.
-    fn read_as_texts(&self, tables: &mut [CatalogTable]) -> Result<()> {
+    /// Gives type STRING to the columns that [`TEXT_COLUMNS`] names. Returns an error for each pattern that matches none.
+    fn read_as_texts(&self, tables: &mut [DescribedTable]) -> Result<Vec<Error>> {
+        let mut unmatched = Vec::new();
         for text in patterns::list(text_of(&self.statement.from, TEXT_COLUMNS)) {
-            let (pattern, mut is_found) = (ColumnPattern::parse(text)?, false);
-            for CatalogTable { schema, name, columns, .. } in tables.iter_mut() {
-                for column in columns.iter_mut().filter(|column| pattern.matches(schema, name, &column.name)) {
-                    (column.data_type, is_found) = (DataType::Utf8, true);
+            let pattern = ColumnPattern::parse(text)?;
+            let mut is_found = false;
+            for DescribedTable { table, schema, .. } in tables.iter_mut() {
+                let declared = table.columns.iter_mut().map(|column| (&column.name, &mut column.data_type));
+                let stored = schema.columns.iter_mut().map(|column| (&column.name, &mut column.data_type));
+                for (name, data_type) in declared.chain(stored) {
+                    if pattern.matches(&table.schema, &table.name, name) {
+                        *data_type = DataType::Utf8;
+                        is_found = true;
+                    }
                 }
             }
             if !is_found {
                 let error = Error::invalid(format!("no column matches '{text}' of option '{TEXT_COLUMNS}'"));
-                return Err(error.help("write patterns such as 'orders.valid_to; *_until'"));
+                unmatched.push(error.help("write patterns such as 'orders.valid_to; *_until'"));
             }
         }
-        Ok(())
+        Ok(unmatched)
     }
 
     /// Refuses single files as copies: such a file appears when its input ends.
@@ -141,34 +274,29 @@ impl<'a> Mirror<'a> {
             .help("end the path with /, as in 'out/{table}/'"))
     }
 
-    /// Refuses tables whose key is not copied, and those without one if their changes go into a database, which could not apply them.
-    fn check_keys(&self, tables: &[CatalogTable]) -> Result<()> {
-        let leave_out = |table: &CatalogTable| format!("'; !{}.{}' in 'table-name'", table.schema, table.name);
-        let is_copied = |table: &CatalogTable, name: &String| table.columns.iter().any(|column| column.name == *name);
-        let lacks_key = |table: &&CatalogTable| !table.key.iter().all(|name| is_copied(table, name));
-        if let Some(table) = tables.iter().find(|table| table.columns.is_empty() || lacks_key(table)) {
-            let error = format!("{} has no columns or a generated key, which its log lacks", table.option_value);
-            return Err(Error::invalid(error).help(format!("leave it out with {}", leave_out(table))));
+    /// The reason why a table's changes cannot be applied to its copy: its key is not copied, or it has none and the target needs one.
+    fn find_obstacle(&self, DescribedTable { table, .. }: &DescribedTable) -> Option<Error> {
+        let leave_out = format!("leave it out with '; !{}.{}' in 'table-name'", table.schema, table.name);
+        let is_copied = |name: &String| table.columns.iter().any(|column| column.name == *name);
+        if table.columns.is_empty() || !table.key.iter().all(is_copied) {
+            return Some(Error::invalid("it has no columns or a generated key, which its log lacks").help(leave_out));
         }
-        let unkeyed: Vec<&CatalogTable> = tables.iter().filter(|table| table.key.is_empty()).collect();
         let only_adds =
             text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot";
-        if unkeyed.is_empty() || only_adds || !self.takes(&self.into, &AUTO_CREATE) {
-            return Ok(());
-        }
-        let names = Vec::from_iter(unkeyed.iter().map(|table| &*table.option_value)).join(", ");
-        Err(Error::invalid(format!("the changes of tables without a primary key cannot be applied: {names}")).help(
-            format!(
-                "leave them out with {}; a second mirror with 'scan.changes' = 'inserts' copies their new rows",
-                leave_out(unkeyed[0])
-            ),
-        ))
+        let connector = text_of(&self.into, CONNECTOR.name);
+        let applies_changes = connector == "delta" || self.takes(&self.into, &AUTO_CREATE);
+        let needs_key = connector == "upsert-kafka" || (applies_changes && !only_adds);
+        (table.key.is_empty() && needs_key).then(|| {
+            Error::invalid("it has no primary key, so its changes cannot be applied").help(format!(
+                "add one, or {leave_out}; a second mirror with 'scan.changes' = 'inserts' copies its new rows"
+            ))
+        })
     }
 
     /// Refuses two tables with one copy or one name in SQL, and a copy that would be copied in its turn.
-    fn check_copies(&self, tables: &[CatalogTable], patterns: &TablePatterns) -> Result<()> {
+    fn check_copies(&self, tables: &[DescribedTable], patterns: &TablePatterns) -> Result<()> {
         let (mut copies, mut names) = (BTreeMap::new(), BTreeMap::new());
-        for table in tables {
+        for DescribedTable { table, .. } in tables {
             let options = self.with_names(table);
             let texts = Vec::from_iter(options.values().map(|option| option.text.clone()));
             if let Some(other) = copies.insert(texts, &table.option_value) {
@@ -199,10 +327,13 @@ impl<'a> Mirror<'a> {
         connector.is_some_and(|connector| connector.spec().options.iter().any(|own| own.name == option.name))
     }
 
-    fn source_options(&self, table: &CatalogTable) -> OptionTexts {
+    /// The options of the source of `table`, whose migrations are followed if it has a `version`.
+    fn source_options(&self, table: &CatalogTable, version: Option<&str>) -> OptionTexts {
         let mut options = self.from.clone();
         options.entry(TABLE_NAME.into()).and_modify(|option| option.text.clone_from(&table.option_value));
-        if self.takes(&options, &ADDED_COLUMNS) {
+        if let Some(version) = version {
+            options.insert(TABLE_VERSION.name.into(), version.into());
+        } else if self.takes(&options, &ADDED_COLUMNS) {
             options.entry(ADDED_COLUMNS.name.into()).or_insert("restart".into());
         }
         options
@@ -211,6 +342,7 @@ impl<'a> Mirror<'a> {
     /// The options after INTO, with the names of `table` in place of `{schema}` and `{table}`.
     fn with_names(&self, table: &CatalogTable) -> OptionTexts {
         let mut options = self.statement.into.clone();
+        options.remove(ON_DROP.name);
         let connector = self.connectors.find(text_of(&self.into, CONNECTOR.name));
         for (name, option) in &mut options {
             let quoting = connector.as_ref().filter(|_| name == TABLE_NAME && !option.text.contains('"'));
@@ -222,6 +354,13 @@ impl<'a> Mirror<'a> {
 
     fn copy_options(&self, table: &CatalogTable) -> OptionTexts {
         let mut options = self.with_names(table);
+        let differs_by_table = |(name, option): (&String, &OptionText)| {
+            (name.starts_with("sink.") || name.starts_with("properties."))
+                && options.get(name).is_some_and(|own| own.text != option.text)
+        };
+        if self.takes(&self.into, &PRODUCER_GROUP) && !self.statement.into.iter().any(differs_by_table) {
+            options.entry(PRODUCER_GROUP.name.into()).or_insert(normal(&self.statement.name).as_str().into());
+        }
         if !self.takes(&self.into, &AUTO_CREATE) {
             return options;
         }
@@ -237,13 +376,11 @@ impl<'a> Mirror<'a> {
     }
 
     fn create_table(&self, name: &str, table: &CatalogTable, options: OptionTexts) -> Result<Statement> {
-        let (columns, key) = catalog_elements(table);
-        let elements = columns.into_iter().chain(key).collect::<Vec<_>>().join(", ");
-        let mut statement = self.parse(&format!("CREATE TABLE {name} ({elements}) WITH ('connector' = '')"))?;
-        if let Kind::CreateTable(table) = &mut statement.kind {
-            table.options = options;
-        }
-        Ok(statement)
+        let span = self.statement.name.span;
+        let mut declared = CreateTable::new(Ident::with_quote_and_span('"', span, name));
+        declared.add_catalog_table(table)?;
+        declared.options = options;
+        Ok(Statement { start: span.start, kind: Kind::CreateTable(Box::new(declared)) })
     }
 
     fn parse(&self, sql: &str) -> Result<Statement> {

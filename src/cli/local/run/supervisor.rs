@@ -8,6 +8,7 @@
 use super::child_process::Supervised;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::signals::Signals;
+use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
@@ -57,6 +58,14 @@ pub fn supervise(
         };
         let mut end = generation(first, &environment, &supervised)?;
         let report = ExitReport::take(notes.path());
+        if report.replan.is_some() {
+            if supervised.stop_requested() || is_asked_to_stop(&store) {
+                break;
+            }
+            before = newest(&store);
+            restarts = Restarts::default();
+            continue;
+        }
         let uptime = clock.monotonic().saturating_sub(since);
         if !supervised.stop_requested() && !timer.gives_up(report.refused.is_some(), uptime, clock.monotonic()) {
             end = end.with_report(&report, Some(&store));
@@ -109,6 +118,11 @@ pub fn supervise(
 /// True if the table's `on_error` allows skipping bad rows.
 fn skips_bad_rows(plan: &Plan, table: &str) -> bool {
     plan.sources().any(|(_, source)| source.table == table && source.bad.on_bad.is_tolerant())
+}
+
+/// True if `highwater stop` has asked the newest generation to stop.
+fn is_asked_to_stop(store: &Store) -> bool {
+    Log::read(store).and_then(|log| StopRequest::find(store, log.generation())).is_ok_and(|request| request.is_some())
 }
 
 /// The last committed checkpoint, if the log can be read.

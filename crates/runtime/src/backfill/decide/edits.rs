@@ -74,6 +74,11 @@ impl Decider<'_> {
         describe_other_columns(&differences.redefined).filter(|_| !is_table)
     }
 
+    /// True if sink `id` is the copy of a mirrored table, whose new columns are NULL or come with a snapshot.
+    fn is_copy_of_mirror(&self, id: StepId, sink: &SinkStep) -> bool {
+        self.plan.is_of_mirror(&sink.table) && input_states(self.plan, id).all(|table| self.states.contains_key(&table))
+    }
+
     /// False if a release before 0.4.0 has stored the lineage of sink `id`.
     fn has_sink_columns(&self, id: StepId) -> bool {
         !self.stored[&id].sink_columns.is_empty()
@@ -94,13 +99,17 @@ impl Decider<'_> {
             return Some(OTHER_ROWS.to_owned());
         }
         let follows_table = |lineage: &String| {
-            input_states(self.plan, id).filter(|table| self.suppliers.takes_snapshot_anyway(*table)).any(|table| {
-                let schema = &self.plan.steps[table].schema;
-                // the snapshot would pass on no change for a value that equals the placeholder of a NOT NULL column
-                let brings =
-                    |column: usize| traces[table].columns[column] == *lineage && schema.field(column).is_nullable();
-                self.suppliers.columns_lacking_in(table).into_iter().any(brings)
-            })
+            self.is_copy_of_mirror(id, sink)
+                || input_states(self.plan, id).filter(|table| self.suppliers.takes_snapshot_anyway(*table)).any(
+                    |table| {
+                        let schema = &self.plan.steps[table].schema;
+                        // the snapshot would pass on no change for a value that equals the placeholder of a NOT NULL column
+                        let brings = |column: usize| {
+                            traces[table].columns[column] == *lineage && schema.field(column).is_nullable()
+                        };
+                        self.suppliers.columns_lacking_in(table).into_iter().any(brings)
+                    },
+                )
         };
         let mut columns = sink_columns(&self.plan.steps[id], &traces[id]);
         columns.retain(|name, new| stored.sink_columns.get(name).map_or_else(|| !follows_table(new), |old| old != new));

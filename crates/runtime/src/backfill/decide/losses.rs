@@ -6,7 +6,7 @@ use super::Decider;
 use crate::backfill::captions::{describe_outputs, describe_table};
 use crate::backfill::derived::is_derived;
 use crate::backfill::dropped_tables::former_state;
-use crate::checkpointing::upgrade::{Advice, Loss, removed_sources, successor_of};
+use crate::checkpointing::upgrade::{Advice, Loss, is_sink_of_mirror, removed_sources, successor_of};
 use arrow::datatypes::DataType;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{StepState, StoredLineage};
@@ -22,7 +22,7 @@ impl Decider<'_> {
         let manifest = self.suppliers.manifest;
         let descriptors = self.plan.state_descriptors();
         let mut losses = Vec::new();
-        for removed in removed_sources(manifest, self.plan) {
+        for removed in removed_sources(manifest, self.plan).filter(|removed| !self.plan.is_of_mirror(&removed.table)) {
             let what = describe_table(&removed.table);
             let is_table = |lineage: &&StoredLineage| lineage.caption == what && lineage.is_derived == Some(true);
             let is_harmless = manifest.lineages.values().find(is_table).is_some_and(|table| {
@@ -40,7 +40,9 @@ impl Decider<'_> {
         let mut dropped: Vec<&StepState> = manifest.steps.iter().filter(is_dropped).collect();
         for (id, new) in &descriptors {
             if let Some(table) = former_state(manifest, self.plan, *id, &self.states) {
-                losses.push(self.loss_of_table(*id, &table.descriptor, new));
+                if !self.is_mirrored(*id) {
+                    losses.push(self.loss_of_table(*id, &table.descriptor, new));
+                }
                 dropped.retain(|state| state.name != table.name);
             }
         }
@@ -49,9 +51,17 @@ impl Decider<'_> {
         losses
     }
 
+    /// True if step `id` keeps the rows of a table whose migrations a mirror follows.
+    fn is_mirrored(&self, id: StepId) -> bool {
+        source_of(self.plan, id).is_some_and(|step| self.plan.is_of_mirror(&step.table))
+    }
+
     fn loss_of_dropped(&self, state: &StepState, descriptors: &BTreeMap<StepId, StateDescriptor>) -> Option<Loss> {
         let unknown = StoredLineage::default();
         let lineage = self.suppliers.manifest.lineages.get(&state.name).unwrap_or(&unknown);
+        if !lineage.outputs.is_empty() && lineage.outputs.iter().all(|step| is_sink_of_mirror(self.plan, step)) {
+            return None;
+        }
         let new_steps = descriptors.keys().copied().filter(|id| !self.states.contains_key(id));
         let what = describe_stored(state, lineage);
         if lineage.is_derived == Some(true) {
@@ -136,7 +146,7 @@ impl Decider<'_> {
             let what = format!("{} in {caption}", differences.removed.join(", "));
             return (is_replaced && !self.suppliers.empty.contains(&id)).then(|| Loss::new(what, Advice::Allow));
         }
-        // the sinks of a mirror follow the type of their source, but their targets do not, and would round the new digits
+        // sinks without declared columns follow the type of their source, but their targets do not, and would round the new digits
         let is_rounded = |(old, new): (&StateColumn, &StateColumn)| match (&old.data_type, &new.data_type) {
             (DataType::Decimal128(_, old_scale), DataType::Decimal128(_, scale)) => scale > old_scale,
             _ => false,
@@ -149,8 +159,11 @@ impl Decider<'_> {
                 && columns.eq(new.columns.iter().map(|column| (&column.name, &column.data_type)))
         };
         let is_database = source_of(self.plan, id).is_some_and(|table| table.source.log().is_some());
-        (is_database && retyped_columns(old, new).any(is_rounded) && self.outputs_of(id).any(is_copy))
-            .then(|| Loss::new(caption.clone(), Advice::WidenSinks).because(describe_columns(caption, old, new)))
+        (is_database
+            && !self.is_mirrored(id)
+            && retyped_columns(old, new).any(is_rounded)
+            && self.outputs_of(id).any(is_copy))
+        .then(|| Loss::new(caption.clone(), Advice::WidenSinks).because(describe_columns(caption, old, new)))
     }
 
     /// The sinks and views of the plan that the state with this `lineage` has fed.

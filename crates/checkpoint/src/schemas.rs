@@ -1,0 +1,83 @@
+//! The schemas with which the copies of mirrored tables were last written (ADR 63).
+//!
+//! Checkpoints would come too late, because a start alters the copies before its first one. Each generation writes an object of its own,
+//! so a late write of a replaced generation cannot hide its successor's.
+
+use crate::seal::{seal, unseal};
+use crate::store::Store;
+use highwater_connector::schema_change::{Resync, SchemaChange, TableSchema};
+use highwater_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+const FOLDER: &str = "schemas";
+
+/// All copies of a pipeline, and some that it no longer writes.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoredCopies {
+    /// By the names of their sink steps.
+    pub copies: BTreeMap<String, StoredCopy>,
+}
+
+/// The copy of one table.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoredCopy {
+    /// The pipeline's name for the table that is read.
+    pub source: String,
+    /// Schema and name of that table in its database.
+    pub table: (String, String),
+    /// The name of the sink's target.
+    pub target: String,
+    /// The table's definition.
+    pub schema: TableSchema,
+    /// Whether the copy is still written.
+    pub status: CopyStatus,
+    /// The columns that the table has lost, and the copy may still have.
+    pub former_columns: BTreeSet<String>,
+    /// The changes that the target may still lack.
+    pub pending: BTreeSet<SchemaChange>,
+    /// The generation that found the last change. Its checkpoints and all later ones have the rows of `schema`.
+    pub changed_in: u64,
+    /// The correction that the checkpoints from generation `resync_from` up to `changed_in` need.
+    pub resync: Resync,
+    /// The generation whose checkpoint was restored when the last change was found.
+    pub resync_from: u64,
+}
+
+/// See [`StoredCopy::status`].
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyStatus {
+    /// The pipeline writes it.
+    #[default]
+    Written,
+    /// Its table was dropped, excluded or set aside.
+    Abandoned,
+    /// It was renamed or dropped in the target.
+    Gone,
+}
+
+impl StoredCopies {
+    /// The newest record from before `generation`.
+    pub fn read(store: &Store, generation: u64) -> Result<Self> {
+        let Some(path) = paths_before(store, generation)?.pop() else { return Ok(Self::default()) };
+        let bytes = store.get(&path)?.ok_or_else(|| Error::unavailable("another run has just started"))?;
+        let advice = "delete this object, and raise 'scan.snapshot.version' of the mirror";
+        unseal(&bytes).map_err(|error| store.about(&path, error.help(advice)))
+    }
+
+    /// Stores the record of `generation`, before or after its changes `are_applied`, and deletes those of earlier generations.
+    pub fn write(&self, store: &Store, generation: u64, are_applied: bool) -> Result<()> {
+        store.put(&path(generation, are_applied), seal(self)?)?;
+        paths_before(store, generation)?.iter().try_for_each(|path| store.delete(path))
+    }
+}
+
+fn path(generation: u64, are_applied: bool) -> String {
+    format!("{FOLDER}/{generation:020}-{}.json", u8::from(are_applied))
+}
+
+fn paths_before(store: &Store, generation: u64) -> Result<Vec<String>> {
+    let own = path(generation, false);
+    Ok(store.list(FOLDER)?.into_iter().map(|entry| entry.path).filter(|path| *path < own).collect())
+}

@@ -1,0 +1,63 @@
+//! The source of a mirror that has no table yet, or none any more.
+
+use arrow::datatypes::SchemaRef;
+use highwater_connector::catalog::{NO_TABLE, TABLE_VERSION};
+use highwater_connector::{Context, Owner, Polled, Releaser, Source, Split, SplitStart, Table};
+use highwater_core::error::Result;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// Returns `source`, unless `table` stands for [no table](NO_TABLE).
+pub fn or_placeholder(source: Arc<dyn Source>, table: &Table) -> Arc<dyn Source> {
+    if table.options.text(&TABLE_VERSION) == Some(NO_TABLE) { Arc::new(Placeholder(source)) } else { source }
+}
+
+/// Has no rows and never ends. It lends the mirror's credentials, with which the slots of its former tables are released.
+struct Placeholder(Arc<dyn Source>);
+
+impl Source for Placeholder {
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn bounded(&self) -> bool {
+        false
+    }
+
+    fn splits(&self, _context: &Context) -> Result<Vec<String>> {
+        Ok(vec!["waiting for tables".to_owned()])
+    }
+
+    fn release(&self, owner: &Owner, _splits: &[SplitStart], context: &Context) -> Result<Vec<String>> {
+        // This fails while the database is down, so that the record of its slots is not removed.
+        self.0.release(owner, &[], context)
+    }
+
+    fn releaser(&self) -> Option<Arc<dyn Releaser>> {
+        self.0.releaser()
+    }
+
+    fn open(&self, splits: &[SplitStart], _context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        Ok(splits.iter().map(|_| Box::new(NoRows) as Box<dyn Split>).collect())
+    }
+}
+
+struct NoRows;
+
+impl Split for NoRows {
+    fn poll(&mut self, _rows_max: usize) -> Result<Polled> {
+        Ok(Polled::Pending)
+    }
+
+    fn position(&self) -> u64 {
+        0
+    }
+
+    fn place(&self, _row: usize) -> String {
+        String::new()
+    }
+
+    fn wake_on_rows(&mut self, _waker: &Waker) -> bool {
+        true
+    }
+}

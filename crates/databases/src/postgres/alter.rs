@@ -1,0 +1,95 @@
+//! PostgreSQL's statements that alter a copy.
+
+use super::server::{Client, Server, has_code};
+use super::target::{TableName, quoted};
+use super::{TABLE_NAME, ddl};
+use crate::database::alter::{ALTER_TIMEOUT, Ddl, EvolvingSink, ExistingColumn};
+use crate::database::creation::Creation;
+use highwater_connector::{Sink, Table};
+use highwater_core::error::{Error, Result};
+use std::sync::Arc;
+use tokio_postgres::error::SqlState;
+
+/// Lets `sink` alter its `table`, if it may create it.
+pub(super) fn evolving(sink: Arc<dyn Sink>, table: &Table) -> Result<Arc<dyn Sink>> {
+    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(sink) };
+    let server = Server::read(&table.options)?;
+    let table = table.options.required(&TABLE_NAME)?.to_owned();
+    let name = table.clone();
+    let connect = move || -> Result<Box<dyn Ddl>> {
+        let mut client = server.connect(&format!("table {name}"))?;
+        // Readers queue behind a statement that waits for its lock.
+        client.run("SET lock_timeout TO '10s'; SET statement_timeout TO 0")?;
+        client.set_timeout(ALTER_TIMEOUT);
+        Ok(Box::new(PostgresDdl(client)))
+    };
+    Ok(Arc::new(EvolvingSink { sink, table, wanted, connect: Box::new(connect) }))
+}
+
+struct PostgresDdl(Client);
+
+impl Ddl for PostgresDdl {
+    fn place(&self) -> String {
+        self.0.place().to_owned()
+    }
+
+    fn quote_column(&self, name: &str) -> String {
+        quoted(name)
+    }
+
+    fn quote_table(&self, table: &str) -> Result<String> {
+        Ok(TableName::parse(table)?.sql())
+    }
+
+    fn columns(&mut self, table: &str) -> Result<Vec<ExistingColumn>> {
+        let query = "SELECT attname::text, format_type(atttypid, atttypmod), attnotnull FROM pg_attribute \
+            WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped";
+        let rows = self.0.query(query, &[&self.quote_table(table)?])?;
+        Ok(rows
+            .iter()
+            .map(|row| ExistingColumn { name: row.get(0), type_name: row.get(1), is_not_null: row.get(2) })
+            .collect())
+    }
+
+    fn run(&mut self, statement: &str) -> Result<()> {
+        match self.0.run(statement) {
+            Err(error) if has_code(&error, &SqlState::CANNOT_COERCE) => Err(Error::data(error.message())),
+            Err(error) if has_code(&error, &SqlState::DEPENDENT_OBJECTS_STILL_EXIST) => {
+                Err(Error::invalid(error.message()))
+            }
+            result => result,
+        }
+    }
+
+    fn rename_table_statement(&self, from: &str, to: &str) -> Result<String> {
+        let from = TableName::parse(from)?;
+        let to = TableName::parse(to)?;
+        let mut statements = Vec::new();
+        if from.table() != to.table() {
+            statements.push(format!("ALTER TABLE {} RENAME TO {}", from.sql(), quoted(to.table())));
+        }
+        if let Some(schema) = to.schema().filter(|_| from.schema() != to.schema()).map(quoted) {
+            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {schema}"));
+            statements.push(format!("ALTER TABLE {} SET SCHEMA {schema}", from.sibling(to.table()).sql()));
+        }
+        Ok(statements.join("; "))
+    }
+
+    fn retype_clause(&self, column: &ExistingColumn, type_name: &str, converts: bool) -> String {
+        let name = quoted(&column.name);
+        format!(
+            "ALTER COLUMN {name} TYPE {type_name} USING {}::{type_name}",
+            if converts { name.as_str() } else { "NULL" }
+        )
+    }
+
+    fn allow_null_clause(&self, column: &ExistingColumn) -> String {
+        format!("ALTER COLUMN {} DROP NOT NULL", quoted(&column.name))
+    }
+
+    fn drop_key_clause(&mut self, table: &str) -> Result<Option<String>> {
+        let query = "SELECT conname::text FROM pg_constraint WHERE conrelid = to_regclass($1) AND contype = 'p'";
+        let key = self.0.query(query, &[&self.quote_table(table)?])?.pop();
+        Ok(key.map(|row| format!("DROP CONSTRAINT {}", quoted(row.get(0)))))
+    }
+}
