@@ -406,6 +406,15 @@ pub fn read(store: &Store, known: &ObjectRef) -> Result<Vec<Section>> {
     decode_known(&bytes_of(store, known)?, &|_| true).map_err(|error| store.about(&known.path, error))
 }
 
+/// Reads the staged records in the object `known`.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_outputs(store: &Store, known: &ObjectRef) -> Result<Vec<Section>> {
+    let is_output = |section: &SectionInfo| section.kind == SectionKind::Output;
+    decode_known(&bytes_of(store, known)?, &is_output).map_err(|error| store.about(&known.path, error))
+}
+
 /// Reads the tables that the object `known` has of the wanted states, each with the name of its state. If it has none, it is not read.
 ///
 /// # Errors

@@ -1,8 +1,9 @@
-//! A shard that writes rows as they come, on a dedicated thread, because its client blocks. Writes are retried while
+//! A shard that writes rows as they come, on another thread, because its client blocks. Writes are retried while
 //! the server is unavailable.
 
+use crate::threads::{JobQueue, SharedThread};
 use crate::{Shard, Stager};
-use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use crossbeam_channel::TryRecvError;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Backoff, Clock, PollInterval};
@@ -24,8 +25,7 @@ pub(crate) type Attempt = Box<dyn FnMut(&[Batch]) -> Result<()> + Send>;
 pub struct BackgroundShard {
     stager: Box<dyn Stager>,
     waiting: Vec<Batch>,
-    to_thread: Sender<Vec<Batch>>,
-    written: Receiver<Result<()>>,
+    jobs: JobQueue<Vec<Batch>, Result<()>>,
     is_writing: bool,
     /// Makes the thread stop retrying.
     closed: Arc<AtomicBool>,
@@ -42,44 +42,36 @@ impl BackgroundShard {
         attempt: Attempt,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self> {
-        let (to_thread, jobs) = bounded::<Vec<Batch>>(1);
-        let (done, written) = bounded(1);
+        Ok(Self::on_thread(SharedThread::new(connector), connector, stager, attempt, clock))
+    }
+
+    /// A shard that writes on `thread`.
+    pub fn on_thread(
+        thread: Arc<SharedThread>,
+        connector: &'static str,
+        stager: Box<dyn Stager>,
+        attempt: Attempt,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
         let closed = Arc::new(AtomicBool::new(false));
         let retried = Arc::default();
-        let mut thread = WriterThread {
+        let mut writer = WriterThread {
             retried: Arc::clone(&retried),
             connector,
             attempt,
             closed: Arc::clone(&closed),
             clock: Arc::clone(clock),
         };
-        let run = move || {
-            for rows in jobs {
-                if done.send(thread.write(&rows)).is_err() {
-                    return;
-                }
-            }
-        };
-        let spawned = std::thread::Builder::new().name(connector.into()).spawn(run);
-        spawned.map_err(|error| Error::unavailable(format!("no thread can be started: {error}")))?;
+        let jobs = JobQueue::new(thread, 1, Box::new(move |rows: Vec<Batch>| writer.write(&rows)));
         let clock = Arc::clone(clock);
-        Ok(BackgroundShard {
-            stager,
-            waiting: Vec::new(),
-            to_thread,
-            written,
-            is_writing: false,
-            closed,
-            retried,
-            clock,
-        })
+        BackgroundShard { stager, waiting: Vec::new(), jobs, is_writing: false, closed, retried, clock }
     }
 
     /// Hands waiting rows over if the thread is idle. Returns true if there are none and all others are written.
     fn send_pending(&mut self) -> Result<bool> {
         let thread_ended = || Error::internal("the thread that writes the table is gone");
         if self.is_writing {
-            match self.written.try_recv() {
+            match self.jobs.results.try_recv() {
                 Ok(written) => written?,
                 Err(TryRecvError::Empty) => return Ok(false),
                 Err(TryRecvError::Disconnected) => return Err(thread_ended()),
@@ -89,7 +81,7 @@ impl BackgroundShard {
         if self.waiting.is_empty() {
             return Ok(true);
         }
-        self.to_thread.send(std::mem::take(&mut self.waiting)).map_err(|_| thread_ended())?;
+        self.jobs.submit(std::mem::take(&mut self.waiting), Arc::default())?;
         self.is_writing = true;
         Ok(false)
     }

@@ -15,8 +15,10 @@ use crate::checkpointing::committer::committer;
 use crate::checkpointing::projected_rows::{read_projected_rows, restored_projection};
 use crate::checkpointing::restore::operator_states;
 use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::startup::shard_name;
-use crate::checkpointing::step_checkpoint::{Outbox, SharedOutbox, StepCheckpointer, StepDelta, holds_output};
+use crate::checkpointing::step_checkpoint::{
+    Outbox, SharedOutbox, StepCheckpointer, StepDelta, holds_output, without_sections,
+};
+use crate::checkpointing::unpublished::shard_name;
 use crate::checkpointing::writer::{self, part_writer, writer};
 use crate::collections::Collections;
 use crate::collections::edge::drop_replayed;
@@ -27,11 +29,14 @@ use crate::dataflow::join_filter::JoinFilter;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::{StepOperator, edge_schema, merges_rows_directly};
 use crate::dataflow::routes::{is_exchanged, route_of};
-use crate::epochs::metronome::{Orders, metronome};
+use crate::epochs::metronome::metronome;
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::epochs::watermarks::Watermarks;
 use crate::process::io_thread::Offload;
-use crate::sink::publisher::publisher;
+use crate::sink::groups::members::{Member, group_member_of, published_groups};
+use crate::sink::groups::operator::publish_group;
+use crate::sink::groups::publisher::GroupDriver;
+use crate::sink::publisher::{Refusals, publisher};
 use crate::sink::refused_rows::RefusedRows;
 use crate::sink::shared_commits::{Target, publish_together, shared_commits_of};
 use crate::sink::staging::Staging;
@@ -39,6 +44,7 @@ use crate::sink::tap::tap;
 use crate::sink::{sink, takes_insertions_only};
 use crate::source::bootstrap::is_lookup_table;
 use crate::source::ceilings::has_ceiling;
+use crate::source::inboxes::Inboxes;
 use crate::source::omitted_values::HeldEpochs;
 use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
@@ -77,7 +83,9 @@ use timely::dataflow::{Scope, Stream};
 /// which spilled rows are replayed.
 pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<Range<Epoch>> {
     let orders = metronome(scope, local).exchange(|(worker, _)| *worker);
-    let mut dataflow = Dataflow::new(scope, local, orders)?;
+    let mut dataflow = Dataflow::new(scope, local)?;
+    let inboxes = Rc::clone(&dataflow.inboxes);
+    observed(orders, move |order| inboxes.deliver(order));
     dataflow.undo_former_rows()?;
     let plan = &local.plan;
     // dead letters come from later steps, too; a sink that is written exactly once follows the reports of all sources
@@ -103,7 +111,7 @@ struct Dataflow<'scope, 'a> {
     scope: Scope<'scope, Epoch>,
     local: &'a Local,
     plan: &'a Plan,
-    orders: Stream<'scope, Epoch, Orders>,
+    inboxes: Rc<Inboxes>,
     /// The restored states of the steps that are still to be built.
     states: BTreeMap<StepId, OperatorState>,
     /// The times of the rounds in which spilled rows are replayed. They are the same for all steps, so that the inputs of a join replay the
@@ -136,7 +144,9 @@ struct Dataflow<'scope, 'a> {
     written: Vec<Rows<'scope>>,
     staged: Vec<Rows<'scope>>,
     /// The exactly-once sinks, with the outbox of this worker's shard.
-    publishing: Vec<(&'a SinkStep, Option<SharedOutbox>, Site)>,
+    publishing: BTreeMap<StepId, (&'a SinkStep, Option<SharedOutbox>, Site)>,
+    /// Those of them that are published together.
+    groups: Vec<Vec<Member>>,
     /// In a replay: the inputs of the sinks, which are shown instead of written.
     tapped: Vec<(Rows<'scope>, Router, Site)>,
     views: Vec<ViewInput<'scope>>,
@@ -151,7 +161,7 @@ struct Feed<'scope> {
 }
 
 impl<'scope, 'a> Dataflow<'scope, 'a> {
-    fn new(scope: Scope<'scope, Epoch>, local: &'a Local, orders: Stream<'scope, Epoch, Orders>) -> Result<Self> {
+    fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
         let states = operator_states(local)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
         let times = local.backfill().state_times(local.first_epoch());
@@ -161,7 +171,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             scope,
             local,
             plan: &local.plan,
-            orders,
+            inboxes: Rc::default(),
             states,
             replay_rounds,
             outputs: vec![None; local.plan.steps.len()],
@@ -181,7 +191,11 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             log_parts: channel(),
             written: Vec::new(),
             staged: Vec::new(),
-            publishing: Vec::new(),
+            publishing: BTreeMap::new(),
+            groups: published_groups(
+                &local.plan,
+                local.checkpoints.as_ref().is_some_and(|kept| kept.beginning.skip_refused),
+            ),
             tapped: Vec::new(),
             views: Vec::new(),
         })
@@ -305,7 +319,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     fn source(&mut self, id: StepId, definition: &SourceStep) -> Rows<'scope> {
         let receivers = first_receivers(&self.local.workers, self.scope.peers());
-        let streams = source(self.scope, id, definition, self.orders.clone(), receivers, self.local);
+        let streams = source(self.scope, id, definition, Rc::clone(&self.inboxes), receivers, self.local);
         let snapshots = Rc::clone(&self.local.snapshots);
         let reports = broadcast(streams.reports, &self.local.workers);
         let bootstrap = Rc::clone(&self.local.bootstrap);
@@ -416,7 +430,14 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             self.plan.operator_inputs(id).into_iter().map(|(reader, n)| self.filtered_input(reader, n)).collect();
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
-        let sources = if is_sink { self.reports.keys().copied().collect() } else { self.plan.watermark_sources(id) };
+        let never_ends = |source: &StepId| {
+            let is_bounded = matches!(&self.plan.steps[*source].action, Action::Source(step) if step.source.bounded());
+            self.local.logs.number_of(*source).is_some() && !is_bounded
+        };
+        let mut sources = self.plan.watermark_sources(id);
+        if is_sink && !sources.iter().any(never_ends) {
+            sources = self.reports.keys().copied().collect();
+        }
         let mut followed = self.plan.clock_sources(id);
         followed.retain(|source| !sources.contains(source));
         followed.extend(&sources);
@@ -521,13 +542,21 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                     .within(format!("table \"{}\"", definition.table))
                     .help("SET 'checkpoint_store' to a directory")
             })?;
-            let (operator, outbox) =
-                staging(id, definition, self.scope.index(), self.scope.peers(), self.local, checkpoints)?;
+            let may_set_aside = self.groups.iter().flatten().any(|member| member.id == id && member.may_set_aside);
+            let (operator, outbox) = staging(
+                id,
+                definition,
+                may_set_aside,
+                self.scope.index(),
+                self.scope.peers(),
+                self.local,
+                checkpoints,
+            )?;
             let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
             let state = Rc::new(RefCell::new(OperatorState::new(id, operator, false, self.local)));
             let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
             self.staged.push(staged);
-            self.publishing.push((definition, outbox, site));
+            self.publishing.insert(id, (definition, outbox, site));
         } else {
             self.written.push(routed(self.coalesced_input(id), &input.route, site, |rows, pact, site| match pact {
                 Pact::Pipeline => sink(rows, Pipeline, definition, input.from, site),
@@ -561,15 +590,34 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             log_parts: self.log_parts.1,
         };
         let reports = inputs.reports.clone();
-        let outboxes = self.publishing.iter().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
+        let outboxes = self.publishing.values().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;
         let acknowledgements = Rc::clone(&local.acknowledgements);
-        let commits = committer(scope, acks, reports, local, checkpoints)?;
+        let outputs = Rc::new(RefCell::new(Arc::new(checkpoints.beginning.outputs())));
+        let commits = committer(scope, acks, reports, Rc::clone(&outputs), local, checkpoints)?;
         let commits = observed(commits, move |committed| acknowledgements.run(|epoch| epoch <= *committed));
-        for (definition, outbox, site) in self.publishing {
+        let Checkpoints { store, beginning, .. } = checkpoints.as_ref();
+        for members in self.groups {
+            let describe = |member: &Member, shard: usize| {
+                let stored = beginning.targets.present.get(&member.step);
+                let name =
+                    shard_name(&local.plan, self.publishing[&member.id].0, stored, &beginning.incarnation, shard);
+                (
+                    Refusals::new(name, store, beginning.generation, beginning.skip_refused),
+                    beginning.published(&member.step, shard),
+                )
+            };
+            let outboxes = members.iter().filter_map(|member| self.publishing[&member.id].1.clone()).collect();
+            let site = &self.publishing[&members[0].id].2;
+            let driver = (scope.index() == 0)
+                .then(|| GroupDriver::new(members, scope.peers(), &describe, store, &local.context));
+            publish_group(commits.clone(), Rc::clone(&outputs), outboxes, driver, site, checkpoints)?;
+        }
+        for (definition, outbox, site) in self.publishing.into_values() {
             let stored = checkpoints.beginning.targets.present.get(&local.plan.steps[site.id].name);
             let name = |shard| shard_name(&local.plan, definition, stored, &checkpoints.beginning.incarnation, shard);
             match outbox {
+                _ if group_member_of(definition.sink.as_ref()).is_some() => {}
                 Some(outbox) if shared_commits_of(definition.sink.as_ref()).is_some() => {
                     let target = Target {
                         sink: Arc::clone(&definition.sink),
@@ -603,6 +651,7 @@ fn observed<'scope, T: Clone + 'static>(
 fn staging(
     id: StepId,
     sink: &SinkStep,
+    may_set_aside: bool,
     worker: usize,
     workers: usize,
     local: &Local,
@@ -618,10 +667,18 @@ fn staging(
     let (mut stager, mut outbox) = (None, None);
     if !sink.sink.single() || worker == 0 {
         let staging = sink.sink.staging().ok_or_else(|| place(Error::internal("it cannot be written exactly once")))?;
-        stager = Some(staging.stager(shard, shards, &local.context).map_err(place)?);
-        let mut stored = checkpoints.beginning.outputs();
-        stored.retain(|object| holds_output(object, &step.name, shard));
-        let parts = part_writer(id, step.name.clone(), shard as u32, worker, workers, checkpoints)?;
+        if let Some(member) = staging.group_member().filter(|_| may_set_aside) {
+            stager = member.unchecked_stager(shard, &local.context).map_err(place)?;
+        }
+        if stager.is_none() {
+            stager = Some(staging.stager(shard, shards, &local.context).map_err(place)?);
+        }
+        // the publisher of a group finds the records of earlier runs itself
+        let manifest = checkpoints.beginning.manifest.iter().filter(|_| staging.group_member().is_none());
+        let stored =
+            manifest.flat_map(|manifest| &manifest.outputs).filter(|object| holds_output(object, &step.name, shard));
+        let stored = Vec::from_iter(stored.map(without_sections));
+        let parts = part_writer(id, sink, step.name.clone(), shard as u32, worker, workers, checkpoints);
         let outbox_of_shard = Outbox::new(
             shard as u32,
             &stored,

@@ -6,6 +6,8 @@
 //! If the reader of the output goes away (`highwater run … | head`), that is no failure but a request to stop: other sinks
 //! complete their output.
 
+pub(crate) mod groups;
+mod jobs;
 pub(crate) mod publisher;
 pub(crate) mod refused_rows;
 mod row_check;
@@ -13,6 +15,7 @@ pub(crate) mod shared_commits;
 pub(crate) mod staging;
 mod stop_timer;
 pub(crate) mod tap;
+pub(crate) mod threads;
 
 use crate::dataflow::exchange::Packet;
 use crate::steps::poller::Poller;

@@ -37,6 +37,7 @@ on_both_servers!(
     a_second_unique_key_never_changes_another_row,
     unique_indexes_may_change_while_a_table_is_written,
     a_lost_marker_is_not_overwritten,
+    tables_that_share_a_request_get_exact_values,
 );
 
 /// Database `shop`, for one test at a time, because one of them kills the server.
@@ -110,6 +111,58 @@ fn rows_without_a_key_are_written_once_through_kills(database: &Database) {
     assert!(run.start(&["--workers", "2"], Some("publish.committed@1:error")).wait().success(), "{}", run.log());
     let counts = database.connect().query_first("SELECT count(*), count(DISTINCT id) FROM events").unwrap();
     assert_eq!(counts, Some((20_000, 20_000)));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_checkpoint_beyond_the_transaction_limit_is_written_once() {
+    let database = Database::of("mysql");
+    database.sql(
+        "CREATE TABLE large_log (id bigint, txt text); CREATE TABLE large_keyed (id bigint PRIMARY KEY, txt text)",
+    );
+    let run = Run::new(&format!(
+        "{CHECKPOINTS} SET 'checkpoint_interval' = '1000 epochs'; CREATE TABLE i ({PAIR}) {INPUT}; CREATE TABLE l ({PAIR}) WITH ({});
+         CREATE TABLE k ({PAIR}, PRIMARY KEY (id) NOT ENFORCED) WITH ({}); INSERT INTO l SELECT * FROM i; INSERT INTO k SELECT * FROM i",
+        database.options("large_log"),
+        database.options("large_keyed")
+    ));
+    let run = run.with_input(&Vec::from_iter((0..1000).map(|id| json!({"id": id, "txt": "a".repeat(400)}))));
+    let counts = |table: &str| -> (u32, u32) {
+        database.connect().query_first(format!("SELECT count(*), count(DISTINCT id) FROM {table}")).unwrap().unwrap()
+    };
+    database.sql("SET GLOBAL max_binlog_cache_size = 131072");
+    let killed = run.start(&["--workers", "2"], Some("publish.committed@2:kill")).wait();
+    let (partial, _) = counts("large_log");
+    let finished = run.start(&["--workers", "1"], None).wait();
+    database.sql("SET GLOBAL max_binlog_cache_size = DEFAULT");
+    assert!(killed.signal() == Some(9) && finished.success(), "{}", run.log());
+    assert!((1..1000).contains(&partial), "{partial}");
+    assert_eq!([counts("large_log"), counts("large_keyed")], [(1000, 1000); 2]);
+}
+
+/// The oracle is a table that is written alone, and so with parameters.
+fn tables_that_share_a_request_get_exact_values(database: &Database) {
+    let columns = "id BIGINT, txt STRING, d DOUBLE, f FLOAT, n DECIMAL(30, 10), b BYTES, ts TIMESTAMP(6), t TIME(6)";
+    let rows = [
+        json!({"id": i64::MIN, "txt": "'\\'; ?\0\n\u{1a}\"é😀", "d": 1.5e300, "f": 0.1, "n": "12345678901234567890.0123456789", "b": "/wAnXA=="}),
+        json!({"id": 2, "txt": "", "d": 1e-300, "f": f32::MAX, "b": "w6kAXA==", "ts": "2026-01-02 03:04:05.000006", "t": "01:02:03.000004"}),
+    ];
+    for tables in [&["alone"][..], &["shared_a", "shared_b"]] {
+        let mut text = format!("{CHECKPOINTS} CREATE TABLE i ({columns}) {INPUT};");
+        for table in tables {
+            text += &format!(
+                "CREATE TABLE {table} ({columns}, PRIMARY KEY (id) NOT ENFORCED) WITH ({}, 'sink.auto-create' = 'true');
+                 INSERT INTO {table} SELECT * FROM i;",
+                database.options(table)
+            );
+        }
+        Run::new(&text).with_input(&rows).succeeds(&[]);
+    }
+    let values = |table: &str| {
+        database.connect().exec_map(format!("SELECT * FROM {table} ORDER BY id"), (), mysql::Row::unwrap).unwrap()
+    };
+    assert_eq!(values("alone").len(), 2);
+    assert_eq!(values("shared_b"), values("alone"));
 }
 
 fn a_server_that_is_away_is_waited_for(database: &Database) {
@@ -258,7 +311,7 @@ fn a_second_unique_key_never_changes_another_row(database: &Database) {
     assert_eq!(write(&[(1, "c"), (3, "a")]), "1c2b3a");
 }
 
-/// Publishes `rows` as checkpoint `epoch` of the table with `options`. `meanwhile` runs after the transaction has begun, before it writes the table.
+/// Publishes `rows` as checkpoint `epoch` of the table with `options`. `meanwhile` runs before the table is written.
 fn publish(
     publisher: &mut dyn Publisher,
     options: &str,

@@ -179,7 +179,9 @@ fn sinks_wait_for_the_rows_that_foreign_keys_need() {
     assert_eq!([parents.rows(), children.rows()], ["2|2", "10|2"]);
     // without a key nothing of a checkpoint is committed before all of it
     let events = Target::new(&reference, &[]);
-    let error = events.publish(&mut events.shard(0), 1, &[(1, 2), (2, 9)]).unwrap_err();
+    let mut event = events.shard(0);
+    assert_eq!(events.publish(&mut event, 1, &[(1, 2), (2, 9)]).unwrap(), None);
+    let error = event.finish(true).unwrap_err();
     assert!(said(&error).contains("row with id = 2, v = 9: insert or update"), "{}", said(&error));
     assert!(events.context.clock.monotonic() >= Duration::from_secs(20) && events.rows().is_empty());
 }

@@ -1,5 +1,6 @@
 //! The PostgreSQL connector against a real server: its sink driven by hand, its publishers killed and frozen, and whole pipelines.
 
+mod absent_tables;
 mod ageing;
 mod backfill;
 mod changes;
@@ -17,9 +18,11 @@ mod outages;
 mod pipeline;
 mod publish;
 mod recipes;
+mod round_trip;
 mod sink;
 mod snapshots;
 mod source;
+mod targets;
 mod together;
 mod views;
 mod writers;

@@ -1,11 +1,13 @@
-//! What the sink of SQL databases needs from each of them: statements for rows, and a marker row for each shard.
+//! What the sink of SQL databases needs from each of them: descriptions of tables, statements for rows, and a marker row for each shard.
 
+use super::creation::Creation;
 use super::mapping::Mapping;
-use highwater_connector::ShardName;
+use super::rounding::refuse_rounding;
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Name of the table with the markers, if the definition names none.
 pub const PROGRESS: &str = "highwater_progress";
@@ -13,41 +15,125 @@ pub const PROGRESS: &str = "highwater_progress";
 /// Maximum time that a predecessor may take to end its transaction before its connection is ended, in seconds.
 pub const LOCK_TIMEOUT_S: u32 = 2;
 
-/// A connection that can write a table. After an error that is not [`ErrorKind::Data`] it is dropped.
+/// The time after which the server ends a publisher's idle transaction, in seconds. A frozen process would block changes of its tables.
+pub const IDLE_TIMEOUT_S: u32 = 60;
+
+/// A connection that can write any table of a database. A method that takes a list needs no round trip for each element.
 pub trait Connection: Send {
-    /// Table, host and database, for messages.
-    fn place(&self) -> &str;
-    fn mapping(&self) -> &Arc<Mapping>;
-    /// True if nothing is lost when a row is deleted and inserted again: all columns are written, and no foreign key or trigger notices.
-    fn can_reinsert(&self) -> bool;
+    /// Host and database, for messages.
+    fn location(&self) -> &str;
+    /// Creates the tables and columns that are missing, checks the privileges, and describes the tables.
+    fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>>;
+    /// Describes tables that were prepared.
+    fn describe(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>>;
+    /// True if a foreign key, a trigger or a rule reacts to deletions from `table`.
+    fn notices_deletions(&mut self, table: &Definition) -> Result<bool>;
 
     /// Begins a transaction in which each statement sees what others have committed.
     fn begin(&mut self) -> Result<()>;
     /// Runs a statement of standard SQL without parameters.
     fn run(&mut self, statement: &str) -> Result<()>;
-    /// Changes `rows`, which have the table's columns and different keys. A row that the server refuses is [`ErrorKind::Data`].
-    fn apply(&mut self, change: Change, rows: &Batch) -> Result<()>;
+    /// Makes `writes` in order. A row that the server refuses is an error of kind `Data`.
+    fn apply(&mut self, writes: &[Write]) -> Result<()>;
     /// The constraint between rows that `error` of [`Connection::apply`] is about, if any.
     fn violation(&self, error: &Error) -> Option<Violation>;
+    /// True if `error` says that the transaction exceeds a limit of the server.
+    fn is_too_large(&self, error: &Error) -> bool;
 
-    /// Creates the table for markers if it is missing. Returns its name for messages.
-    fn create_progress_table(&mut self) -> Result<String>;
-    /// Becomes the next owner of the shard's marker. None if that stays locked for [`LOCK_TIMEOUT_S`].
-    fn claim(&mut self, shard: &ShardName) -> Result<Option<Claim>>;
-    /// Ends the connection that the marker names. False if that does not hold the lock.
-    fn end_predecessor(&mut self, shard: &ShardName) -> Result<bool>;
-    /// Lets the marker name this connection, unless it has another `owner`.
-    fn reclaim(&mut self, shard: &ShardName, owner: i64) -> Result<()>;
-    /// The checkpoint in the shard's marker, regardless of its owner. None if the marker is missing or has no checkpoint.
-    fn read_marker(&mut self, shard: &ShardName) -> Result<Option<Epoch>>;
-    /// Locks the marker and sets its checkpoint. False if it has another `owner`.
-    fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool>;
-    /// The sum of the checkpoints of the pipeline's other markers, each counted up to `limit`. It grows while one of them catches up.
-    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64>;
+    /// `text` as a literal of SQL.
+    fn literal(&self, text: &str) -> String;
+    /// The expression by which a marker's column `backend` names this connection.
+    fn backend(&mut self) -> Result<String>;
+    /// The quoted name of the progress table of a `table` that cannot be described.
+    fn presumed_progress_table(&self, table: &Definition) -> Result<String>;
+    /// Creates table `progress` for the markers of `table` if it is missing.
+    fn create_progress_table(&mut self, table: &Definition, progress: &str) -> Result<()>;
+    /// Inserts `rows`, which are a list of columns and a VALUES clause, into table `progress`, and raises the owner of those that exist.
+    /// None if one of them stays locked for [`LOCK_TIMEOUT_S`].
+    fn claim(&mut self, progress: &str, rows: &str) -> Result<Option<Vec<MarkerRow>>>;
+    /// Ends the connections that the markers with this `condition` name. False if none of them holds a lock.
+    fn end_predecessors(&mut self, progress: &str, condition: &str) -> Result<bool>;
+    /// The markers with this `condition`.
+    fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>>;
 }
 
-/// Opens a connection, and checks the table.
+/// Opens a connection.
 pub type Connect = Arc<dyn Fn() -> Result<Box<dyn Connection>> + Send + Sync>;
+
+/// The columns of a [`MarkerRow`].
+pub const MARKER_COLUMNS: &str = "sink, shard, owner, checkpoint";
+
+/// A row of a progress table.
+pub type MarkerRow = (String, i32, i64, Option<u64>);
+
+/// A table as its sink declares it.
+pub struct Definition {
+    /// The values of the options `table-name` and `sink.progress-table`.
+    pub name: String,
+    pub progress: Option<String>,
+    pub schema: SchemaRef,
+    pub key: Vec<usize>,
+    /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
+    pub records: SchemaRef,
+    /// Set if a missing table is created.
+    pub creation: Option<Arc<Creation>>,
+    /// True for the copy of a mirror.
+    pub is_copy: AtomicBool,
+    /// True if an earlier run has written the table.
+    pub is_resumed: AtomicBool,
+}
+
+impl Definition {
+    /// Refuses `rows` that the columns of `target` cannot hold.
+    pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
+        target.mapping.check(rows)?;
+        if self.is_copy.load(Ordering::Relaxed) { refuse_rounding(&target.mapping, rows) } else { Ok(()) }
+    }
+
+    /// Fails if the table is missing although it was created before.
+    pub fn expect_not_dropped(&self, is_missing: bool) -> Result<()> {
+        self.creation.iter().filter(|_| is_missing).try_for_each(|creation| creation.expect_new())
+    }
+
+    /// True if a run can start although the table is unusable because of `error`. A mistake in a new mirror has to fail at once.
+    pub fn can_start_aside(&self, error: &Error) -> bool {
+        error.kind() == ErrorKind::Invalid
+            && self.is_copy.load(Ordering::Relaxed)
+            && self.is_resumed.load(Ordering::Relaxed)
+    }
+
+    /// Table, host and database, for messages.
+    pub fn place(&self, connection: &dyn Connection) -> String {
+        format!("table {} at {}", self.name, connection.location())
+    }
+}
+
+/// A table as the server has it.
+pub struct Target {
+    /// Its name and that of its progress table, quoted for SQL.
+    pub name: String,
+    pub progress: String,
+    pub mapping: Mapping,
+    /// True if a declared column is `GENERATED ALWAYS AS IDENTITY`.
+    pub writes_identity: bool,
+    /// True if all columns that are not declared are generated.
+    pub writes_all_columns: bool,
+}
+
+/// A change of `rows`, which have the table's columns and different keys.
+pub struct Write {
+    pub target: Arc<Target>,
+    pub change: Change,
+    pub rows: Batch,
+}
+
+impl Write {
+    /// The columns whose values the statement needs.
+    pub fn columns(&self) -> Vec<usize> {
+        let mapping = &self.target.mapping;
+        if self.change == Change::Upsert { (0..mapping.columns.len()).collect() } else { mapping.key.clone() }
+    }
+}
 
 /// A statement for rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,17 +150,4 @@ pub enum Change {
 pub enum Violation {
     Unique,
     ForeignKey,
-}
-
-/// A marker as its new owner finds it.
-pub struct Claim {
-    /// Each new publisher takes the next number.
-    pub owner: i64,
-    /// The last checkpoint that is published.
-    pub checkpoint: Option<Epoch>,
-}
-
-/// The error of a publisher whose marker has another owner.
-pub fn fenced() -> Error {
-    Error::new(ErrorKind::Fenced, "another process publishes this shard")
 }

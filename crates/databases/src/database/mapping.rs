@@ -8,6 +8,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute::nullif;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Float32Type, Float64Type, SchemaRef};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater_core::batch::variant::{is_variant, json_texts, variants_as_json};
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::declared::{DeclaredField, same_name};
@@ -24,6 +25,8 @@ pub struct Dialect {
     pub docs: &'static str,
     /// False if it keeps booleans as integers.
     pub has_booleans: bool,
+    /// The digits of a second in a type that names none.
+    pub second_digits: u32,
     /// The first value that no column of this database can hold.
     pub first_unsupported: fn(&ArrayRef) -> Option<Misfit>,
 }
@@ -76,6 +79,10 @@ impl Storage {
     pub fn takes(&self, data_type: &DataType) -> bool {
         match (data_type, self) {
             (DataType::Utf8, _) => true,
+            (variant, Storage::Text(_)) if is_variant(variant) => true,
+            (DataType::List(item), Storage::Array(element)) if is_variant(item.data_type()) => {
+                **element == Storage::Json
+            }
             (number, Storage::Text(_)) => number.is_integer() || number.is_decimal(),
             (number, _) if number.is_numeric() => self.is_numeric(),
             (DataType::List(item), Storage::Array(_)) => {
@@ -90,7 +97,10 @@ impl Storage {
     /// The `values` that would change in a column of this type, which is called `type_name`.
     fn misfits(&self, values: &ArrayRef, type_name: &str) -> Result<Vec<Misfit>> {
         Ok(match (self, values.data_type()) {
-            (Storage::Text(Some(most)), _) => too_long(&convert::for_writing(values, &DataType::Utf8, None)?, *most),
+            (Storage::Text(Some(most)), _) => {
+                too_long(&convert::for_writing(&variants_as_json(values), &DataType::Utf8, None)?, *most)
+            }
+            (Storage::Json, from) if is_variant(from) && type_name == "jsonb" => with_escaped_nul(values),
             (Storage::Scalar(to), from) if from.is_numeric() && to.is_numeric() => {
                 let converted = convert::for_writing(values, to, None)?;
                 let mut misfits: Vec<Misfit> = convert::misfits(values, &converted, type_name).collect();
@@ -111,6 +121,14 @@ impl Storage {
             _ => Vec::new(),
         })
     }
+}
+
+fn with_escaped_nul(variants: &ArrayRef) -> Vec<Misfit> {
+    let has_nul = |json: &str| json.contains(r"\u0000") && json.replace(r"\\", "").contains(r"\u0000");
+    let reason = r"jsonb cannot store \u0000, but a column of type json can";
+    let texts = json_texts(variants);
+    let rows = texts.iter().enumerate().filter(|(_, json)| json.is_some_and(has_nul));
+    rows.map(|(row, _)| (row, reason.to_owned())).collect()
 }
 
 fn too_long(texts: &ArrayRef, most: usize) -> Vec<Misfit> {
@@ -141,7 +159,7 @@ pub struct Mapping {
     pub schema: SchemaRef,
     /// The declared columns that are the key; none if rows are only added.
     pub key: Vec<usize>,
-    dialect: &'static Dialect,
+    pub dialect: &'static Dialect,
 }
 
 impl Mapping {
@@ -260,6 +278,7 @@ impl Mapping {
     fn describe_by<'a>(&self, columns: impl Iterator<Item = (usize, &'a ArrayRef)>, row: usize) -> String {
         let options = FormatOptions::default().with_null("NULL");
         let value = |(column, values): (usize, &'a ArrayRef)| {
+            let values = variants_as_json(values);
             let display = ArrayFormatter::try_new(values.as_ref(), &options);
             let display = display.and_then(|display| display.value(row).try_to_string()).unwrap_or_default();
             format!("{} = {display}", self.schema.field(column).name())

@@ -1,292 +1,458 @@
-//! Publishes the records of committed checkpoints exactly once: each checkpoint in one transaction, with a marker.
+//! Publishes committed checkpoints exactly once: the records of all tables and shards in one transaction, with their
+//! [markers](super::markers). After any error the outcome is unknown; the publisher then does nothing more, and the next one reads the markers.
 //!
-//! ```text
-//! open:    claim the shard's marker row: owner + 1                    the predecessor is fenced
-//! publish: BEGIN ─▶ marker = checkpoint, if owner is still ours ─▶ rows ─▶ COMMIT
-//! ```
-//! A publisher holds the lock of the marker row until the commit. A predecessor that stalls with an open transaction
-//! would hold it forever, so its successor ends that connection: the marker row identifies it. After any error the
-//! outcome is unknown; the publisher then does nothing more, and the next one reads the marker.
+//! There are two exceptions. Writing a keyed row twice does no harm, so keyed tables and others differ in both:
 //!
-//! A failover can take commits back, and behind a proxy the connection even survives it. So each transaction reads the marker before it
-//! overwrites it.
-//!
-//! While a row is [blocked](super::write), the marker stays before its checkpoint. A successor then repeats the later ones, which leaves
-//! each key with the same row.
+//! | | With a key | Without a key |
+//! |---|---|---|
+//! | A row stays [blocked](super::write) | The other rows commit, and the markers stay before its checkpoint. | The table is held back before that checkpoint. |
+//! | A checkpoint is too large for the server | The markers move with the last of several transactions. | Each transaction records how many rows are written. |
 
-use super::connection::{Claim, Connect, Connection, fenced};
-use super::write::RowWriter;
-use arrow::array::new_null_array;
-use arrow::datatypes::{FieldRef, SchemaRef};
-use highwater_connector::chunks::{Collected, Refusals};
-use highwater_connector::{Context, Publisher, RefusedRecords, ShardName};
-use highwater_core::batch::{Batch, from_arrow};
+use super::connection::Connect;
+use super::markers::{Marker, Markers};
+use super::records::{Origin, Records, conform};
+use super::write::TableWriter;
+use super::writer::Writer;
+use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
+use highwater_connector::{Context, RefusedRecords};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use tracing::{debug, info, warn};
 
-/// Maximum time to claim a shard.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
+/// Added to the checkpoint in a marker while only a part of it is written. Release 0.3.0 refuses such a marker as being ahead of the store.
+/// The number of written records is in a second marker, whose shard is `-1 - shard`.
+const PARTIAL: u64 = 1 << 62;
 
-/// Lets the shards in a process publish one at a time, once their rows have competed for a unique value: such transactions deadlock,
-/// which the server takes a second to notice.
-#[derive(Default)]
-pub(super) struct Turns {
-    are_needed: AtomicBool,
-    lock: Mutex<()>,
-}
-
-/// The columns of staged records. Those that an earlier definition has staged may have others.
-pub(super) struct StagedColumns {
-    pub schema: SchemaRef,
-    /// True if another name is another column. Otherwise records with as many columns are taken for those of a table whose columns were renamed.
-    pub are_named: bool,
-}
-
-impl StagedColumns {
-    /// `records` with the present columns, of which new ones are NULL.
-    fn conform(&self, records: Batch) -> Result<Batch> {
-        let fields = self.schema.fields();
-        let has_same_names =
-            || fields.iter().zip(records.schema_ref().fields()).all(|(own, staged)| own.name() == staged.name());
-        if fields.len() == records.num_columns() && (!self.are_named || has_same_names()) {
-            return Ok(records);
-        }
-        let column = |field: &FieldRef| {
-            let staged = records.column_by_name(field.name()).cloned();
-            (field.name().clone(), staged.unwrap_or_else(|| new_null_array(field.data_type(), records.num_rows())))
-        };
-        Batch::try_from_iter(fields.iter().map(column)).map_err(from_arrow)
-    }
-}
-
-/// Publishes one shard.
-pub(super) struct TablePublisher {
-    connector: &'static str,
+/// Publishes the shards of one database. A shard and its marker have the same index.
+pub(super) struct DatabasePublisher {
     connect: Connect,
-    turns: Arc<Turns>,
-    columns: StagedColumns,
-    writer: RowWriter,
-    shard: ShardName,
-    /// Number of our claim.
-    owner: i64,
-    /// The last checkpoint with records that is published.
-    published: Option<Epoch>,
-    /// The later checkpoints with records that were written, but for blocked rows.
-    incomplete: Vec<Epoch>,
-    /// The first checkpoint with a blocked row, and the other shards' progress towards it, when they were last looked at.
-    others: Option<(Epoch, i64)>,
+    writer: Writer,
+    markers: Markers,
+    shards: Vec<ShardProgress>,
+    /// For each table that is held back, the row that blocks it.
+    held: BTreeMap<usize, Origin>,
+    /// The first checkpoint with a blocked row, and other publishers' progress towards it, when they were last looked at.
+    others: Option<(Epoch, u64)>,
     /// True after a failure: it is unknown what was published. Also true while records are being published.
     is_poisoned: bool,
-    refusals: Refusals,
     clock: Arc<dyn Clock>,
 }
 
-impl TablePublisher {
-    /// Fences the shard's earlier publisher and continues after its marker.
-    pub(super) fn new(
-        connector: &'static str,
+#[derive(Default)]
+struct ShardProgress {
+    /// The index of its table in the writer.
+    table: usize,
+    /// The last checkpoint that this publisher has written, except for blocked rows.
+    written: Option<Epoch>,
+    /// The marker that counts the records of a [`PARTIAL`] checkpoint, once it is needed.
+    counter: Option<usize>,
+    /// The numbers of the records that are skipped, by checkpoint.
+    left_out: BTreeMap<Epoch, BTreeSet<u64>>,
+}
+
+/// One try at a backlog. If it is rolled back, the next one is more modest.
+struct Attempt<'a> {
+    backlog: &'a dyn Backlog,
+    /// The checkpoints and shards to write.
+    pending: Vec<(Epoch, usize)>,
+    /// The number of rows in the open transaction, and its limit.
+    rows: usize,
+    rows_max: usize,
+    /// For each shard, the last record in the open transaction.
+    reached: BTreeMap<usize, Origin>,
+    /// False once a deferred constraint has failed at a commit, which does not tell the row.
+    defers_constraints: bool,
+}
+
+/// The reason why an attempt has ended early.
+enum Setback {
+    /// This row of a table without a key is blocked.
+    Blocked(Origin),
+    DeferredConstraint,
+    Failed(Error),
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Setback::Failed(error)
+    }
+}
+
+impl DatabasePublisher {
+    /// Fences the earlier publishers of the shards of `tables`, and continues after their markers.
+    pub fn open(
+        connector: &str,
         connect: &Connect,
-        turns: &Arc<Turns>,
-        columns: StagedColumns,
-        shard: &ShardName,
+        tables: Vec<(TableWriter, &[GroupShard])>,
         context: &Context,
     ) -> Result<Self> {
-        let mut connection = connect()?;
-        let claimed = connection.create_progress_table().and_then(|progress| {
-            claim(connector, connection.as_mut(), shard, context.clock.as_ref()).map_err(|error| error.within(progress))
-        });
-        let Claim { owner, checkpoint } = claimed.map_err(|error| error.within(connection.place()))?;
-        info!(table = shard.table, shard = shard.shard, published = checkpoint, "{connector}: publishes");
-        Ok(TablePublisher {
-            connector,
+        let connection = connect()?;
+        let mut markers = Markers::new(connection.as_ref(), &tables[0].1[0].name);
+        let mut writers = Vec::new();
+        let mut progress = Vec::new();
+        for (writer, shards) in tables {
+            let progress_table = match &writer.target {
+                Ok(target) => target.progress.clone(),
+                Err(_) => connection.presumed_progress_table(&writer.definition)?,
+            };
+            for shard in shards {
+                let key = (shard.name.table.clone(), shard.name.shard as i32);
+                markers.rows.push(Marker { progress: progress_table.clone(), key, owner: 0, checkpoint: None });
+                progress.push(ShardProgress { table: writers.len(), ..ShardProgress::default() });
+            }
+            writers.push(writer);
+        }
+        let mut publisher = DatabasePublisher {
             connect: Arc::clone(connect),
-            turns: Arc::clone(turns),
-            columns,
-            writer: RowWriter::new(connection, context),
-            shard: shard.clone(),
-            owner,
-            published: checkpoint,
-            incomplete: Vec::new(),
+            markers,
+            writer: Writer::new(connection, writers, &context.clock),
+            shards: progress,
+            held: BTreeMap::new(),
             others: None,
             is_poisoned: false,
-            refusals: Refusals::default(),
             clock: Arc::clone(&context.clock),
-        })
-    }
-
-    /// Does `work`, unless an earlier one has failed.
-    fn guarded(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
-        let turns = Arc::clone(&self.turns);
-        let _turn =
-            turns.are_needed.load(Ordering::Relaxed).then(|| turns.lock.lock().unwrap_or_else(PoisonError::into_inner));
-        let result = if std::mem::replace(&mut self.is_poisoned, true) {
-            Err(Error::unavailable("this publisher has failed before"))
-        } else {
-            work(self)
         };
-        self.is_poisoned = result.is_err();
-        turns.are_needed.fetch_or(self.writer.waits_for_unique_value(), Ordering::Relaxed);
-        result.map_err(|error| error.within(self.writer.connection.place()))
+        publisher.claim().map_err(|error| error.within(publisher.place()))?;
+        info!(place = publisher.place(), shards = publisher.shards.len(), "{connector}: publishes");
+        Ok(publisher)
     }
 
-    fn records(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        let mut collected = Collected::default();
-        let (start, mut seen) = (self.clock.monotonic(), 0);
-        for batch in records {
-            let batch = self.columns.conform(batch?)?;
-            if batch.num_rows() == 0 {
-                continue;
-            }
-            if seen == 0 {
-                self.begin(Some(epoch))?;
-                fail::point("publish.begun")?;
-            }
-            let first = seen;
-            seen += batch.num_rows() as u64;
-            collected.add(batch, first, self.refusals.left_out.get(&epoch))?;
-            if collected.is_full() {
-                self.writer.write(epoch, std::mem::take(&mut collected))?;
-            }
-            fail::point("publish.mid")?;
+    fn place(&self) -> String {
+        match &self.writer.tables[..] {
+            [only] => only.definition.place(self.writer.connection.as_ref()),
+            _ => self.writer.connection.location().to_owned(),
         }
-        // a checkpoint without records leaves no marker, so a new publisher reports the checkpoint before it
-        if seen == 0 {
-            return self.retry_blocked();
+    }
+
+    fn claim(&mut self) -> Result<()> {
+        let connection = self.writer.connection.as_mut();
+        let tables = BTreeMap::from_iter(
+            self.markers.rows.iter().zip(&self.shards).map(|(marker, shard)| (&marker.progress, shard.table)),
+        );
+        for (progress, table) in tables {
+            connection
+                .create_progress_table(&self.writer.tables[table].definition, progress)
+                .map_err(|error| error.within(format!("table {progress}")))?;
         }
-        self.writer.write(epoch, collected)?;
-        self.incomplete.push(epoch);
-        self.commit(Some(epoch))?;
-        let elapsed = self.clock.monotonic() - start;
-        debug!(table = self.shard.table, epoch, rows = seen, took = ?elapsed, "{}: published", self.connector);
+        let mut shards = self.markers.all();
+        self.markers.claim(connection, &shards, self.clock.as_ref())?;
+        shards.retain(|shard| self.markers.rows[*shard].checkpoint >= Some(PARTIAL));
+        self.claim_counters(shards)
+    }
+
+    /// Claims the markers that count the records of those `shards` that have no key.
+    fn claim_counters(&mut self, shards: Vec<usize>) -> Result<()> {
+        let mut counters = Vec::new();
+        for index in shards {
+            let shard = &mut self.shards[index];
+            if shard.counter.is_none() && !self.writer.tables[shard.table].has_key() {
+                let mut counter = self.markers.rows[index].clone();
+                counter.key.1 = -1 - counter.key.1;
+                counters.push(*shard.counter.insert(self.markers.rows.len()));
+                self.markers.rows.push(counter);
+            }
+        }
+        self.markers.claim(self.writer.connection.as_mut(), &counters, self.clock.as_ref())
+    }
+
+    fn publish_backlog(&mut self, backlog: &dyn Backlog) -> Result<()> {
+        let mut attempt = Attempt {
+            backlog,
+            pending: backlog.pending(),
+            rows: 0,
+            rows_max: usize::MAX,
+            reached: BTreeMap::new(),
+            defers_constraints: true,
+        };
+        let tables = BTreeSet::from_iter(attempt.pending.iter().map(|(_, shard)| self.shards[*shard].table));
+        let tables = Vec::from_iter(tables);
+        self.with_reconnect(|publisher| publisher.writer.refresh(&tables))?;
+        while !attempt.pending.is_empty() {
+            let before = self.writer.tables.clone();
+            match self.write(&mut attempt) {
+                Ok(()) => break,
+                Err(Setback::Blocked(row)) => {
+                    let table = self.shards[row.shard].table;
+                    attempt.pending.retain(|(epoch, shard)| *epoch < row.epoch || self.shards[*shard].table != table);
+                    self.held.insert(table, row);
+                }
+                Err(Setback::DeferredConstraint) => attempt.defers_constraints = false,
+                Err(Setback::Failed(error)) if self.writer.connection.is_too_large(&error) => {
+                    self.shrink(&mut attempt, &error)?
+                }
+                Err(Setback::Failed(error)) => return Err(error),
+            }
+            self.writer.roll_back(before)?;
+            if attempt.rows_max < usize::MAX {
+                self.claim_counters(attempt.pending.iter().map(|(_, shard)| *shard).collect())?;
+            }
+        }
         Ok(())
     }
 
-    fn retry_blocked(&mut self) -> Result<()> {
-        if self.writer.first_blocked().is_some() {
-            self.begin(self.published)?;
-            self.commit(self.published)?;
+    /// Gives the next transaction fewer checkpoints, or a part of a single one.
+    fn shrink(&self, attempt: &mut Attempt, error: &Error) -> Result<()> {
+        let mut epochs = Vec::from_iter(self.unwritten(attempt).map(|(epoch, _)| epoch));
+        epochs.dedup();
+        if epochs.len() > 1 {
+            let end = epochs[epochs.len() / 2];
+            attempt.pending.retain(|(epoch, shard)| *epoch < end || Some(*epoch) <= self.shards[*shard].written);
+        } else if attempt.rows > 1 {
+            attempt.rows_max = attempt.rows.div_ceil(4);
+            warn!(%error, rows = attempt.rows_max, "a checkpoint is too large for one transaction, so it is written in parts");
+        } else {
+            return Err(error.clone().help("raise the server's limit for the size of a transaction"));
         }
         Ok(())
     }
 
-    /// Opens a transaction that sets the marker to `checkpoint`.
-    fn begin(&mut self, checkpoint: Option<Epoch>) -> Result<()> {
-        let marker = self.with_reconnect(|connection, shard| {
-            connection.begin()?;
-            connection.read_marker(shard)
-        })?;
-        if marker < self.published {
-            return Err(Error::unavailable("the marker has moved backwards, so the database has lost commits"));
-        }
-        self.set_marker(checkpoint)
+    fn unwritten<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = (Epoch, usize)> + 'a {
+        attempt.pending.iter().copied().filter(|(epoch, shard)| Some(*epoch) > self.shards[*shard].written)
     }
 
     /// Runs `request` between two transactions, and repeats it on a new connection if the old one was closed meanwhile.
-    fn with_reconnect<T>(&mut self, request: impl Fn(&mut dyn Connection, &ShardName) -> Result<T>) -> Result<T> {
-        match request(self.writer.connection.as_mut(), &self.shard) {
-            // the marker does not show whether incomplete checkpoints have survived, so a new publisher has to repeat them
-            Err(error) if error.kind() == ErrorKind::Unavailable && self.incomplete.is_empty() => {
-                debug!("{}: connects again: {error}", self.connector);
+    fn with_reconnect<T>(&mut self, request: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
+        // The markers do not show whether incomplete checkpoints have survived, so a new publisher has to repeat them.
+        let is_complete = self.writer.tables.iter().all(|table| table.waiting_rows() == 0);
+        match request(self) {
+            Err(error) if error.kind() == ErrorKind::Unavailable && is_complete => {
+                debug!(%error, "connects again");
                 let mut connection = (self.connect)()?;
-                connection.reclaim(&self.shard, self.owner)?;
+                self.markers.lock(connection.as_mut(), &self.markers.all())?;
                 self.writer.connection = connection;
-                request(self.writer.connection.as_mut(), &self.shard)
+                request(self)
             }
             result => result,
         }
     }
 
-    fn set_marker(&mut self, checkpoint: Option<Epoch>) -> Result<()> {
-        if self.writer.connection.set_marker(&self.shard, self.owner, checkpoint)? { Ok(()) } else { Err(fenced()) }
+    /// Writes and commits the records of `attempt`, table by table. A table in which too many rows wait lets the others go first.
+    fn write(&mut self, attempt: &mut Attempt) -> Result<(), Setback> {
+        self.begin(attempt)?;
+        fail::point("publish.begun")?;
+        let start = self.clock.monotonic();
+        let mut by_table = BTreeMap::<usize, Vec<Origin>>::new();
+        for (epoch, shard) in self.unwritten(attempt) {
+            let table = self.shards[shard].table;
+            let held = self.held.get(&table).filter(|row| row.epoch == epoch);
+            let (since, attempts) = held.map_or((start, 0), |row| (row.since, row.attempts));
+            by_table.entry(table).or_default().push(Origin { epoch, shard, since, attempts, ..Origin::default() });
+        }
+        let backlog = attempt.backlog;
+        let mut readers =
+            VecDeque::from_iter(by_table.into_iter().map(|(table, firsts)| (table, read(backlog, firsts))));
+        while let Some((table, batches)) = readers.front_mut() {
+            if !self.writer.tables[*table].is_congested() {
+                match batches.next() {
+                    Some(records) => self.add(*table, records?, attempt)?,
+                    None => drop(readers.pop_front()),
+                }
+                continue;
+            }
+            self.writer.write_chunks()?;
+            match readers.iter().position(|(table, _)| !self.writer.tables[*table].is_congested()) {
+                Some(free) => readers.rotate_left(free),
+                None => {
+                    self.settle(backlog)?;
+                    self.writer.pause();
+                }
+            }
+        }
+        self.settle(backlog)?;
+        let blocked = Vec::from_iter(self.writer.tables.iter().map(TableWriter::first_blocked));
+        let complete = attempt
+            .pending
+            .iter()
+            .filter(|(epoch, shard)| blocked[self.shards[*shard].table].is_none_or(|row| *epoch < row.epoch));
+        self.commit(attempt, complete.map(|(epoch, shard)| (*shard, *epoch)).collect())?;
+        for (epoch, shard) in &attempt.pending {
+            let shard = &mut self.shards[*shard];
+            shard.written = shard.written.max(Some(*epoch));
+            self.held.retain(|table, row| *table != shard.table || row.epoch > *epoch);
+        }
+        debug!(place = self.place(), rows = attempt.rows, took = ?(self.clock.monotonic() - start), "published");
+        Ok(())
     }
 
-    /// Blocked rows go on waiting while a slower shard or sink is catching up with their checkpoint.
-    fn watch_others(&mut self) -> Result<()> {
-        let Some(epoch) = self.writer.first_blocked() else { return Ok(()) };
-        let progress = self.writer.connection.progress_of_others(&self.shard, epoch)?;
+    /// Adds `records` of one shard and checkpoint to the transaction, which is replaced by a new one when it is full.
+    fn add(&mut self, table: usize, records: Records, attempt: &mut Attempt) -> Result<(), Setback> {
+        let mut records = self.without_skipped(records)?;
+        let writer = &mut self.writer.tables[table];
+        match writer.target.clone().and_then(|_| conform(&records.rows, &writer.definition, writer.may_set_aside)) {
+            Ok(rows) => records.rows = rows,
+            Err(error) => {
+                let named = if writer.may_set_aside { 1 } else { records.count() };
+                writer.refused.extend(records.origins.iter().take(named).map(|origin| (*origin, error.clone())));
+                return Ok(());
+            }
+        }
+        let mut start = 0;
+        while start < records.count() {
+            if attempt.rows == attempt.rows_max {
+                self.commit_part(attempt)?;
+            }
+            let end = start + (records.count() - start).min(attempt.rows_max - attempt.rows);
+            attempt.rows += end - start;
+            attempt.reached.insert(records.origins[start].shard, records.origins[end - 1]);
+            self.writer.add(table, records.slice(start, end))?;
+            start = end;
+        }
+        Ok(fail::point("publish.mid")?)
+    }
+
+    /// Removes the records that are left out, and those that a part of their checkpoint has written.
+    fn without_skipped(&self, records: Records) -> Result<Records> {
+        let Some(&Origin { epoch, shard, .. }) = records.origins.first() else { return Ok(records) };
+        let ShardProgress { counter, left_out, .. } = &self.shards[shard];
+        let counter = counter.filter(|_| self.markers.rows[shard].checkpoint == Some(PARTIAL + epoch));
+        let written = counter.and_then(|counter| self.markers.rows[counter].checkpoint);
+        let left_out = left_out.get(&epoch);
+        if written.is_none() && left_out.is_none() {
+            return Ok(records);
+        }
+        let is_due = |number: u64| Some(number) >= written && left_out.is_none_or(|numbers| !numbers.contains(&number));
+        records.filter(|row| is_due(records.origins[row].number))
+    }
+
+    /// Opens a transaction, and locks the markers of `attempt`.
+    fn begin(&mut self, attempt: &mut Attempt) -> Result<()> {
+        attempt.rows = 0;
+        attempt.reached.clear();
+        let shards = BTreeSet::from_iter(attempt.pending.iter().map(|(_, shard)| *shard));
+        let counters = shards.iter().filter_map(|shard| self.shards[*shard].counter);
+        let markers = Vec::from_iter(shards.iter().copied().chain(counters));
+        let connection = self.writer.connection.as_mut();
+        connection.begin()?;
+        self.markers.lock(connection, &markers)?;
+        if let Some(error) = self.markers.find_change(connection, &markers)? {
+            connection.run("ROLLBACK")?;
+            return Err(error);
+        }
+        if !attempt.defers_constraints {
+            connection.run("SET CONSTRAINTS ALL IMMEDIATE")?;
+        }
+        self.watch_others();
+        Ok(())
+    }
+
+    /// Blocked rows go on waiting while another publisher of the pipeline, such as one with another user, catches up with their checkpoint.
+    fn watch_others(&mut self) {
+        let blocked = self.writer.tables.iter().filter_map(TableWriter::first_blocked);
+        let Some(epoch) = blocked.chain(self.held.values().copied()).map(|row| row.epoch).min() else { return };
+        let progress: u64 = self.markers.of_others.iter().map(|other| epoch.min(*other)).sum();
         if self.others.replace((epoch, progress)).is_some_and(|before| before.0 == epoch && before.1 < progress) {
-            self.writer.restart_wait();
+            self.writer.waits_since = self.clock.monotonic();
+        }
+    }
+
+    /// Writes all rows that can be written, and succeeds if the transaction may commit without the others.
+    fn settle(&mut self, backlog: &dyn Backlog) -> Result<(), Setback> {
+        self.writer.settle()?;
+        if let Some((_, error)) = self.refusals().next() {
+            return Err(error.clone().into());
+        }
+        for table in &mut self.writer.tables {
+            if let Some(row) = table.first_blocked().filter(|_| !table.has_key()) {
+                return Err(Setback::Blocked(row));
+            }
+            if let Some((row, error)) = std::mem::take(&mut table.refused).first() {
+                backlog.set_aside(row.shard, error)?;
+            }
         }
         Ok(())
     }
 
-    /// Commits the transaction that has set the marker to `marked`.
-    fn commit(&mut self, marked: Option<Epoch>) -> Result<()> {
-        self.watch_others()?;
-        self.writer.settle()?;
-        let refused = std::mem::take(&mut self.writer.refused);
-        if let Some(first) = refused.iter().map(|(epoch, _)| *epoch).min() {
-            let of_first = refused.into_iter().filter_map(|(epoch, record)| (epoch == first).then_some(record));
-            self.refusals.check(first, of_first.collect())?;
+    /// The refused records that fail the transaction.
+    fn refusals(&self) -> impl Iterator<Item = &(Origin, Error)> {
+        self.writer.tables.iter().filter(|table| !table.may_set_aside).flat_map(|table| &table.refused)
+    }
+
+    /// Commits a part of a checkpoint, and begins the next one.
+    fn commit_part(&mut self, attempt: &mut Attempt) -> Result<(), Setback> {
+        if self.shards.iter().any(|shard| shard.counter.is_some()) {
+            self.settle(attempt.backlog)?;
+        } else {
+            // No marker moves, so rows may go on waiting for a table that comes later.
+            self.writer.write_chunks()?;
         }
-        let blocked = self.writer.first_blocked().unwrap_or(Epoch::MAX);
-        let complete = self.incomplete.extract_if(.., |epoch| *epoch < blocked).last().or(self.published);
-        if complete != marked {
-            self.set_marker(complete)?;
+        let mut checkpoints = BTreeMap::new();
+        for (shard, last) in &attempt.reached {
+            if let Some(counter) = self.shards[*shard].counter {
+                checkpoints.extend([(*shard, PARTIAL + last.epoch), (counter, last.number + 1)]);
+            }
         }
+        self.commit(attempt, checkpoints)?;
+        Ok(self.begin(attempt)?)
+    }
+
+    /// Commits the transaction with new `checkpoints` in its markers.
+    fn commit(&mut self, attempt: &Attempt, checkpoints: BTreeMap<usize, u64>) -> Result<(), Setback> {
+        self.markers.write(self.writer.connection.as_mut(), &checkpoints)?;
         fail::point("publish.flushed")?;
-        self.writer.connection.run("COMMIT")?;
+        match self.writer.connection.run("COMMIT") {
+            Err(error) if error.kind() == ErrorKind::Data && attempt.defers_constraints => {
+                return Err(Setback::DeferredConstraint);
+            }
+            committed => committed?,
+        }
         fail::point("publish.committed")?;
-        self.published = complete;
+        for (marker, checkpoint) in checkpoints {
+            self.markers.rows[marker].checkpoint = Some(checkpoint);
+        }
         Ok(())
     }
 }
 
-impl Publisher for TablePublisher {
-    fn published(&self) -> Option<Epoch> {
-        self.published
+/// Reads the checkpoints of shards, each of which is given by the origin of its first record.
+fn read(backlog: &dyn Backlog, firsts: Vec<Origin>) -> impl Iterator<Item = Result<Records>> {
+    firsts.into_iter().flat_map(move |mut next| {
+        backlog.records(next.epoch, next.shard).map(move |rows| {
+            let records = Records::new(rows?, next);
+            next.number += records.count() as u64;
+            Ok(records)
+        })
+    })
+}
+
+impl GroupPublisher for DatabasePublisher {
+    fn published(&self, shard: usize) -> Option<Epoch> {
+        let checkpoint = self.markers.rows[shard].checkpoint?;
+        if checkpoint >= PARTIAL { (checkpoint - PARTIAL).checked_sub(1) } else { Some(checkpoint) }
     }
 
-    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        self.guarded(|publisher| publisher.records(epoch, records))
+    fn publish(&mut self, backlog: &dyn Backlog) -> Result<()> {
+        if std::mem::replace(&mut self.is_poisoned, true) {
+            return Err(Error::unavailable("this publisher has failed before").within(self.place()));
+        }
+        let published = self.publish_backlog(backlog);
+        self.is_poisoned = published.is_err();
+        published.map_err(|error| if error.place().is_some() { error } else { error.within(self.place()) })
     }
 
     fn has_lost_marker(&mut self) -> bool {
-        if self.published.is_none() {
-            return false;
+        let all = self.markers.all();
+        let change = self.with_reconnect(|own| own.markers.find_change(own.writer.connection.as_mut(), &all));
+        matches!(change, Ok(Some(error)) if error.kind() != ErrorKind::Fenced)
+    }
+
+    fn refused(&self) -> Vec<(usize, RefusedRecords)> {
+        let mut refused: Vec<(usize, RefusedRecords)> = Vec::new();
+        for (row, _) in self.refusals() {
+            match refused.iter_mut().find(|(shard, records)| (*shard, records.epoch) == (row.shard, row.epoch)) {
+                Some((_, records)) => records.numbers.extend([row.number]),
+                None => refused.push((row.shard, RefusedRecords { epoch: row.epoch, numbers: [row.number].into() })),
+            }
         }
-        self.with_reconnect(|connection, shard| connection.read_marker(shard))
-            .is_ok_and(|marker| marker < self.published)
+        refused
     }
 
-    fn finish(&mut self, _ended: bool) -> Result<()> {
-        while self.writer.first_blocked().is_some() {
-            self.writer.pause();
-            self.guarded(Self::retry_blocked)?;
-        }
-        Ok(())
-    }
-
-    fn refused(&self) -> Option<RefusedRecords> {
-        self.refusals.last.clone()
-    }
-
-    fn leave_out(&mut self, records: &RefusedRecords) {
+    fn leave_out(&mut self, shard: usize, records: &RefusedRecords) {
+        let shard = &mut self.shards[shard];
         // where rows are refused in every checkpoint, waiting for each would let the sink fall behind without end
-        self.writer.waits = false;
-        self.refusals.leave_out(records);
-    }
-}
-
-/// Becomes the owner of the shard, and ends the connection of a predecessor that is in the way.
-fn claim(connector: &str, connection: &mut dyn Connection, shard: &ShardName, clock: &dyn Clock) -> Result<Claim> {
-    let start = clock.monotonic();
-    loop {
-        if let Some(claim) = connection.claim(shard)? {
-            return Ok(claim);
-        }
-        if clock.monotonic() - start >= CLAIM_TIMEOUT {
-            return Err(Error::unavailable("another session holds the lock on the marker row"));
-        }
-        if connection.end_predecessor(shard)? {
-            info!(shard = shard.shard, "{connector}: terminated the connection of a stalled publisher");
-        } else {
-            warn!(shard = shard.shard, "{connector}: another session holds the lock on the marker row");
-        }
+        self.writer.tables[shard.table].waits = false;
+        shard.left_out.entry(records.epoch).or_default().extend(&records.numbers);
     }
 }

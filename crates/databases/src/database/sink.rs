@@ -1,30 +1,32 @@
 //! Writes rows to a table of an SQL database, either as they come, or exactly once: then they are kept with their checkpoint, and
-//! published after its commit.
+//! published after its commit, together with those of the other tables of the database.
 //!
-//! Rows that are written as they come leave on a dedicated thread, an epoch or more in a transaction. If it is not
+//! Rows that are written as they come leave on another thread, an epoch or more in a transaction. If it is not
 //! known whether a transaction was committed, it is repeated.
 
 use super::at_start;
-use super::connection::{Connect, Connection};
+use super::connection::{Connect, Definition, Target};
 use super::creation::Creation;
 use super::folded_keys::FoldedKeys;
-use super::limits::Limits;
-use super::mapping::Mapping;
-use super::publish::{StagedColumns, TablePublisher, Turns};
-use super::write::RowWriter;
+use super::publish::DatabasePublisher;
+use super::records::{Origin, Records};
+use super::tables::Tables;
+use super::write::TableWriter;
+use super::writer::Writer;
 use arrow::array::{AsArray, BooleanArray, Int64Array};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
-use highwater_connector::chunks::write_all;
+use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard, SingleShard};
 use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
-/// Asks whether a table exists and has rows. Unlike [`Connect`] it creates nothing.
+/// Asks whether a table exists and has rows. It creates nothing.
 pub type HasRows = Box<dyn Fn() -> Result<bool> + Send + Sync>;
 
 /// A table that is written in transactions.
@@ -32,21 +34,21 @@ pub struct TableSink {
     connector: &'static str,
     connect: Connect,
     has_rows: HasRows,
-    /// Set if `connect` creates the table.
-    creation: Option<Arc<Creation>>,
-    turns: Arc<Turns>,
-    limits: Arc<Limits>,
-    has_key: bool,
+    definition: Arc<Definition>,
+    /// The address and the credentials, with unresolved secrets.
+    group: String,
+    /// The tables of its group, and its index among them.
+    tables: OnceLock<(Arc<Tables>, usize)>,
     folded_keys: Option<FoldedKeys>,
-    /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
-    records: SchemaRef,
 }
 
 impl TableSink {
-    /// The sink of `connector` for `table`. The server is not contacted yet.
+    /// The sink of `connector` for `table`, which the server calls `name`. The server is not contacted yet.
     pub fn new(
         connector: &'static str,
         table: &Table,
+        name: &str,
+        progress: Option<&str>,
         connect: Connect,
         has_rows: HasRows,
         creation: Option<Arc<Creation>>,
@@ -54,34 +56,40 @@ impl TableSink {
         // a deletion has the old row, regardless of the columns' nullability
         let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
         let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
-        let has_key = !table.primary_key.is_empty();
-        if has_key {
+        if !table.primary_key.is_empty() {
             fields.push(Field::new(WEIGHT, DataType::Int64, false));
         }
+        let definition = Definition {
+            name: name.to_owned(),
+            progress: progress.map(str::to_owned),
+            schema: Arc::clone(&table.schema),
+            key: table.primary_key.clone(),
+            records: Arc::new(Schema::new(fields)),
+            creation,
+            is_copy: false.into(),
+            is_resumed: false.into(),
+        };
+        let login = table.options.all().filter(|(name, _)| ["url", "username", "password"].contains(name));
         TableSink {
             connector,
-            limits: Arc::new(Limits::new(&connect)),
             connect,
             has_rows,
-            creation,
-            turns: Arc::default(),
-            has_key,
+            definition: Arc::new(definition),
+            group: Vec::from_iter(login.map(|(name, option)| format!("{name}={}", option.text))).join("\0"),
+            tables: OnceLock::new(),
             folded_keys: FoldedKeys::of(&table.schema, &table.primary_key),
-            records: Arc::new(Schema::new(fields)),
         }
     }
 
-    /// Connects at the start of a pipeline, and checks the table.
-    fn start(&self, context: &Context) -> Result<(Box<dyn Connection>, Box<dyn Stager>)> {
-        let connection = at_start(context.clock.as_ref(), || (self.connect)())?;
-        self.expect_target();
-        let stager = TableStager {
-            records: Arc::clone(&self.records),
-            mapping: Arc::clone(connection.mapping()),
-            limits: Arc::clone(&self.limits),
-            clock: Arc::clone(&context.clock),
-        };
-        Ok((connection, Box::new(stager)))
+    /// A sink that has joined no group is one of its own.
+    fn tables(&self) -> &(Arc<Tables>, usize) {
+        self.tables.get_or_init(|| (Tables::new(self.connector, &self.connect, vec![Arc::clone(&self.definition)]), 0))
+    }
+
+    /// Checks the table at the start of a pipeline.
+    fn start(&self, context: &Context) -> Result<Arc<Target>> {
+        let (tables, table) = self.tables();
+        at_start(context.clock.as_ref(), || tables.prepare(*table, context.clock.as_ref()))
     }
 }
 
@@ -91,7 +99,7 @@ impl Sink for TableSink {
     }
 
     fn changes(&self) -> Changes {
-        if self.has_key { Changes::Keyed } else { Changes::AppendOnly }
+        if self.definition.key.is_empty() { Changes::AppendOnly } else { Changes::Keyed }
     }
 
     fn deletes_by_key_alone(&self) -> bool {
@@ -102,18 +110,23 @@ impl Sink for TableSink {
         Some(self.folded_keys.as_ref()?)
     }
 
-    fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let (connection, stager) = self.start(context)?;
-        let mut idle = Some(connection);
-        let (connect, own_context) = (Arc::clone(&self.connect), context.clone());
-        // after an error the next attempt has a new connection
+    fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
+        let stager = self.stager(shard, shards, context)?;
+        let mut table = TableWriter::new(&self.definition, Ok(self.start(context)?), false);
+        table.has_other_writers = context.workers > 1;
+        let (tables, index) = self.tables().clone();
+        let thread = tables.thread_for(index);
+        let clock = Arc::clone(&context.clock);
         let attempt = move |rows: &[Batch]| {
-            let mut writer = RowWriter::new(idle.take().map_or_else(|| connect(), Ok)?, &own_context);
-            write_now(&mut writer, rows).map_err(|error| error.within(writer.connection.place()))?;
-            idle = Some(writer.connection);
-            Ok(())
+            tables.with_connection(|connection| {
+                let place = table.definition.place(connection.as_ref());
+                let mut writer = Writer::new(connection, vec![table.clone()], &clock);
+                let written = write_now(&mut writer, rows, Origin { since: clock.monotonic(), ..Origin::default() });
+                written.map_err(|error| if error.place().is_some() { error } else { error.within(place) })?;
+                Ok(writer.connection)
+            })
         };
-        Ok(Box::new(BackgroundShard::start(self.connector, stager, Box::new(attempt), &context.clock)?))
+        Ok(Box::new(BackgroundShard::on_thread(thread, self.connector, stager, Box::new(attempt), &context.clock)))
     }
 
     fn staging(&self) -> Option<&dyn Staging> {
@@ -135,42 +148,113 @@ impl Staging for TableSink {
     }
 
     fn expect_target(&self) {
-        self.creation.iter().for_each(|creation| creation.note_existing());
+        self.definition.is_resumed.store(true, Ordering::Relaxed);
+        self.definition.creation.iter().for_each(|creation| creation.note_existing());
     }
 
     fn records(&self) -> SchemaRef {
-        Arc::clone(&self.records)
+        Arc::clone(&self.definition.records)
     }
 
     fn stager(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {
-        Ok(self.start(context)?.1)
+        let target = self.start(context)?;
+        let (tables, table) = self.tables().clone();
+        Ok(Box::new(CheckedStager { tables, table, target, clock: Arc::clone(&context.clock) }))
     }
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
-        let columns = StagedColumns { schema: Arc::clone(&self.records), are_named: self.creation.is_some() };
-        Ok(Box::new(TablePublisher::new(self.connector, &self.connect, &self.turns, columns, shard, context)?))
+        Ok(Box::new(SingleShard::open(self, shard, context)?))
+    }
+
+    fn group_member(&self) -> Option<&dyn GroupMember> {
+        Some(self)
     }
 }
 
-/// Turns rows into records, and refuses those that the table cannot hold.
-struct TableStager {
-    records: SchemaRef,
-    mapping: Arc<Mapping>,
-    limits: Arc<Limits>,
-    clock: Arc<dyn Clock>,
+impl GroupMember for TableSink {
+    fn group(&self) -> &str {
+        &self.group
+    }
+
+    fn join(&self, members: &[&dyn GroupMember]) {
+        let sinks: Vec<&TableSink> = members.iter().filter_map(|member| member.downcast()).collect();
+        let (tables, _) = self.tables.get_or_init(|| {
+            let definitions = sinks.iter().map(|sink| Arc::clone(&sink.definition)).collect();
+            (Tables::new(self.connector, &self.connect, definitions), 0)
+        });
+        // A sink that was opened before the run stays on its own.
+        if tables.count() == sinks.len() {
+            for (index, sink) in sinks.iter().enumerate() {
+                sink.tables.get_or_init(|| (Arc::clone(tables), index));
+            }
+        }
+    }
+
+    fn mark_as_copy(&self) {
+        self.definition.is_copy.store(true, Ordering::Relaxed);
+    }
+
+    fn unchecked_stager(&self, shard: usize, context: &Context) -> Result<Option<Box<dyn Stager>>> {
+        // The table has to exist before the first checkpoint. Other processes need no connection.
+        if shard == 0
+            && let Err(error) = self.start(context)
+            && !self.definition.can_start_aside(&error)
+        {
+            return Err(error);
+        }
+        Ok(Some(Box::new(UncheckedStager(self.records()))))
+    }
+
+    fn group_publisher(&self, shards: &[GroupShard], context: &Context) -> Result<Box<dyn GroupPublisher>> {
+        let mut tables = Vec::new();
+        for shards in shards.chunk_by(|one, next| one.name.table == next.name.table) {
+            let sink: &TableSink =
+                shards[0].member.downcast().ok_or_else(|| Error::internal("a group has two connectors"))?;
+            let (shared, index) = sink.tables();
+            let target = match shared.prepare(*index, context.clock.as_ref()) {
+                Err(error) if shards[0].may_set_aside && sink.definition.can_start_aside(&error) => Err(error),
+                target => Ok(target?),
+            };
+            let mut writer = TableWriter::new(&sink.definition, target, shards[0].may_set_aside);
+            writer.has_other_writers = shards.len() < context.workers;
+            tables.push((writer, shards));
+        }
+        Ok(Box::new(DatabasePublisher::open(self.connector, &self.connect, tables, context)?))
+    }
 }
 
-impl Stager for TableStager {
+/// Turns rows into records with these columns.
+struct UncheckedStager(SchemaRef);
+
+impl Stager for UncheckedStager {
     fn stage(&mut self, rows: Batch) -> Result<Batch> {
         let count = rows.num_rows();
         let mut columns = rows.columns().to_vec();
         // without deletions there is no weight
-        if columns.len() < self.records.fields().len() {
+        if columns.len() < self.0.fields().len() {
             columns.push(Arc::new(Int64Array::from(vec![1; count])));
         }
-        let records = batch_of(Arc::clone(&self.records), columns, count)?;
+        batch_of(Arc::clone(&self.0), columns, count)
+    }
+}
+
+/// Also refuses the rows that fit neither the `target` of the run's start nor the present one.
+struct CheckedStager {
+    tables: Arc<Tables>,
+    table: usize,
+    target: Arc<Target>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Stager for CheckedStager {
+    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+        let definition = self.tables.definition(self.table);
+        let records = UncheckedStager(Arc::clone(&definition.records)).stage(rows)?;
         // a deletion needs only the key
-        self.limits.check(&insertions(&records)?, &self.mapping, self.clock.as_ref())?;
+        let insertions = insertions(&records)?;
+        if definition.check(&self.target, &insertions).is_err() {
+            self.tables.check_present(self.table, &insertions, self.clock.as_ref())?;
+        }
         Ok(records)
     }
 }
@@ -187,20 +271,25 @@ fn insertions(records: &Batch) -> Result<Batch> {
     }
 }
 
-/// Writes `rows` in one transaction, and those that are blocked in further ones.
-fn write_now(writer: &mut RowWriter, rows: &[Batch]) -> Result<()> {
+/// Writes `rows` to the only table of `writer` in one transaction, and those that are blocked in further ones.
+fn write_now(writer: &mut Writer, rows: &[Batch], origin: Origin) -> Result<()> {
+    writer.refresh(&[0])?;
     writer.connection.begin()?;
-    write_all(rows, |collected, _| writer.write(0, collected))?;
+    rows.iter().try_for_each(|rows| writer.add(0, Records::new(rows.clone(), origin)))?;
     loop {
         writer.settle()?;
-        if !writer.refused.is_empty() {
-            return Err(writer.refused.swap_remove(0).1.error);
+        let table = &writer.tables[0];
+        if let Some((_, error)) = table.refused.first() {
+            return Err(error.clone());
         }
-        writer.connection.run("COMMIT")?;
-        if writer.first_blocked().is_none() {
-            return Ok(());
+        if table.waiting_rows() == 0 {
+            return writer.connection.run("COMMIT");
+        }
+        // Another shard may be waiting for these rows. Without a key the transaction stays open, because they cannot be written twice.
+        if table.has_key() {
+            writer.connection.run("COMMIT")?;
+            writer.connection.begin()?;
         }
         writer.pause();
-        writer.connection.begin()?;
     }
 }

@@ -1,7 +1,7 @@
-//! Writes rows in the transaction that is open on a connection.
+//! Writes the rows of one table in the transaction that is open on a connection.
 //!
 //! ```text
-//! rows ─ the last one of each key, sorted by key ─▶ deletions, then upserts ─┬▶ written
+//! chunk: the last row of each key, sorted by key ─▶ deletions, then upserts ─┬▶ written
 //!                                                                            ├▶ blocked by another row ─▶ tried again
 //!                                                                            └▶ refused
 //! ```
@@ -10,183 +10,183 @@
 //! until the rows are found that the server refuses. Where halves do not fail, all is written: two keys that differ
 //! here may be the same there (`citext`, `uuid`).
 //!
-//! The order of keys, shards and tables is not that of the source, so a row can break a unique or foreign key that the results keep.
-//! It is blocked until a later row, another shard or another sink has made way. With a key, the transaction commits without it, so that
-//! two shards do not wait for each other; without one it stays open, because such rows cannot be written twice.
+//! The order of keys and tables is not that of the source, so a row can break a unique or foreign key that the results keep.
+//! It is blocked until another row has made way, which usually happens in the same transaction.
 
-use super::connection::{Change, Connection, Violation};
-use super::folded_keys::FoldedKeys;
+use super::connection::{Change, Connection, Definition, Target, Violation, Write};
+use super::records::{Origin, Records};
 use arrow::array::ArrayRef;
-use arrow::compute::concat_batches;
 use arrow::row::{RowConverter, SortField};
-use highwater_connector::Context;
-use highwater_connector::chunks::{Collected, Refused, deletions, newest};
-use highwater_core::batch::{Batch, from_arrow, take_rows};
+use highwater_connector::chunks::deletions;
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of refused rows, and of blocked ones, that are looked for: each costs several statements.
 const SEARCHED_MAX: usize = 1000;
 
-/// Maximum number of blocked rows. With more, no further ones are taken.
-const BLOCKED_MAX: usize = 100_000;
+/// The same for the refused rows in a chunk of a table that is set aside. Its repair writes the rest of the chunk.
+const SEARCHED_ASIDE_MAX: usize = 16;
+
+/// Maximum number of rows that wait for others. With more, no further ones are taken.
+const WAITING_MAX: usize = 100_000;
 
 /// A blocked row is refused when it has waited for this time and this number of attempts. A publisher makes one with each checkpoint.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPTS_MIN: u32 = 4;
 
-/// The time after which a blocked row gives up its old values, for which another shard may be waiting.
+/// The time after which a blocked row gives up its old values, for which another writer may be waiting.
 const VACATE_AFTER: Duration = Duration::from_secs(1);
 
-/// Pause between two attempts of a writer that has nothing else to do.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// A record's place in its checkpoint, and how long its key has waited.
-#[derive(Clone, Copy)]
-struct Origin {
-    epoch: Epoch,
-    number: u64,
-    since: Duration,
-    attempts: u32,
-    violation: Option<Violation>,
-}
-
-/// Rows, each with its origin.
-struct Records {
-    rows: Batch,
-    origins: Vec<Origin>,
-}
-
-impl Records {
-    fn take(&self, indexes: impl Iterator<Item = usize>) -> Result<Records> {
-        let (indexes, origins): (Vec<u32>, _) = indexes.map(|row| (row as u32, self.origins[row])).unzip();
-        Ok(Records { rows: take_rows(&self.rows, indexes)?, origins })
-    }
-
-    fn filter(&self, keep: impl Fn(usize) -> bool) -> Result<Records> {
-        self.take((0..self.origins.len()).filter(|row| keep(*row)))
-    }
-
-    fn slice(&self, start: usize, end: usize) -> Records {
-        Records { rows: self.rows.slice(start, end - start), origins: self.origins[start..end].to_vec() }
-    }
-}
-
-/// Writes the records of one shard. After an error the transaction has to be rolled back, and the writer dropped.
-pub(super) struct RowWriter {
-    pub(super) connection: Box<dyn Connection>,
-    /// The records that the server refuses, each with its checkpoint. If there are any, the transaction must not be committed.
-    pub(super) refused: Vec<(Epoch, Refused)>,
-    /// False if blocked rows are refused without waiting for other writers.
-    pub(super) waits: bool,
+/// The rows of a table that are not written yet.
+#[derive(Clone)]
+pub(super) struct TableWriter {
+    pub definition: Arc<Definition>,
+    /// The error if the table is set aside as a whole, for example because it was dropped. Then it gets no rows.
+    pub target: Result<Arc<Target>>,
+    /// They are written in this order.
+    pub chunks: VecDeque<Records>,
+    /// The records that the server refuses. If there are any, others may be left out as well.
+    pub refused: Vec<(Origin, Error)>,
+    /// True if the transaction commits without the refused rows.
+    pub may_set_aside: bool,
+    /// False if blocked rows are refused without waiting for later ones.
+    pub waits: bool,
+    /// True if other connections write further shards of the table.
+    pub has_other_writers: bool,
     blocked: Vec<Records>,
-    /// The time before which waiting does not count.
-    waits_since: Duration,
-    context: Context,
 }
 
-impl RowWriter {
-    pub(super) fn new(connection: Box<dyn Connection>, context: &Context) -> Self {
-        RowWriter {
-            connection,
+impl TableWriter {
+    pub fn new(definition: &Arc<Definition>, target: Result<Arc<Target>>, may_set_aside: bool) -> Self {
+        TableWriter {
+            definition: Arc::clone(definition),
+            target,
+            chunks: VecDeque::new(),
             refused: Vec::new(),
-            waits: true,
+            may_set_aside,
+            waits: !may_set_aside,
+            has_other_writers: false,
             blocked: Vec::new(),
-            waits_since: Duration::ZERO,
-            context: context.clone(),
         }
     }
 
-    /// Writes `collected` records of checkpoint `epoch`. With a key, a last column says which are deleted: those of weight -1.
-    pub(super) fn write(&mut self, epoch: Epoch, collected: Collected) -> Result<()> {
-        let Some((rows, numbers)) = collected.concat()? else { return Ok(()) };
-        let since = self.context.clock.monotonic();
-        let origin = |number| Origin { epoch, number, since, attempts: 0, violation: None };
-        let mut records = Records { rows, origins: numbers.into_iter().map(origin).collect() };
-        if self.has_key() {
-            let mapping = self.connection.mapping();
-            let mut order = newest(&records.rows, &mapping.key)?;
-            if let Some(folded) = FoldedKeys::of(&mapping.schema, &mapping.key)
-                && folded.count_in(&records.rows)? < order.len()
-            {
-                // of two spellings of a key, the one that came last has to be written last
-                order.sort_unstable();
+    fn target(&self) -> &Arc<Target> {
+        self.target.as_ref().expect("only a table that could be described gets rows")
+    }
+
+    pub fn has_key(&self) -> bool {
+        !self.definition.key.is_empty()
+    }
+
+    /// A blocked row of the earliest checkpoint that has one.
+    pub fn first_blocked(&self) -> Option<Origin> {
+        self.blocked.iter().flat_map(|records| &records.origins).min_by_key(|origin| origin.epoch).copied()
+    }
+
+    /// The number of rows that are neither written nor refused.
+    pub fn waiting_rows(&self) -> usize {
+        self.chunks.iter().chain(&self.blocked).map(Records::count).sum()
+    }
+
+    pub fn is_congested(&self) -> bool {
+        self.waiting_rows() > WAITING_MAX
+    }
+
+    /// The statements for the first chunk. None if a row of it is sure to be refused.
+    pub fn next_writes(&mut self) -> Result<Option<Vec<Write>>> {
+        self.supersede()?;
+        let parts = self.split_by_change(&self.chunks[0])?;
+        let are_accepted = parts.iter().all(|(change, part)| self.check(*change, &part.rows).is_ok());
+        Ok(are_accepted.then(|| parts.iter().map(|(change, part)| self.write_of(*change, part)).collect()))
+    }
+
+    /// Writes the chunks. If they `may_wait`, it stops at one that violates a foreign key, because the other table may still follow.
+    pub fn write_chunks(&mut self, connection: &mut dyn Connection, may_wait: bool) -> Result<()> {
+        while !self.chunks.is_empty() {
+            let mut is_written = false;
+            if let Some(writes) = self.next_writes()?.filter(|_| may_wait) {
+                match attempt(connection, &writes)? {
+                    Some(error) if connection.violation(&error) == Some(Violation::ForeignKey) => return Ok(()),
+                    refusal => is_written = refusal.is_none(),
+                }
             }
-            records = records.take(order.into_iter().map(|row| row as usize))?;
-            self.supersede(&mut records)?;
-        }
-        self.apply(&records, true)?;
-        self.wait_until_blocked_at_most(BLOCKED_MAX)
-    }
-
-    /// Tries the blocked rows again, before the commit. Only rows with a key stay blocked.
-    pub(super) fn settle(&mut self) -> Result<()> {
-        self.retry()?;
-        self.wait_until_blocked_at_most(if self.has_key() { BLOCKED_MAX } else { 0 })
-    }
-
-    /// The earliest checkpoint of which a row is blocked.
-    pub(super) fn first_blocked(&self) -> Option<Epoch> {
-        self.blocked.iter().flat_map(|records| &records.origins).map(|origin| origin.epoch).min()
-    }
-
-    pub(super) fn waits_for_unique_value(&self) -> bool {
-        self.blocked
-            .iter()
-            .flat_map(|records| &records.origins)
-            .any(|origin| origin.violation == Some(Violation::Unique))
-    }
-
-    /// Lets the blocked rows wait anew.
-    pub(super) fn restart_wait(&mut self) {
-        self.waits_since = self.context.clock.monotonic();
-    }
-
-    /// Gives other writers time to make way for the blocked rows.
-    pub(super) fn pause(&self) {
-        self.context.clock.sleep(RETRY_PAUSE);
-    }
-
-    fn has_key(&self) -> bool {
-        !self.connection.mapping().key.is_empty()
-    }
-
-    fn blocked_rows(&self) -> usize {
-        self.blocked.iter().map(|records| records.origins.len()).sum()
-    }
-
-    fn wait_until_blocked_at_most(&mut self, count: usize) -> Result<()> {
-        while self.blocked_rows() > count {
-            if !self.refused.is_empty() {
-                // the transaction fails anyway
-                self.blocked.clear();
+            if let Some(chunk) = self.chunks.pop_front().filter(|_| !is_written) {
+                self.apply(connection, &chunk, true)?;
             }
-            self.pause();
-            self.retry()?;
         }
         Ok(())
     }
 
+    /// Tries all blocked rows again. A chain in the order of keys takes one pass in the other direction.
+    pub fn retry_blocked(&mut self, connection: &mut dyn Connection) -> Result<()> {
+        let Some(records) = self.take_blocked(|_| true)? else { return Ok(()) };
+        self.apply(connection, &records.take((0..records.count()).rev())?, true)
+    }
+
+    /// Rows that swap their unique values cannot be updated in any order, so they are deleted and inserted.
+    pub fn break_cycles(&mut self, connection: &mut dyn Connection, now: Duration) -> Result<()> {
+        let Some(records) = self.take_blocked(|origin| origin.violation == Some(Violation::Unique))? else {
+            return Ok(());
+        };
+        if self.can_reinsert(connection)? {
+            let writes = [Change::Vacate, Change::Upsert].map(|change| self.write_of(change, &records));
+            if attempt(connection, &writes)?.is_none() {
+                return Ok(());
+            }
+            // a cycle through several writers: each has to commit that its old rows are gone
+            let old = records.filter(|row| now - records.origins[row].since >= VACATE_AFTER)?;
+            if self.has_other_writers && old.count() > 0 {
+                attempt(connection, &[self.write_of(Change::Vacate, &old)])?;
+            }
+        }
+        self.blocked.push(records);
+        Ok(())
+    }
+
+    /// Counts an attempt for the blocked rows, and refuses those that have waited too long since `start`.
+    pub fn refuse_overdue(&mut self, connection: &mut dyn Connection, start: Duration, now: Duration) -> Result<()> {
+        self.blocked.iter_mut().flat_map(|records| &mut records.origins).for_each(|origin| origin.attempts += 1);
+        let waits = self.waits;
+        let is_overdue = |origin: &Origin| {
+            !waits || (origin.attempts >= ATTEMPTS_MIN && now - origin.since.max(start) >= BLOCKED_TIMEOUT)
+        };
+        self.take_blocked(is_overdue)?.map_or(Ok(()), |records| self.apply(connection, &records, false))
+    }
+
+    /// True if nothing is lost when a row is deleted and inserted again.
+    fn can_reinsert(&self, connection: &mut dyn Connection) -> Result<bool> {
+        Ok(self.target().writes_all_columns && !connection.notices_deletions(&self.definition)?)
+    }
+
+    fn write_of(&self, change: Change, records: &Records) -> Write {
+        Write { target: Arc::clone(self.target()), change, rows: records.rows.clone() }
+    }
+
+    /// Refuses values that the columns cannot hold. A deletion needs only its key.
+    fn check(&self, change: Change, rows: &Batch) -> Result<()> {
+        if change == Change::Upsert { self.definition.check(self.target(), rows) } else { Ok(()) }
+    }
+
     /// Removes the blocked rows that are `wanted`, and returns them; none if there are none.
     fn take_blocked(&mut self, wanted: impl Fn(&Origin) -> bool) -> Result<Option<Records>> {
-        let origins: Vec<Origin> = self.blocked.iter().flat_map(|records| &records.origins).copied().collect();
-        if !origins.iter().any(&wanted) {
+        if !self.blocked.iter().flat_map(|records| &records.origins).any(&wanted) {
             return Ok(None);
         }
-        let batches = self.blocked.iter().map(|records| &records.rows);
-        let all =
-            Records { rows: concat_batches(&self.blocked[0].rows.schema(), batches).map_err(from_arrow)?, origins };
+        let all = Records::concat(&self.blocked)?;
         self.blocked = vec![all.filter(|row| !wanted(&all.origins[row]))?];
         all.filter(|row| wanted(&all.origins[row])).map(Some)
     }
 
-    /// Drops the blocked rows whose keys have `newer` ones. These take over the time waited, so that a busy key cannot stay blocked forever.
-    fn supersede(&mut self, newer: &mut Records) -> Result<()> {
-        let Some(blocked) = self.take_blocked(|_| true)? else { return Ok(()) };
-        let key = &self.connection.mapping().key;
+    /// Drops the blocked rows whose keys are in the first chunk. The newer rows take over the time waited, so that a busy key cannot stay
+    /// blocked forever.
+    fn supersede(&mut self) -> Result<()> {
+        let has_key = self.has_key();
+        let Some(blocked) = self.take_blocked(|_| has_key)? else { return Ok(()) };
+        let newer = &mut self.chunks[0];
+        let key = &self.definition.key;
         let columns =
             |rows: &Batch| key.iter().map(|column| Arc::clone(rows.column(*column))).collect::<Vec<ArrayRef>>();
         let fields = columns(&newer.rows).iter().map(|column| SortField::new(column.data_type().clone())).collect();
@@ -203,104 +203,83 @@ impl RowWriter {
         Ok(())
     }
 
-    /// One attempt for all blocked rows. Those that have waited too long are refused.
-    fn retry(&mut self) -> Result<()> {
-        // each row that is written may make way for another; a chain in the order of keys takes one pass in the other direction
-        while let Some(records) = self.take_blocked(|_| true)? {
-            let count = records.origins.len();
-            self.apply(&records.take((0..count).rev())?, true)?;
-            if self.blocked_rows() == count {
-                break;
-            }
-        }
-        self.break_cycles()?;
-        self.blocked.iter_mut().flat_map(|records| &mut records.origins).for_each(|origin| origin.attempts += 1);
-        let (waits, waits_since) = (self.waits, self.waits_since);
-        let now = self.context.clock.monotonic();
-        let waited = |origin: &Origin| now - origin.since.max(waits_since);
-        let is_overdue =
-            |origin: &Origin| !waits || (origin.attempts >= ATTEMPTS_MIN && waited(origin) >= BLOCKED_TIMEOUT);
-        self.take_blocked(is_overdue)?.map_or(Ok(()), |records| self.apply(&records, false))
-    }
-
-    /// Rows that swap their unique values cannot be updated in any order, so they are deleted and inserted.
-    fn break_cycles(&mut self) -> Result<()> {
-        if !self.connection.can_reinsert() {
-            return Ok(());
-        }
-        let Some(records) = self.take_blocked(|origin| origin.violation == Some(Violation::Unique))? else {
-            return Ok(());
+    /// The deletions and the upserts of `records`. Deletions come first, because a new row may have a unique value of a deleted one.
+    fn split_by_change(&self, records: &Records) -> Result<Vec<(Change, Records)>> {
+        let is_deletion = deletions(&records.rows, self.definition.schema.fields().len());
+        let mut parts = if (0..records.count()).any(&is_deletion) {
+            vec![
+                (Change::Delete, records.filter(&is_deletion)?),
+                (Change::Upsert, records.filter(|row| !is_deletion(row))?),
+            ]
+        } else {
+            vec![(Change::Upsert, records.clone())]
         };
-        if self.attempt(&[Change::Vacate, Change::Upsert], &records.rows)?.is_none() {
-            return Ok(());
-        }
-        // a cycle through several shards: each has to commit that its old rows are gone
-        let now = self.context.clock.monotonic();
-        let old = records.filter(|row| now - records.origins[row].since >= VACATE_AFTER)?;
-        if self.context.workers > 1 && !old.origins.is_empty() {
-            self.attempt(&[Change::Vacate], &old.rows)?;
-        }
-        self.blocked.push(records);
-        Ok(())
+        parts.retain(|(_, part)| part.count() > 0);
+        Ok(parts)
     }
 
     /// Writes `records`. Unless they `may_block`, those that another row is in the way of are refused.
-    fn apply(&mut self, records: &Records, may_block: bool) -> Result<()> {
-        let is_deletion = deletions(&records.rows, self.connection.mapping().columns.len());
-        if !(0..records.origins.len()).any(&is_deletion) {
-            return self.change(Change::Upsert, records, may_block);
+    fn apply(&mut self, connection: &mut dyn Connection, records: &Records, may_block: bool) -> Result<()> {
+        if self.may_set_aside {
+            self.refused.truncate(1);
         }
-        // deletions first: what was unique to a deleted row may be in a new one
-        self.change(Change::Delete, &records.filter(&is_deletion)?, may_block)?;
-        self.change(Change::Upsert, &records.filter(|row| !is_deletion(row))?, may_block)
+        let parts = self.split_by_change(records)?;
+        parts.iter().try_for_each(|(change, part)| self.change(connection, *change, part, may_block))
     }
 
     /// Runs the statement for `change` with `records`, or with those of them that it takes.
-    fn change(&mut self, change: Change, records: &Records, may_block: bool) -> Result<()> {
-        let count = records.origins.len();
-        if count == 0 || self.refused.len() >= SEARCHED_MAX {
+    fn change(
+        &mut self,
+        connection: &mut dyn Connection,
+        change: Change,
+        records: &Records,
+        may_block: bool,
+    ) -> Result<()> {
+        let searched_max = if self.may_set_aside { SEARCHED_ASIDE_MAX } else { SEARCHED_MAX };
+        if self.refused.len() >= searched_max {
             return Ok(());
         }
-        let Some(error) = self.attempt(&[change], &records.rows)? else { return Ok(()) };
-        let violation = self.connection.violation(&error);
+        let error = match self.check(change, &records.rows) {
+            Err(error) => error,
+            Ok(()) => match attempt(connection, &[self.write_of(change, records)])? {
+                // No row is to blame, but something like a privilege.
+                Some(error) if error.kind() == ErrorKind::Invalid => {
+                    let error = error.within(self.definition.place(connection));
+                    if !self.may_set_aside {
+                        return Err(error);
+                    }
+                    self.refused.push((records.origins[0], error));
+                    return Ok(());
+                }
+                Some(error) => error.within(self.target().mapping.describe(&records.rows, 0)),
+                None => return Ok(()),
+            },
+        };
+        let count = records.count();
+        let violation = connection.violation(&error);
         // rows that are only added never release a unique value
         let can_pass = violation.is_some_and(|violation| self.has_key() || violation == Violation::ForeignKey);
         if may_block && can_pass && (count == 1 || self.blocked.len() >= SEARCHED_MAX) {
             let mut blocked = records.filter(|_| true)?;
             blocked.origins.iter_mut().for_each(|origin| origin.violation = violation);
             self.blocked.push(blocked);
-        } else if let [Origin { epoch, number, .. }] = records.origins[..] {
-            let error = self.with_advice(error).within(self.connection.mapping().describe(&records.rows, 0));
-            self.refused.push((epoch, Refused { number, error }));
+        } else if let [origin] = records.origins[..] {
+            let error = self.with_advice(connection, error)?.within(self.definition.place(connection));
+            self.refused.push((origin, error));
         } else {
-            self.change(change, &records.slice(0, count / 2), may_block)?;
-            self.change(change, &records.slice(count / 2, count), may_block)?;
+            self.change(connection, change, &records.slice(0, count / 2), may_block)?;
+            self.change(connection, change, &records.slice(count / 2, count), may_block)?;
         }
         Ok(())
     }
 
-    /// Makes all `changes` with `rows`, or none: then it returns the server's reason.
-    fn attempt(&mut self, changes: &[Change], rows: &Batch) -> Result<Option<Error>> {
-        self.connection.run("SAVEPOINT highwater")?;
-        let refusal = match changes.iter().try_for_each(|change| self.connection.apply(*change, rows)) {
-            Ok(()) => None,
-            Err(error) if error.kind() == ErrorKind::Data => {
-                self.connection.run("ROLLBACK TO SAVEPOINT highwater")?;
-                Some(error)
-            }
-            Err(error) => return Err(error),
-        };
-        self.connection.run("RELEASE SAVEPOINT highwater")?;
-        Ok(refusal)
-    }
-
-    fn with_advice(&self, error: Error) -> Error {
-        let advice = match self.connection.violation(&error) {
-            None => return error,
+    fn with_advice(&self, connection: &mut dyn Connection, error: Error) -> Result<Error> {
+        let advice = match connection.violation(&error) {
+            None => return Ok(error),
             Some(Violation::Unique) if !self.has_key() => {
                 "without a PRIMARY KEY rows are only inserted: declare the table's PRIMARY KEY, so that a newer row replaces the one before it"
             }
-            Some(Violation::Unique) if !self.connection.can_reinsert() => {
+            Some(Violation::Unique) if !self.can_reinsert(connection)? => {
                 "no other row gave the value up. Rows can swap unique values only if all columns are declared, and the table has no trigger \
                  and is not referenced: change one of the rows there by hand, or drop the constraint"
             }
@@ -309,6 +288,21 @@ impl RowWriter {
                 "the other table did not follow in time: change its rows, or drop the constraint"
             }
         };
-        error.help(advice)
+        Ok(error.help(advice))
     }
+}
+
+/// Makes all `writes`, or none: then it returns the server's reason.
+pub(super) fn attempt(connection: &mut dyn Connection, writes: &[Write]) -> Result<Option<Error>> {
+    connection.run("SAVEPOINT highwater")?;
+    let refusal = match connection.apply(writes) {
+        Ok(()) => None,
+        Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
+            connection.run("ROLLBACK TO SAVEPOINT highwater")?;
+            Some(error)
+        }
+        Err(error) => return Err(error),
+    };
+    connection.run("RELEASE SAVEPOINT highwater")?;
+    Ok(refusal)
 }

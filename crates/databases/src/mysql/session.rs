@@ -7,7 +7,7 @@ use mysql::{Conn, MySqlError, Params};
 use std::time::Duration;
 
 /// The server must refuse a value instead of cutting it, and write 0 as 0. Without gap locks shards do not wait for each other.
-const SETTINGS: [&str; 2] = [
+pub(super) const SETTINGS: [&str; 2] = [
     "SET sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1",
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
 ];
@@ -46,6 +46,18 @@ impl Session {
         self.conn.query_drop(statement).map_err(classify)
     }
 
+    /// Runs statements without parameters in one round trip. The server stops at the first error.
+    pub(super) fn run_all(&mut self, statements: &[String]) -> Result<()> {
+        if statements.is_empty() {
+            return Ok(());
+        }
+        let mut results = self.conn.query_iter(statements.join("; ")).map_err(classify)?;
+        while let Some(mut rows) = results.iter() {
+            rows.try_for_each(|row| row.map(drop)).map_err(classify)?;
+        }
+        Ok(())
+    }
+
     /// Prepares a statement, for which the server checks the user's privileges. The driver keeps those that were used last.
     pub(super) fn prepare(&mut self, statement: &str) -> Result<()> {
         self.conn.prep(statement).map(drop).map_err(classify)
@@ -62,7 +74,7 @@ impl Session {
 }
 
 /// Converts an error of the client library.
-fn classify(error: mysql::Error) -> Error {
+pub(super) fn classify(error: mysql::Error) -> Error {
     let mysql::Error::MySqlError(refusal) = error else { return error_of(error) };
     let code = refusal.code;
     let message = refusal.message.as_str();

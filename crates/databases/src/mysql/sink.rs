@@ -1,21 +1,20 @@
-//! The statements that write a table: `DELETE` and `INSERT … ON DUPLICATE KEY UPDATE`, each prepared for many rows.
+//! The statements that write a table: `DELETE` and `INSERT … ON DUPLICATE KEY UPDATE`, each for many rows.
+//!
+//! A prepared statement takes a round trip of its own. So if several tables have few rows each, their statements are sent together as text.
 
 use super::catalog::quoted;
-use super::marker::ProgressTable;
 use super::parameters::parameters;
 use super::server::{RESPONSE_TIMEOUT, Server};
 use super::session::{SEVERAL_ROWS, Session, code};
-use super::target::{SinkTarget, unique_keys};
-use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
-use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
+use super::target::{NOTICES_DELETIONS, column_names, for_sinks};
+use super::{PROGRESS_TABLE, TABLE_NAME, ddl, marker};
+use crate::database::connection::{Change, Connection, Definition, MarkerRow, PROGRESS, Target, Violation, Write};
 use crate::database::creation::Creation;
-use crate::database::mapping::{Column, Mapping};
+use crate::database::mapping::{Mapping, Storage};
+use crate::database::rounding::second_digits;
 use crate::database::sink::{HasRows, TableSink};
-use arrow::datatypes::SchemaRef;
-use highwater_connector::{ShardName, Table};
-use highwater_core::batch::Batch;
+use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Epoch;
 use mysql::Value;
 use std::sync::Arc;
 
@@ -29,26 +28,32 @@ const STATEMENT_BYTES: usize = 1 << 20;
 /// The bytes of a parameter besides those of a text, at most.
 const PARAMETER_OVERHEAD: usize = 16;
 
+/// Maximum number of rows in a statement that is sent as text.
+const TEXT_ROWS_MAX: usize = 128;
+
+/// Maximum number of tables whose privileges are checked at the start, which takes a round trip for each.
+const CHECKED_TABLES_MAX: usize = 16;
+
 const NO_SUCH_TABLE: u16 = 1146;
+
+/// Codes of errors about a transaction that is too large: for Galera, the cache of the binary log, InnoDB's locks, or Group Replication.
+const TOO_LARGE: [u16; 6] = [1180, 1197, 1206, 1534, 3100, 3231];
 
 /// The sink that `table` describes. The server is not contacted yet.
 pub(super) fn new(table: &Table) -> Result<TableSink> {
     let options = &table.options;
     let server = Arc::new(Server::read(options)?);
     let name = options.required(&TABLE_NAME)?.to_owned();
-    let progress = options.text(&PROGRESS_TABLE).unwrap_or(PROGRESS).to_owned();
-    let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
     let creation = Creation::of(table, ddl::type_of)?;
-    let missing = creation.clone();
     let has_rows = has_rows(Arc::clone(&server), name.clone());
     let connect = move || {
         let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
-        let place = session.place.clone();
-        let created = missing.iter().try_for_each(|creation| ddl::create(&mut session, &name, creation));
-        let connection = created.and_then(|()| TableConnection::new(session, &name, &progress, &schema, &key));
-        Ok(Box::new(connection.map_err(|error| error.within(place))?) as Box<dyn Connection>)
+        let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
+        let connection = SinkConnection { session, location: server.display()?, backend: None, packet_bytes };
+        Ok(Box::new(connection) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("mysql", table, Arc::new(connect), has_rows, creation))
+    let progress = options.text(&PROGRESS_TABLE);
+    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), has_rows, creation))
 }
 
 fn has_rows(server: Arc<Server>, name: String) -> HasRows {
@@ -63,17 +68,16 @@ fn has_rows(server: Arc<Server>, name: String) -> HasRows {
 
 /// A statement for any number of rows.
 struct Statement {
-    /// The columns of a row's parameters.
-    columns: Vec<usize>,
     start: String,
-    row: String,
+    /// The text before each value of a row. A parenthesis follows the last one.
+    row: Vec<String>,
     separator: &'static str,
     end: String,
 }
 
 impl Statement {
-    fn upsert(table: &str, target: &SinkTarget) -> Statement {
-        let Mapping { columns, key, .. } = target.mapping.as_ref();
+    fn upsert(target: &Target) -> Statement {
+        let Mapping { columns, key, .. } = &target.mapping;
         let names: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
         let same = |name: &String| format!("{name} = VALUES({name})");
         let mut assignments = Vec::new();
@@ -85,9 +89,8 @@ impl Statement {
         }
         assignments.extend(names.iter().map(same));
         Statement {
-            columns: (0..columns.len()).collect(),
-            start: format!("INSERT INTO {} ({}) VALUES ", quoted(table), names.join(", ")),
-            row: format!("({})", vec!["?"; columns.len()].join(",")),
+            start: format!("INSERT INTO {} ({}) VALUES ", target.name, names.join(", ")),
+            row: (0..columns.len()).map(|column| if column == 0 { "(" } else { "," }.to_owned()).collect(),
             separator: ",",
             end: if key.is_empty() {
                 String::new()
@@ -97,19 +100,54 @@ impl Statement {
         }
     }
 
-    fn deletion(table: &str, mapping: &Mapping) -> Statement {
+    fn deletion(target: &Target) -> Statement {
+        let Mapping { columns, key, .. } = &target.mapping;
+        let before_value = |(place, column): (usize, &usize)| {
+            format!("{}{} = ", if place == 0 { "(" } else { " AND " }, quoted(&columns[*column].name))
+        };
         Statement {
-            columns: mapping.key.clone(),
-            start: format!("DELETE FROM {} WHERE ", quoted(table)),
-            row: key_condition(mapping),
+            start: format!("DELETE FROM {} WHERE ", target.name),
+            row: key.iter().enumerate().map(before_value).collect(),
             separator: " OR ",
             end: String::new(),
         }
     }
 
-    fn text(&self, rows: usize) -> String {
-        format!("{}{}{}", self.start, vec![self.row.as_str(); rows].join(self.separator), self.end)
+    fn with_parameters(&self, rows: usize) -> String {
+        self.with_rows(&vec![self.row.join("?") + "?)"; rows])
     }
+
+    fn with_literals(&self, columns: &[Vec<Value>]) -> String {
+        let row = |row: usize| {
+            let values = self.row.iter().zip(columns).map(|(before, values)| before.clone() + &literal(&values[row]));
+            String::from_iter(values) + ")"
+        };
+        self.with_rows(&Vec::from_iter((0..columns[0].len()).map(row)))
+    }
+
+    fn with_rows(&self, rows: &[String]) -> String {
+        format!("{}{}{}", self.start, rows.join(self.separator), self.end)
+    }
+}
+
+/// `value` in SQL. The session's mode has escapes with backslashes.
+fn literal(value: &Value) -> String {
+    match value {
+        // Without an exponent the server would read a DECIMAL, which has 65 digits at most.
+        Value::Float(number) => format!("{:e}", f64::from(*number)),
+        Value::Double(number) => format!("{number:e}"),
+        other => other.as_sql(false),
+    }
+}
+
+/// True if `write` has the same effect with literals. A text would be compared with a numeric key as a DOUBLE.
+fn allows_literals(write: &Write) -> bool {
+    let mapping = &write.target.mapping;
+    let is_exact = |column: &usize| match &mapping.columns[*column].storage {
+        Storage::Scalar(kind) if kind.is_integer() => mapping.schema.field(*column).data_type().is_numeric(),
+        storage => !storage.is_numeric(),
+    };
+    write.change == Change::Upsert || (write.change == Change::Delete && mapping.key.iter().all(is_exact))
 }
 
 /// `a = ? AND b = ?` for the columns of the key.
@@ -118,61 +156,45 @@ pub(super) fn key_condition(mapping: &Mapping) -> String {
     mapping.key.iter().map(equal).collect::<Vec<_>>().join(" AND ")
 }
 
-struct TableConnection {
+struct SinkConnection {
     session: Session,
-    table: String,
-    target: SinkTarget,
-    progress: ProgressTable,
-    upsert: Statement,
-    deletion: Statement,
+    location: String,
+    /// The name by which markers know the connection, once it has one.
+    backend: Option<String>,
     /// The server's `max_allowed_packet`. It closes the connection for a larger statement.
     packet_bytes: usize,
 }
 
-impl TableConnection {
-    fn new(mut session: Session, table: &str, progress: &str, schema: &SchemaRef, key: &[usize]) -> Result<Self> {
-        let target = SinkTarget::describe(&mut session, table, schema, key)?;
-        let upsert = Statement::upsert(table, &target);
-        let deletion = Statement::deletion(table, &target.mapping);
-        session.prepare(&upsert.text(1))?;
-        if !key.is_empty() {
-            session.prepare(&deletion.text(1))?;
+impl SinkConnection {
+    fn check_privileges(&mut self, target: Target) -> Result<Target> {
+        self.session.prepare(&Statement::upsert(&target).with_parameters(1))?;
+        if !target.mapping.key.is_empty() {
+            self.session.prepare(&Statement::deletion(&target).with_parameters(1))?;
         }
-        let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
-        Ok(TableConnection {
-            session,
-            table: table.to_owned(),
-            target,
-            progress: ProgressTable(progress.to_owned()),
-            upsert,
-            deletion,
-            packet_bytes,
-        })
+        Ok(target)
     }
 
-    fn write(&mut self, change: Change, rows: &Batch) -> Result<()> {
-        let statement = if change == Change::Upsert { &self.upsert } else { &self.deletion };
-        let mapping = &self.target.mapping;
-        let of_column = |&index: &usize| {
-            let column = &mapping.columns[index];
-            parameters(rows.column(index), mapping.schema.field(index), column, second_digits(column))
-        };
-        let mut columns = statement.columns.iter().map(of_column).collect::<Result<Vec<_>>>()?;
+    fn request_bytes_max(&self) -> usize {
+        STATEMENT_BYTES.min(self.packet_bytes / 2)
+    }
+
+    /// Runs `statement` for the rows whose values are in `columns`.
+    fn execute(&mut self, statement: &Statement, mut columns: Vec<Vec<Value>>) -> Result<()> {
         let size = |value: &Value| PARAMETER_OVERHEAD + if let Value::Bytes(bytes) = value { bytes.len() } else { 0 };
         let sizes: Vec<usize> =
-            (0..rows.num_rows()).map(|row| columns.iter().map(|values| size(&values[row])).sum()).collect();
+            (0..columns[0].len()).map(|row| columns.iter().map(|values| size(&values[row])).sum()).collect();
         let mut start = 0;
         while start < sizes.len() {
             if sizes[start] + PARAMETER_OVERHEAD > self.packet_bytes {
                 let message = format!("it has {} bytes, and the server takes {}", sizes[start], self.packet_bytes);
                 return Err(Error::data(message).help("raise the server's max_allowed_packet"));
             }
-            let count = rows_of_statement(&sizes[start..], columns.len(), STATEMENT_BYTES.min(self.packet_bytes / 2));
+            let count = rows_of_statement(&sizes[start..], columns.len(), self.request_bytes_max());
             let mut values = Vec::with_capacity(count * columns.len());
             for row in start..start + count {
                 values.extend(columns.iter_mut().map(|column| std::mem::replace(&mut column[row], Value::NULL)));
             }
-            self.session.execute(&statement.text(count), values)?;
+            self.session.execute(&statement.with_parameters(count), values)?;
             start += count;
         }
         Ok(())
@@ -189,32 +211,51 @@ fn rows_of_statement(sizes: &[usize], columns: usize, bytes_max: usize) -> usize
     1 << fitting.count().max(1).ilog2()
 }
 
-/// The digits of a second in a column such as `datetime(3)`. MySQL would round further ones, and then not find the row by its key.
-fn second_digits(column: &Column) -> u32 {
-    let digits = column.type_name.split(['(', ')']).nth(1);
-    digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
+/// The values of each column that the statement of `write` needs.
+fn values_of(write: &Write) -> Result<Vec<Vec<Value>>> {
+    let mapping = &write.target.mapping;
+    let of_column = |index: usize| {
+        let column = &mapping.columns[index];
+        // MySQL would round further digits of a second, and then not find the row by its key.
+        parameters(write.rows.column(index), mapping.schema.field(index), column, second_digits(column).unwrap_or(0))
+    };
+    write.columns().into_iter().map(of_column).collect()
 }
 
-impl Connection for TableConnection {
-    fn place(&self) -> &str {
-        &self.session.place
+impl Connection for SinkConnection {
+    fn location(&self) -> &str {
+        &self.location
     }
 
-    fn mapping(&self) -> &Arc<Mapping> {
-        &self.target.mapping
+    fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+        let (names, creations): (Vec<&str>, Vec<&Creation>) =
+            tables.iter().filter_map(|table| Some((table.name.as_str(), table.creation.as_deref()?))).unzip();
+        let mut missing = Vec::new();
+        for ((name, creation), existing) in names.iter().zip(creations).zip(column_names(&mut self.session, &names)?) {
+            if existing.is_empty() {
+                missing.extend(creation.expect_new().is_ok().then_some((*name, creation)));
+            } else {
+                ddl::add_columns(&mut self.session, name, creation, &existing)
+                    .map_err(|error| error.within(format!("table {name}")))?;
+            }
+        }
+        ddl::create(&mut self.session, &missing)?;
+        let targets = self.describe(tables)?;
+        if tables.len() > CHECKED_TABLES_MAX {
+            return Ok(targets);
+        }
+        Ok(targets.into_iter().map(|target| self.check_privileges(target?)).collect())
     }
 
-    fn can_reinsert(&self) -> bool {
-        self.target.can_reinsert
+    fn describe(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+        for_sinks(&mut self.session, tables)
+    }
+
+    fn notices_deletions(&mut self, table: &Definition) -> Result<bool> {
+        Ok(self.session.query::<bool>(NOTICES_DELETIONS, (&table.name, &table.name))? != [false])
     }
 
     fn begin(&mut self) -> Result<()> {
-        // A new connection checks the table again. Without the index of the key, upserts would add duplicates.
-        if !self.target.mapping.key.is_empty()
-            && unique_keys(&mut self.session, &self.table)? != self.target.unique_keys
-        {
-            return Err(Error::unavailable("the unique indexes of the table have changed"));
-        }
         self.session.run("START TRANSACTION")
     }
 
@@ -222,15 +263,36 @@ impl Connection for TableConnection {
         self.session.run(statement)
     }
 
-    fn apply(&mut self, change: Change, rows: &Batch) -> Result<()> {
-        if change != Change::Vacate {
-            return self.write(change, rows);
+    fn apply(&mut self, writes: &[Write]) -> Result<()> {
+        let has_several_tables = writes.iter().any(|write| !Arc::ptr_eq(&write.target, &writes[0].target));
+        let bytes_max = self.request_bytes_max();
+        let mut texts = Vec::new();
+        let mut bytes = 0;
+        for write in writes {
+            let Write { target, change, rows } = write;
+            let statement =
+                if *change == Change::Upsert { Statement::upsert(target) } else { Statement::deletion(target) };
+            let values = values_of(write)?;
+            let is_text = has_several_tables && rows.num_rows() <= TEXT_ROWS_MAX && allows_literals(write);
+            let text = is_text.then(|| statement.with_literals(&values)).filter(|text| text.len() <= bytes_max);
+            if text.as_ref().is_none_or(|text| bytes + text.len() > bytes_max) {
+                self.session.run_all(&std::mem::take(&mut texts))?;
+                bytes = 0;
+            }
+            if let Some(text) = text {
+                bytes += text.len();
+                texts.push(text);
+            } else if *change == Change::Vacate {
+                // a foreign key that this user cannot see must not cascade
+                self.session.run("SET foreign_key_checks = 0")?;
+                let written = self.execute(&statement, values);
+                self.session.run("SET foreign_key_checks = 1")?;
+                written?;
+            } else {
+                self.execute(&statement, values)?;
+            }
         }
-        // a foreign key that this user cannot see must not cascade
-        self.session.run("SET foreign_key_checks = 0")?;
-        let written = self.write(change, rows);
-        self.session.run("SET foreign_key_checks = 1")?;
-        written
+        self.session.run_all(&texts)
     }
 
     fn violation(&self, error: &Error) -> Option<Violation> {
@@ -241,33 +303,39 @@ impl Connection for TableConnection {
         }
     }
 
-    fn create_progress_table(&mut self) -> Result<String> {
-        let name = format!("table {}", self.progress.0);
-        self.progress.create(&mut self.session).map_err(|error| error.within(&name))?;
-        Ok(name)
+    fn is_too_large(&self, error: &Error) -> bool {
+        code(error).is_some_and(|code| TOO_LARGE.contains(&code))
     }
 
-    fn claim(&mut self, shard: &ShardName) -> Result<Option<Claim>> {
-        self.progress.claim(&mut self.session, shard)
+    fn literal(&self, text: &str) -> String {
+        literal(&text.into())
     }
 
-    fn end_predecessor(&mut self, shard: &ShardName) -> Result<bool> {
-        self.progress.end_predecessor(&mut self.session, shard)
+    fn backend(&mut self) -> Result<String> {
+        match &self.backend {
+            Some(name) => Ok(name.clone()),
+            None => Ok(self.backend.insert(marker::name_connection(&mut self.session)?).clone()),
+        }
     }
 
-    fn reclaim(&mut self, shard: &ShardName, owner: i64) -> Result<()> {
-        self.progress.reclaim(&mut self.session, shard, owner)
+    fn presumed_progress_table(&self, table: &Definition) -> Result<String> {
+        Ok(quoted(table.progress.as_deref().unwrap_or(PROGRESS)))
     }
 
-    fn read_marker(&mut self, shard: &ShardName) -> Result<Option<Epoch>> {
-        self.progress.read(&mut self.session, shard)
+    fn create_progress_table(&mut self, table: &Definition, _: &str) -> Result<()> {
+        marker::create_table(&mut self.session, table.progress.as_deref().unwrap_or(PROGRESS))
     }
 
-    fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool> {
-        self.progress.set(&mut self.session, shard, owner, checkpoint)
+    fn claim(&mut self, progress: &str, rows: &str) -> Result<Option<Vec<MarkerRow>>> {
+        let backend = self.backend()?;
+        marker::claim(&mut self.session, progress, rows, &backend)
     }
 
-    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64> {
-        self.progress.of_others(&mut self.session, shard, limit)
+    fn end_predecessors(&mut self, progress: &str, condition: &str) -> Result<bool> {
+        marker::end_predecessors(&mut self.session, progress, condition)
+    }
+
+    fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>> {
+        marker::read(&mut self.session, progress, condition)
     }
 }

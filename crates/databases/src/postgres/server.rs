@@ -6,21 +6,23 @@ use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::{Serializer, parse};
 use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::{OptionSpec, Options, Secret};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use native_tls::{Certificate, Identity, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
+use std::collections::HashMap;
 use std::future::Future;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::OnceLock;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Config, Row, Statement, ToStatement};
+use tokio_postgres::{Config, Row, Statement};
 
 /// Maximum time until a host has accepted a connection and its password.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +30,12 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a statement may take, unless it is set. A stalled server keeps its connections open, so nothing
 /// else notices it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of requests that [`Client::map`] keeps under way.
+const PIPELINE_DEPTH: usize = 32;
+
+/// The number of statements that a connection keeps prepared.
+const PREPARED_MAX: usize = 100;
 
 /// Idle time after which a connection is probed: firewalls drop connections that are idle between two checkpoints.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -89,6 +97,21 @@ impl Server {
             address.config.password(password.reveal()?);
         }
         Ok(address)
+    }
+
+    /// A connection for short queries, which all callers in the process share as long as one of them keeps it.
+    pub(super) fn shared_client(&self) -> Result<Arc<Client>> {
+        static CLIENTS: Mutex<Vec<(Server, Weak<Client>)>> = Mutex::new(Vec::new());
+        let mut clients = lock(&CLIENTS);
+        clients.retain(|(_, client)| client.upgrade().is_some_and(|client| !client.client.is_closed()));
+        if let Some(client) =
+            clients.iter().filter(|(server, _)| server == self).find_map(|(_, client)| client.upgrade())
+        {
+            return Ok(client);
+        }
+        let client = Arc::new(self.connect("the database")?);
+        clients.push((self.clone(), Arc::downgrade(&client)));
+        Ok(client)
     }
 
     /// Connects, and waits for a server that is about to start.
@@ -245,6 +268,39 @@ pub(super) struct Client {
     place: String,
     /// Maximum time that a statement may take.
     timeout: Duration,
+    /// The statements by their texts, once the connection has been used for [many tables](Client::map).
+    prepared: OnceLock<Mutex<HashMap<String, Statement>>>,
+}
+
+/// A statement, or its text.
+pub(super) trait Query {
+    fn statement(&self, client: &Client) -> Result<Statement>;
+}
+
+impl Query for Statement {
+    fn statement(&self, _: &Client) -> Result<Statement> {
+        Ok(self.clone())
+    }
+}
+
+impl Query for str {
+    fn statement(&self, client: &Client) -> Result<Statement> {
+        let Some(mut prepared) = client.prepared.get().map(lock) else { return client.prepare(self) };
+        if let Some(statement) = prepared.get(self) {
+            return Ok(statement.clone());
+        }
+        let statement = client.prepare(self)?;
+        if prepared.len() < PREPARED_MAX {
+            prepared.insert(self.to_owned(), statement.clone());
+        }
+        Ok(statement)
+    }
+}
+
+impl Query for String {
+    fn statement(&self, client: &Client) -> Result<Statement> {
+        self.as_str().statement(client)
+    }
 }
 
 impl Client {
@@ -259,7 +315,7 @@ impl Client {
         };
         // a connection error is returned by the pending call
         runtime.spawn(async move { drop(connection.await) });
-        let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT };
+        let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT, prepared: OnceLock::new() };
         // what is acknowledged must outlive a crash of the server
         client.run(&format!(
             "{TEXT_SETTINGS}; \
@@ -294,18 +350,55 @@ impl Client {
         self.wait(self.client.prepare(statement))
     }
 
-    /// Runs a prepared statement. Returns the number of rows that it has changed.
-    pub(super) fn execute(&self, statement: &Statement, parameters: &[&(dyn ToSql + Sync)]) -> Result<u64> {
-        self.wait(self.client.execute(statement, parameters))
+    /// Prepares `statements` in one round trip.
+    pub(super) fn prepare_all(&self, statements: &[&String]) -> Result<Vec<Statement>> {
+        let responses =
+            futures_util::future::join_all(statements.iter().map(|statement| self.client.prepare(statement)));
+        self.wait(async { responses.await.into_iter().collect() })
+    }
+
+    /// Runs prepared statements with their parameters in order, and in one round trip. Returns the first error.
+    pub(super) fn execute_all(&self, statements: &[(&Statement, Vec<impl ToSql + Sync>)]) -> Result<()> {
+        let responses =
+            statements.iter().map(|(statement, parameters)| self.client.execute_raw(*statement, parameters));
+        let responses = futures_util::future::join_all(responses);
+        self.wait(async { responses.await.into_iter().try_for_each(|response| response.map(drop)) })
     }
 
     /// Runs a statement and returns its rows.
-    pub(super) fn query<S: ToStatement + ?Sized>(
+    pub(super) fn query<S: Query + ?Sized>(
         &self,
         statement: &S,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>> {
-        self.wait(self.client.query(statement, parameters))
+        self.wait(self.client.query(&statement.statement(self)?, parameters))
+    }
+
+    /// The results of `work` for all `items`, in their order. It runs for many at once, so that their requests on this connection do not wait for
+    /// each other's round trips. It must not leave a transaction open.
+    pub(super) fn map<T: Send, R: Send>(&self, items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+        let threads = items.len().min(PIPELINE_DEPTH);
+        let waiting = Mutex::new(items.into_iter().enumerate());
+        let results = Mutex::new(Vec::from_iter((0..lock(&waiting).len()).map(|_| None)));
+        let next = || lock(&waiting).next();
+        self.run_on_threads(threads, &|| {
+            while let Some((index, item)) = next() {
+                let result = work(item);
+                lock(&results)[index] = Some(result);
+            }
+        });
+        lock(&results).drain(..).flatten().collect()
+    }
+
+    fn run_on_threads(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        std::thread::scope(|scope| {
+            for _ in 1..threads {
+                self.prepared.get_or_init(Mutex::default);
+                // with fewer threads the work only takes longer
+                let _ = std::thread::Builder::new().name("catalog".into()).spawn_scoped(scope, work);
+            }
+            work();
+        });
     }
 }
 
@@ -384,7 +477,9 @@ pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>,
         SqlState::READ_ONLY_SQL_TRANSACTION => {
             error.help("it is a standby: name all hosts in 'url', and add target_session_attrs=read-write")
         }
-        SqlState::TOO_MANY_CONNECTIONS => error.help("each worker has a connection for each table that it writes"),
+        SqlState::TOO_MANY_CONNECTIONS => {
+            error.help("raise the server's max_connections, or the connection limit of the role")
+        }
         _ => match hint {
             Some(hint) => error.help(hint),
             None => error,

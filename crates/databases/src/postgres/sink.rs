@@ -1,47 +1,48 @@
 //! The statements that write a table: `DELETE … USING unnest(…)` and `INSERT … SELECT … FROM unnest(…) ON CONFLICT … DO UPDATE`.
 
-use super::marker::ProgressTable;
 use super::parameters::{Values, converted, equals, unnest};
 use super::server::{Client, Server, has_code};
-use super::target::{SinkTarget, TableName, quoted};
-use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
-use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
+use super::target::{
+    COLUMNS, NOTICES_DELETIONS, RIGHTS, TableName, UNIQUE, check_rights, for_sink, progress_table, quoted,
+    read_description,
+};
+use super::{PROGRESS_TABLE, TABLE_NAME, ddl, marker};
+use crate::database::connection::{Change, Connection, Definition, MarkerRow, Target, Violation, Write};
 use crate::database::creation::Creation;
-use crate::database::mapping::Mapping;
 use crate::database::sink::{HasRows, TableSink};
-use highwater_connector::{ShardName, Table};
-use highwater_core::batch::Batch;
+use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Epoch;
+use std::collections::HashMap;
 use std::sync::Arc;
-use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::ToSql;
+use tokio_postgres::{Row, Statement};
 
 /// The sink that `table` describes. The server is not contacted yet.
 pub(super) fn new(table: &Table) -> Result<TableSink> {
     let options = &table.options;
     let server = Server::read(options)?;
     let name = TableName::read(options, &TABLE_NAME)?;
-    let progress = options.text(&PROGRESS_TABLE).map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
-    let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
+    let progress = options.text(&PROGRESS_TABLE);
+    progress.map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
     let creation = Creation::of(table, ddl::type_of)?;
-    let missing = creation.clone();
     let has_rows = has_rows(server.clone(), name.clone());
     let connect = move || {
         let client = server.connect(&name.display())?;
-        let prepared = || {
-            missing.iter().try_for_each(|creation| ddl::create(&client, &name, creation))?;
-            let target = SinkTarget::describe(&client, &name, &schema, &key)?;
-            let upsert = client.prepare(&upsert(&target))?;
-            let delete = (!key.is_empty()).then(|| client.prepare(&deletion(&target))).transpose()?;
-            Ok((target, upsert, delete))
-        };
-        let (target, upsert, delete) = prepared().map_err(|error: Error| error.within(client.place()))?;
-        let progress = ProgressTable(progress.clone().unwrap_or_else(|| target.name.sibling(PROGRESS)));
-        Ok(Box::new(TableConnection { client, target, progress, upsert, delete }) as Box<dyn Connection>)
+        // Compiling the queries of the catalog would take much longer than running them.
+        client.run("SELECT set_config('jit', 'off', false) WHERE current_setting('jit', true) = 'on'")?;
+        marker::limit_idle_time(&client)?;
+        let location = server.address()?.display();
+        Ok(Box::new(SinkConnection { client, location, statements: HashMap::new() }) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("postgres", table, Arc::new(connect), has_rows, creation))
+    Ok(TableSink::new(
+        "postgres",
+        table,
+        options.required(&TABLE_NAME)?,
+        progress,
+        Arc::new(connect),
+        has_rows,
+        creation,
+    ))
 }
 
 fn has_rows(server: Server, name: TableName) -> HasRows {
@@ -56,26 +57,89 @@ fn has_rows(server: Server, name: TableName) -> HasRows {
     })
 }
 
-struct TableConnection {
+struct SinkConnection {
     client: Client,
-    target: SinkTarget,
-    progress: ProgressTable,
-    upsert: Statement,
-    /// None if rows are only added.
-    delete: Option<Statement>,
+    location: String,
+    /// The prepared statements, by their texts.
+    statements: HashMap<String, Statement>,
 }
 
-impl Connection for TableConnection {
-    fn place(&self) -> &str {
-        self.client.place()
+impl SinkConnection {
+    fn prepare_statements(&mut self, texts: &[String]) -> Result<()> {
+        let missing = Vec::from_iter(texts.iter().filter(|text| !self.statements.contains_key(*text)));
+        let prepared = self.client.prepare_all(&missing)?;
+        self.statements.extend(missing.into_iter().cloned().zip(prepared));
+        Ok(())
     }
 
-    fn mapping(&self) -> &Arc<Mapping> {
-        &self.target.mapping
+    /// The rows of `query`, which is about table `to_regclass($1)`, for each of `tables`.
+    fn query_each(&mut self, query: &str, tables: &[&Definition]) -> Result<Vec<Vec<Row>>> {
+        let text = format!(
+            "SELECT answer.*, asked.number FROM (SELECT to_regclass(name) AS relation, number \
+             FROM unnest($1::text[]) WITH ORDINALITY AS names(name, number) OFFSET 0) AS asked, LATERAL ({}) AS answer",
+            query.replace("to_regclass($1)", "asked.relation")
+        );
+        self.prepare_statements(std::slice::from_ref(&text))?;
+        let names = tables.iter().map(|table| Ok(TableName::parse(&table.name)?.sql())).collect::<Result<Vec<_>>>()?;
+        let mut answers = vec![Vec::new(); tables.len()];
+        for row in self.client.query(&self.statements[&text], &[&names])? {
+            answers[row.get::<_, i64>(row.len() - 1) as usize - 1].push(row);
+        }
+        Ok(answers)
     }
 
-    fn can_reinsert(&self) -> bool {
-        self.target.can_reinsert
+    /// Reads the rows of [`COLUMNS`] for each of `tables`.
+    fn read_targets(&self, tables: &[&Definition], columns: &[Vec<Row>]) -> Vec<Result<Target>> {
+        let target = |(table, rows): (&&Definition, &Vec<Row>)| {
+            table.expect_not_dropped(rows.is_empty())?;
+            for_sink(read_description(&self.client, &TableName::parse(&table.name)?, rows)?, table)
+        };
+        tables.iter().zip(columns).map(target).collect()
+    }
+}
+
+impl Connection for SinkConnection {
+    fn location(&self) -> &str {
+        &self.location
+    }
+
+    fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+        let mut columns = self.query_each(COLUMNS, tables)?;
+        let mut statements = Vec::new();
+        for (table, rows) in tables.iter().zip(&columns) {
+            let Some(creation) = table.creation.as_ref().filter(|_| table.expect_not_dropped(rows.is_empty()).is_ok())
+            else {
+                continue;
+            };
+            let name = TableName::parse(&table.name)?;
+            let existing: Vec<String> = rows.iter().map(|row| row.get(2)).collect();
+            let statement =
+                ddl::creation_statement(&name, creation, &existing).map_err(|error| error.within(name.display()))?;
+            statements.extend(statement.map(|statement| (name, statement)));
+        }
+        if !statements.is_empty() {
+            ddl::create(&self.client, &statements)?;
+            columns = self.query_each(COLUMNS, tables)?;
+        }
+        let unique = self.query_each(UNIQUE, tables)?;
+        let denied = self.query_each(RIGHTS, tables)?;
+        let check = |(index, target): (usize, Result<Target>)| {
+            let target = target?;
+            let unique: Vec<Vec<String>> = unique[index].iter().map(|row| row.get(0)).collect();
+            target.mapping.check_key(&unique, &target.name, quoted)?;
+            check_rights(&denied[index], &target.name, !target.mapping.key.is_empty())?;
+            Ok(target)
+        };
+        Ok(self.read_targets(tables, &columns).into_iter().enumerate().map(check).collect())
+    }
+
+    fn describe(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+        let columns = self.query_each(COLUMNS, tables)?;
+        Ok(self.read_targets(tables, &columns))
+    }
+
+    fn notices_deletions(&mut self, table: &Definition) -> Result<bool> {
+        Ok(self.query_each(NOTICES_DELETIONS, &[table])?[0].iter().any(|row| row.get(0)))
     }
 
     fn begin(&mut self) -> Result<()> {
@@ -86,15 +150,21 @@ impl Connection for TableConnection {
         self.client.run(statement)
     }
 
-    fn apply(&mut self, change: Change, rows: &Batch) -> Result<()> {
-        let mapping = &self.target.mapping;
-        let (statement, columns) = match &self.delete {
-            Some(delete) if change != Change::Upsert => (delete, mapping.key.clone()),
-            _ => (&self.upsert, (0..mapping.columns.len()).collect()),
+    fn apply(&mut self, writes: &[Write]) -> Result<()> {
+        let text = |write: &Write| {
+            if write.change == Change::Upsert { upsert(&write.target) } else { deletion(&write.target) }
         };
-        let values = columns.iter().map(|column| Values::new(rows.column(*column))).collect::<Result<Vec<_>>>()?;
-        let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|values| values as _).collect();
-        self.client.execute(statement, &values).map(drop)
+        let texts = Vec::from_iter(writes.iter().map(text));
+        self.prepare_statements(&texts)?;
+        let mut statements = Vec::new();
+        for (write, text) in writes.iter().zip(&texts) {
+            let values = write
+                .columns()
+                .into_iter()
+                .map(|column| Values::as_declared(write.rows.column(column), &write.target.mapping, column));
+            statements.push((&self.statements[text], values.collect::<Result<Vec<_>>>()?));
+        }
+        self.client.execute_all(&statements)
     }
 
     fn violation(&self, error: &Error) -> Option<Violation> {
@@ -105,38 +175,41 @@ impl Connection for TableConnection {
         is_any([SqlState::FOREIGN_KEY_VIOLATION, SqlState::RESTRICT_VIOLATION]).then_some(Violation::ForeignKey)
     }
 
-    fn create_progress_table(&mut self) -> Result<String> {
-        let name = self.progress.0.display();
-        self.progress.create(&self.client).map_err(|error| error.within(&name))?;
-        Ok(name)
+    /// Among other things, this code stands for a transaction that has locked too many tables.
+    fn is_too_large(&self, error: &Error) -> bool {
+        has_code(error, &SqlState::OUT_OF_MEMORY)
     }
 
-    fn claim(&mut self, shard: &ShardName) -> Result<Option<Claim>> {
-        self.progress.claim(&self.client, shard)
+    fn literal(&self, text: &str) -> String {
+        postgres_protocol::escape::escape_literal(text)
     }
 
-    fn end_predecessor(&mut self, shard: &ShardName) -> Result<bool> {
-        self.progress.end_predecessor(&self.client, shard)
+    fn backend(&mut self) -> Result<String> {
+        Ok("pg_backend_pid()".to_owned())
     }
 
-    fn reclaim(&mut self, shard: &ShardName, owner: i64) -> Result<()> {
-        self.progress.reclaim(&self.client, shard, owner)
+    fn presumed_progress_table(&self, table: &Definition) -> Result<String> {
+        progress_table(&TableName::parse(&table.name)?, table)
     }
 
-    fn read_marker(&mut self, shard: &ShardName) -> Result<Option<Epoch>> {
-        self.progress.read(&self.client, shard)
+    fn create_progress_table(&mut self, _: &Definition, progress: &str) -> Result<()> {
+        marker::create_table(&self.client, progress)
     }
 
-    fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool> {
-        self.progress.set(&self.client, shard, owner, checkpoint)
+    fn claim(&mut self, progress: &str, rows: &str) -> Result<Option<Vec<MarkerRow>>> {
+        marker::claim(&self.client, progress, rows)
     }
 
-    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64> {
-        self.progress.of_others(&self.client, shard, limit)
+    fn end_predecessors(&mut self, progress: &str, condition: &str) -> Result<bool> {
+        marker::end_predecessors(&self.client, progress, condition)
+    }
+
+    fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>> {
+        marker::read(&self.client, progress, condition)
     }
 }
 
-fn upsert(target: &SinkTarget) -> String {
+fn upsert(target: &Target) -> String {
     let mapping = &target.mapping;
     let columns: Vec<usize> = (0..mapping.columns.len()).collect();
     let name = |column: &usize| quoted(&mapping.columns[*column].name);
@@ -144,7 +217,7 @@ fn upsert(target: &SinkTarget) -> String {
     let list = |of: &dyn Fn(&usize) -> String, columns: &[usize]| columns.iter().map(of).collect::<Vec<_>>().join(", ");
     let mut text = format!(
         "INSERT INTO {} ({}){} SELECT {} FROM {}",
-        target.name.sql(),
+        target.name,
         list(&name, &columns),
         if target.writes_identity { " OVERRIDING SYSTEM VALUE" } else { "" },
         list(&value, &columns),
@@ -161,8 +234,8 @@ fn upsert(target: &SinkTarget) -> String {
     text
 }
 
-fn deletion(target: &SinkTarget) -> String {
+fn deletion(target: &Target) -> String {
     let mapping = &target.mapping;
     let keys = unnest(mapping, &mapping.key, false);
-    format!("DELETE FROM {} AS t USING {keys} WHERE {}", target.name.sql(), equals(mapping))
+    format!("DELETE FROM {} AS t USING {keys} WHERE {}", target.name, equals(mapping))
 }

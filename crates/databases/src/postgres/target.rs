@@ -1,19 +1,20 @@
 //! A table as the server has it: its name, its columns, its unique keys, and what this role may do with it.
 
 use super::server::Client;
+use crate::database::connection::{self, Definition, PROGRESS};
 use crate::database::convert::Misfit;
 use crate::database::mapping::{Column, Dialect, Mapping, Storage};
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType, SchemaRef, TimeUnit};
 use highwater_connector::{OptionSpec, Options};
 use highwater_core::error::{Error, Result, nearest};
-use std::sync::Arc;
 use tokio_postgres::Row;
 
 const POSTGRES: Dialect = Dialect {
     name: "PostgreSQL",
     docs: "docs/reference/connectors/postgres.md",
     has_booleans: true,
+    second_digits: 6,
     first_unsupported: first_with_nul,
 };
 
@@ -28,7 +29,7 @@ impl TableName {
     }
 
     /// Parses `orders`, `sales.orders` or `"sales"."daily.orders"`.
-    fn parse(text: &str) -> Result<Self> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         let mut parts = vec![String::new()];
         let (mut quoted, mut letters) = (false, text.trim().chars().peekable());
         while let Some(letter) = letters.next() {
@@ -90,7 +91,7 @@ pub(super) fn quoted(name: &str) -> String {
 
 /// The columns of a table. `chain` follows domains, and the elements of an array, down to a base type and its modifier. Of an array of a
 /// domain over an array no such type can be named.
-const COLUMNS: &str = "\
+pub(super) const COLUMNS: &str = "\
 SELECT n.nspname::text, c.relname::text, a.attname::text, format_type(a.atttypid, a.atttypmod), \
   CASE WHEN base.is_array AND base.is_nested THEN format_type(a.atttypid, -1) \
     ELSE format_type(base.oid, -1) || CASE WHEN base.is_array THEN '[]' ELSE '' END END, base.modifier, a.attnotnull, \
@@ -112,19 +113,20 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
 
 /// The columns of each unique index that ON CONFLICT can use.
-const UNIQUE: &str = "\
+pub(super) const UNIQUE: &str = "\
 SELECT array_agg(a.attname::text) FROM pg_index i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS place \
 JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] \
 WHERE i.indrelid = to_regclass($1) AND i.indisunique AND i.indimmediate AND i.indisvalid \
   AND i.indpred IS NULL AND i.indexprs IS NULL GROUP BY i.indexrelid";
 
-const RIGHTS: &str = "\
-SELECT wanted FROM unnest($2::text[]) AS wanted WHERE NOT CASE wanted \
+/// The privileges that this role lacks.
+pub(super) const RIGHTS: &str = "\
+SELECT wanted FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS wanted WHERE NOT CASE wanted \
   WHEN 'DELETE' THEN has_table_privilege(to_regclass($1), wanted) \
   ELSE has_any_column_privilege(to_regclass($1), wanted) END";
 
 /// True if the table, a partition or a child is referred to by a foreign key, or has a trigger or a rule for deletions.
-const NOTICES_DELETIONS: &str = "\
+pub(super) const NOTICES_DELETIONS: &str = "\
 WITH RECURSIVE tree(oid) AS (SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
 SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (TABLE tree)) \
   OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (TABLE tree) AND tgtype & 8 <> 0) \
@@ -145,7 +147,11 @@ pub(super) struct Described {
 }
 
 pub(super) fn describe(client: &Client, name: &TableName) -> Result<Described> {
-    let rows = client.query(COLUMNS, &[&name.sql()])?;
+    read_description(client, name, &client.query(COLUMNS, &[&name.sql()])?)
+}
+
+/// Reads the `rows` of [`COLUMNS`] for table `name`.
+pub(super) fn read_description(client: &Client, name: &TableName, rows: &[Row]) -> Result<Described> {
     let Some(first) = rows.first() else { return Err(table_not_found(client, name)) };
     let column = |row: &Row| Column {
         name: row.get(2),
@@ -202,46 +208,34 @@ fn first_with_nul(values: &ArrayRef) -> Option<Misfit> {
     Some((row, "the text has a NUL character, which PostgreSQL cannot store".into()))
 }
 
-/// A table that is written.
-pub(super) struct SinkTarget {
-    /// Schema and name.
-    pub(super) name: TableName,
-    pub(super) mapping: Arc<Mapping>,
-    /// True if a declared column is `GENERATED ALWAYS AS IDENTITY`.
-    pub(super) writes_identity: bool,
-    /// See [`Connection::can_reinsert`](crate::database::connection::Connection::can_reinsert).
-    pub(super) can_reinsert: bool,
-}
-
-impl SinkTarget {
-    /// Describes table `name`, to which rows with the columns of `schema` are written; with a `key` the newest row of
-    /// each wins.
-    pub(super) fn describe(client: &Client, name: &TableName, schema: &SchemaRef, key: &[usize]) -> Result<Self> {
-        let Described { name, columns, identities } = describe(client, name)?;
-        let mut mapping = Mapping::new(&POSTGRES, &columns, schema, key)?;
-        let mut writes_identity = false;
-        for (index, column) in mapping.columns.iter_mut().enumerate() {
-            if identities.contains(&column.name) {
-                // it can be inserted, but not updated
-                column.is_generated = !key.is_empty() && !key.contains(&index);
-                writes_identity = true;
-            }
+/// Matches the `described` table with the `definition` of the sink that writes it.
+pub(super) fn for_sink(described: Described, definition: &Definition) -> Result<connection::Target> {
+    let Described { name, columns, identities, .. } = described;
+    let key = &definition.key;
+    let mut mapping = Mapping::new(&POSTGRES, &columns, &definition.schema, key)?;
+    let mut writes_identity = false;
+    for (index, column) in mapping.columns.iter_mut().enumerate() {
+        if identities.contains(&column.name) {
+            // it can be inserted, but not updated
+            column.is_generated = !key.is_empty() && !key.contains(&index);
+            writes_identity = true;
         }
-        mapping.check_writable(&columns)?;
-        let text = name.sql();
-        let unique: Vec<Vec<String>> = client.query(UNIQUE, &[&text])?.iter().map(|row| row.get(0)).collect();
-        mapping.check_key(&unique, &text, quoted)?;
-        check_rights(client, &text, !key.is_empty())?;
-        let can_reinsert = mapping.left_out(&columns).all(|column| column.is_generated)
-            && !client.query(NOTICES_DELETIONS, &[&text])?.iter().any(|row| row.get(0));
-        Ok(SinkTarget { name, mapping: Arc::new(mapping), writes_identity, can_reinsert })
     }
+    mapping.check_writable(&columns)?;
+    let progress = progress_table(&name, definition)?;
+    let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
+    Ok(connection::Target { name: name.sql(), progress, mapping, writes_identity, writes_all_columns })
 }
 
-/// Fails if this role may not write `table`.
-fn check_rights(client: &Client, table: &str, has_key: bool) -> Result<()> {
-    let wanted: &[&str] = if has_key { &["SELECT", "INSERT", "UPDATE", "DELETE"] } else { &["INSERT"] };
-    let denied: Vec<String> = client.query(RIGHTS, &[&table, &wanted])?.iter().map(|row| row.get(0)).collect();
+/// The quoted name of the table with the markers of table `name`.
+pub(super) fn progress_table(name: &TableName, definition: &Definition) -> Result<String> {
+    Ok(definition.progress.as_deref().map_or_else(|| Ok(name.sibling(PROGRESS)), TableName::parse)?.sql())
+}
+
+/// Fails if this role may not write `table`, by the `rows` of [`RIGHTS`].
+pub(super) fn check_rights(rows: &[Row], table: &str, has_key: bool) -> Result<()> {
+    let mut denied: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
+    denied.retain(|privilege| has_key || *privilege == "INSERT");
     if denied.is_empty() {
         return Ok(());
     }

@@ -41,7 +41,9 @@ use highwater_core::error::{ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch, Micros, Report, Watermark};
 use highwater_plan::{LeavingOut, Plan, Step, StepId};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
@@ -69,11 +71,15 @@ const LISTINGS_PER_SWEEP_AGE: u32 = 10;
 /// Committed checkpoints, each with the number of the worker that it is sent to.
 pub type Commits = Vec<(u64, Epoch)>;
 
-/// Builds the operator.
+/// On worker 0, the objects with staged records that the last committed checkpoint names.
+pub type CommittedOutputs = Rc<RefCell<Arc<Vec<ObjectRef>>>>;
+
+/// Builds the operator, which keeps `committed_outputs` up to date.
 pub fn committer<'scope>(
     scope: Scope<'scope, Epoch>,
     acks: Stream<'scope, Epoch, Acks>,
     reports: Stream<'scope, Epoch, Reports>,
+    committed_outputs: CommittedOutputs,
     local: &Local,
     checkpoints: &Arc<Checkpoints>,
 ) -> Result<Stream<'scope, Epoch, Commits>> {
@@ -149,9 +155,10 @@ pub fn committer<'scope>(
                     manifest_builder.last = Some(job.manifest.clone());
                     let positions = followers.positions(&job.manifest);
                     let (last, bytes) = (job.ended || job.stopped, job.bytes);
+                    let outputs = job.manifest.outputs.clone();
                     io_thread.submit(Task::Commit(Box::new(job)));
                     let since = local.context.clock.monotonic();
-                    pending.push_back(Pending { epoch, capability, since, positions, last, bytes });
+                    pending.push_back(Pending { epoch, capability, since, positions, last, bytes, outputs });
                 }
             }
             let interval = if is_local || has_read { FENCE_CHECK_INTERVAL } else { IDLE_FENCE_CHECK_INTERVAL };
@@ -166,9 +173,10 @@ pub fn committer<'scope>(
                     Ok(Some(Done::Committed)) => {
                         poller.found();
                         checked_at = now(&local);
-                        let Pending { epoch, capability, since, positions, last: is_last, bytes } =
+                        let Pending { epoch, capability, since, positions, last: is_last, bytes, outputs } =
                             pending.pop_front().expect("each job was given with a pending checkpoint");
                         debug!(epoch, "checkpoint committed");
+                        committed_outputs.replace(Arc::new(outputs));
                         if !local.ended.get() {
                             local.control.on_commit();
                         }
@@ -214,6 +222,7 @@ struct Pending {
     positions: Positions,
     last: bool,
     bytes: u64,
+    outputs: Vec<ObjectRef>,
 }
 
 /// Background work of the committer.
@@ -420,7 +429,8 @@ impl ManifestBuilder {
     }
 
     /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
-    fn complete(&mut self, epoch: Epoch, reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
+    fn complete(&mut self, epoch: Epoch, mut reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
+        reports.sort_by_key(|report| report.source);
         self.bind(epoch, &reports);
         self.watermarks.complete(reports);
         let mut pinned = Vec::new();
@@ -482,12 +492,13 @@ impl ManifestBuilder {
         !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
     }
 
-    /// Records the position of every split at the end of `epoch`.
+    /// Records the position of every split at the end of `epoch`. `reports` are sorted by their sources.
     fn bind(&mut self, epoch: Epoch, reports: &[Report]) {
         let mut bound: BTreeMap<u32, SourceBinding> = BTreeMap::new();
         for report in reports {
             let Some((table, splits)) = self.sources.get_mut(&report.source) else { continue };
-            let shares = reports.iter().filter(|other| other.source == report.source);
+            let first = reports.partition_point(|other| other.source < report.source);
+            let shares = reports[first..].iter().take_while(|other| other.source == report.source);
             let binding = bound.entry(report.source).or_insert_with(|| SourceBinding {
                 source: table.clone(),
                 waits: true,
@@ -535,7 +546,7 @@ impl ManifestBuilder {
     /// Removes the ended splits that their workers do not report any more.
     fn forget_splits(&mut self) {
         for (source, (_, splits)) in &mut self.sources {
-            let reports = self.watermarks.reports().filter(|report| report.source == *source);
+            let reports = self.watermarks.reports_of(*source);
             let reported: BTreeSet<u32> = reports.flat_map(|report| &report.splits).map(|split| split.split).collect();
             let forgotten =
                 splits.extract_if(.., |number, split| split.watermark == Watermark::END && !reported.contains(number));
@@ -549,8 +560,8 @@ impl ManifestBuilder {
         let obsolete = superseded(&self.state);
         let mut obsolete = obsolete.into_iter();
         self.state.retain(|_| !obsolete.next().unwrap_or(false));
-        let steps = &self.steps;
-        let mark_of = |name: &str| steps.iter().find(|(_, step)| step.name == name).map(|(_, step)| step.watermark);
+        let marks = BTreeMap::from_iter(self.steps.iter().map(|(_, step)| (step.name.as_str(), step.watermark)));
+        let mark_of = |name: &str| marks.get(name).copied();
         self.state.retain(|object| !expired(object, mark_of));
         self.spilled.retain(|spilled| !spilled.is_obsolete(&self.state));
         let (names, sinks) = (&self.sink_names, &self.sinks);

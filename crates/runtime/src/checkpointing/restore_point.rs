@@ -2,6 +2,7 @@
 
 use crate::backfill::roles::Backfill;
 use crate::process::io_thread::Offload;
+use crate::sink::threads::SinkThreads;
 use crate::source::leftovers::Leftovers;
 use crate::source::start_positions::StartPositions;
 use crate::source::suspect::{Skip, Suspect};
@@ -48,6 +49,9 @@ pub struct Beginning {
     pub rewind: Option<Rewind>,
     /// The tables that [take a new snapshot](highwater_connector::Source::wants_new_snapshot). Their positions are removed from the checkpoint.
     pub new_snapshots: BTreeSet<String>,
+    /// The sources that take their snapshots while the others go on, each with the source whose connection it then joins.
+    #[serde(default)]
+    pub(crate) absent: BTreeMap<StepId, StepId>,
     /// The targets of the run's sinks.
     pub(crate) targets: Targets,
     /// How new steps get their past.
@@ -77,6 +81,7 @@ impl Beginning {
             skip_refused: false,
             rewind: None,
             new_snapshots: BTreeSet::new(),
+            absent: BTreeMap::new(),
             targets: Targets::default(),
             backfill: Backfill::default(),
         }
@@ -175,6 +180,8 @@ pub struct Checkpoints {
     pub beginning: Beginning,
     /// Runs background work outside the workers.
     pub offload: Offload,
+    /// The threads on which the worker's sinks do that work.
+    pub(crate) threads: SinkThreads,
     /// The names of all splits; filled only in worker 0's process.
     pub names: SplitNames,
     /// The rows after which earlier generations died. If set, sources read row by row.
@@ -190,8 +197,8 @@ pub struct Checkpoints {
 impl Checkpoints {
     /// For a dataflow that restores `beginning` from `store`, and takes no checkpoints.
     pub(crate) fn for_reading(store: Store, beginning: Beginning) -> Self {
-        let (offload, names, maintenance, starts) = Default::default();
-        Checkpoints { store, beginning, offload, names, isolate: None, maintenance, leftovers: None, starts }
+        let (offload, threads, names, maintenance, starts) = Default::default();
+        Checkpoints { store, beginning, offload, threads, names, isolate: None, maintenance, leftovers: None, starts }
     }
 
     /// The positions from which `table` is resumed; `None` if this run chooses where it starts.

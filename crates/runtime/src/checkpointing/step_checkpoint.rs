@@ -105,7 +105,9 @@ impl StepCheckpointer {
         let Some(outbox) = &self.outbox else { return Ok(false) };
         let mut outbox = outbox.borrow_mut();
         outbox.collect()?;
-        Ok(outbox.committed_bytes > outbox.waiting_bytes_max() || outbox.parts.in_flight() > PARTS_MAX)
+        Ok(outbox.is_backlog_full
+            || outbox.committed_bytes > outbox.waiting_bytes_max()
+            || outbox.parts.in_flight() > PARTS_MAX)
     }
 }
 
@@ -125,6 +127,8 @@ pub struct Outbox {
     memory: Reservation,
     /// For each shard that this worker publishes, the last checkpoint whose records are all published.
     pub published: BTreeMap<u32, Option<Epoch>>,
+    /// True while too many records of the sink's group wait in the store.
+    pub is_backlog_full: bool,
     parts: Parts,
     /// Limit for staged records in memory, in bytes. Above it they are written as a part.
     part_bytes: usize,
@@ -167,6 +171,7 @@ impl Outbox {
             open_bytes: 0,
             memory,
             published: [(shard, None)].into(),
+            is_backlog_full: false,
             parts,
             part_bytes,
             given: 0,
@@ -268,7 +273,7 @@ impl Outbox {
     /// Records that the records of a checkpoint that were in memory are now stored in `object`.
     pub fn stored(&mut self, object: &ObjectRef) {
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch && staged.has_rest) {
-            staged.object.get_or_insert_with(|| object.clone());
+            staged.object.get_or_insert_with(|| without_sections(object));
         }
     }
 
@@ -278,6 +283,11 @@ impl Outbox {
             staged.committed = true;
             self.committed_bytes += staged.bytes;
         }
+    }
+
+    /// Drops the records up to the committed checkpoint `epoch`, because their publisher reads them from the store.
+    pub fn forget_until(&mut self, epoch: Epoch) {
+        self.waiting.retain(|staged| staged.epoch > epoch);
     }
 
     /// The next committed checkpoint to publish, unless it is after `epoch`.
@@ -335,6 +345,11 @@ impl Staged {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+}
+
+/// A reference that suffices to read `object`. With the list of its sections, memory would be quadratic in the number of sinks.
+pub fn without_sections(object: &ObjectRef) -> ObjectRef {
+    ObjectRef { path: object.path.clone(), blake3: object.blake3.clone(), sections: Vec::new(), ..*object }
 }
 
 fn memory_of(records: &[Batch]) -> usize {

@@ -25,7 +25,7 @@ use highwater_core::error::Result;
 use highwater_core::fail;
 use highwater_core::state::groups_of;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::StepId;
+use highwater_plan::{SinkStep, StepId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -271,27 +271,32 @@ fn write(
     Ok(Written { object, spilled })
 }
 
-/// Starts the thread that writes records of a sink's shard early, as parts of the next checkpoint. `step` is the name of the
+/// The background job that writes records of a sink's shard early, as parts of the next checkpoint. `step` is the name of the
 /// sink's step, `id` its index in the plan.
 pub fn part_writer(
     id: StepId,
+    sink: &SinkStep,
     step: String,
     shard: u32,
     worker: usize,
     workers: usize,
     checkpoints: &Checkpoints,
-) -> Result<Parts> {
+) -> Parts {
     let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
     let groups = groups_of(worker, workers);
     let mut number = 0_u64;
-    IoThread::start("parts", &checkpoints.offload, move |(epoch, records): (Epoch, Vec<Batch>)| {
-        let section = Section::Output { step: step.clone(), shard, records };
-        let path = format!("g{generation}/e{epoch}/part-s{id}-w{worker}-{number}.hw");
-        number += 1;
-        fail::point("part.write")?;
-        // the part gets its epoch when the checkpoint comes
-        let part = object::write(&store, &path, &[section], 0, generation, (groups.start, groups.end), false)?;
-        fail::point("part.written")?;
-        Ok(part)
-    })
+    IoThread::on_thread(
+        checkpoints.threads.assign("parts", sink),
+        &checkpoints.offload,
+        move |(epoch, records): (Epoch, Vec<Batch>)| {
+            let section = Section::Output { step: step.clone(), shard, records };
+            let path = format!("g{generation}/e{epoch}/part-s{id}-w{worker}-{number}.hw");
+            number += 1;
+            fail::point("part.write")?;
+            // the part gets its epoch when the checkpoint comes
+            let part = object::write(&store, &path, &[section], 0, generation, (groups.start, groups.end), false)?;
+            fail::point("part.written")?;
+            Ok(part)
+        },
+    )
 }

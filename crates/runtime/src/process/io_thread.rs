@@ -4,7 +4,8 @@
 //! workers. There a job is done inside [`IoThread::poll`], after as many calls without a result as the simulation
 //! chooses.
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+use highwater_connector::threads::{JobQueue, SharedThread};
 use highwater_core::error::{Error, Result};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -17,7 +18,7 @@ const AHEAD: usize = 2;
 /// Place of background work: threads, or the worker itself in simulations.
 #[derive(Clone, Default)]
 pub enum Offload {
-    /// Each [`IoThread`] is a dedicated thread.
+    /// Each [`IoThread`] has a thread, which it may share with others.
     #[default]
     Threads,
     /// On the worker's thread. For each job the function returns how many calls of [`IoThread::poll`] give no result yet.
@@ -25,49 +26,35 @@ pub enum Offload {
 }
 
 /// A queue of background jobs, and of their results.
-pub struct IoThread<J, A> {
+pub struct IoThread<J: 'static, A: Send + 'static> {
     place: Place<J, A>,
     /// Jobs that are not handed to the thread yet.
     backlog: VecDeque<J>,
     in_flight: usize,
-    /// The name and the body of the thread, until the first job. Many never get one.
-    unstarted: Option<(String, Box<dyn FnOnce() + Send>)>,
     start_error: Option<Error>,
     waker: Arc<OnceLock<Waker>>,
 }
 
-enum Place<J, A> {
-    Thread { jobs: Sender<J>, results: Receiver<A> },
+enum Place<J: 'static, A: Send + 'static> {
+    Thread(JobQueue<J, A>),
     Inline { work: Box<dyn FnMut(J) -> A + Send>, polls_left: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
 }
 
 impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
     /// A thread called `name`, which starts with the first job and does its jobs by `work`.
-    pub fn start(name: &str, offload: &Offload, mut work: impl FnMut(J) -> A + Send + 'static) -> Result<Self> {
-        let mut unstarted = None;
-        let waker: Arc<OnceLock<Waker>> = Arc::default();
+    pub fn start(name: &str, offload: &Offload, work: impl FnMut(J) -> A + Send + 'static) -> Result<Self> {
+        Ok(Self::on_thread(SharedThread::new(name), offload, work))
+    }
+
+    /// As [`IoThread::start`], on a `thread` that others may use, too.
+    pub fn on_thread(thread: Arc<SharedThread>, offload: &Offload, work: impl FnMut(J) -> A + Send + 'static) -> Self {
         let place = match offload {
             Offload::Inline(delay) => {
                 Place::Inline { work: Box::new(work), polls_left: delay(), delay: Arc::clone(delay) }
             }
-            Offload::Threads => {
-                let (jobs, given) = bounded::<J>(AHEAD);
-                // capacity for one more result than there can be jobs in progress, so that the thread never blocks on it
-                let (result_sender, results) = bounded(AHEAD + 2);
-                let waker = Arc::clone(&waker);
-                let run = move || {
-                    for job in given {
-                        if result_sender.send(work(job)).is_err() {
-                            return;
-                        }
-                        waker.get().into_iter().for_each(Waker::wake_by_ref);
-                    }
-                };
-                unstarted = Some((name.to_owned(), Box::new(run) as Box<dyn FnOnce() + Send>));
-                Place::Thread { jobs, results }
-            }
+            Offload::Threads => Place::Thread(JobQueue::new(thread, AHEAD, Box::new(work))),
         };
-        Ok(IoThread { place, backlog: VecDeque::new(), in_flight: 0, unstarted, start_error: None, waker })
+        IoThread { place, backlog: VecDeque::new(), in_flight: 0, start_error: None, waker: Arc::default() }
     }
 
     /// Calls `waker` after each job from now on, so that the owner need not poll for results. Only the first waker counts.
@@ -77,10 +64,6 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
 
     /// Adds a job. Never blocks.
     pub fn submit(&mut self, job: J) {
-        if let Some((name, run)) = self.unstarted.take() {
-            let failure = std::thread::Builder::new().name(name).spawn(run).err();
-            self.start_error = failure.map(|error| Error::unavailable(format!("no thread is left: {error}")));
-        }
         self.backlog.push_back(job);
         self.in_flight += 1;
         self.dispatch();
@@ -110,7 +93,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
                 }
                 result
             }
-            Place::Thread { results, .. } => match results.try_recv() {
+            Place::Thread(queue) => match queue.results.try_recv() {
                 Ok(result) => Some(result),
                 Err(TryRecvError::Empty) => None,
                 Err(TryRecvError::Disconnected) => return Err(self.ended()),
@@ -129,7 +112,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
         self.dispatch();
         let result = match &mut self.place {
             Place::Inline { work, .. } => self.backlog.pop_front().map(work),
-            Place::Thread { results, .. } => results.recv().ok(),
+            Place::Thread(queue) => queue.results.recv().ok(),
         };
         self.in_flight -= 1;
         result.ok_or_else(|| self.ended())
@@ -138,8 +121,8 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
     /// As [`IoThread::wait`], but for `time` at most. Inline work takes no time.
     pub fn wait_within(&mut self, time: Duration) -> Result<Option<A>> {
         self.dispatch();
-        let Place::Thread { results, .. } = &self.place else { return self.wait().map(Some) };
-        match results.recv_timeout(time) {
+        let Place::Thread(queue) = &self.place else { return self.wait().map(Some) };
+        match queue.results.recv_timeout(time) {
             Ok(result) => {
                 self.in_flight -= 1;
                 Ok(Some(result))
@@ -157,13 +140,12 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
     }
 
     fn dispatch(&mut self) {
-        if let Place::Thread { jobs, .. } = &self.place {
+        if let Place::Thread(queue) = &self.place {
             while self.in_flight - self.backlog.len() < AHEAD {
                 let Some(job) = self.backlog.pop_front() else { return };
-                if let Err(refused) = jobs.try_send(job) {
-                    // a thread that has ended is noticed when results are received
-                    self.backlog.push_front(refused.into_inner());
-                    return;
+                if let Err(error) = queue.submit(job, Arc::clone(&self.waker)) {
+                    // it is reported when results are received
+                    self.start_error = Some(error);
                 }
             }
         }

@@ -7,6 +7,8 @@ use crate::dataflow::build;
 use crate::dataflow::local::Local;
 use crate::mesh::Peers;
 use crate::metrics::startup::Startup;
+use crate::sink::groups::members::join_groups;
+use crate::sink::threads::SinkThreads;
 use crate::source::reservations::record_reservations;
 use crate::source::start_positions::StartPositions;
 use highwater_checkpoint::store::Store;
@@ -43,6 +45,7 @@ pub fn run(
     peers: Option<&Peers>,
     step: &impl Fn(&mut Worker),
 ) {
+    join_groups(&local.plan);
     if let Some(CheckpointOptions { store, start_options, offload, maintenance }) = kept {
         let Some(beginning) = agree(worker, &local, &store, &start_options, step) else { return drop_all(worker) };
         if beginning.finished {
@@ -55,6 +58,7 @@ pub fn run(
             store,
             beginning,
             offload,
+            threads: SinkThreads::default(),
             names: SplitNames::default(),
             isolate: start_options.isolate.clone(),
             maintenance,

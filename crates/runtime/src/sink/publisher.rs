@@ -34,13 +34,13 @@ use tracing::{info, warn};
 pub(super) const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Interval at which a shard without records checks that its target still has the marker.
-const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Builds the operator for one shard and its outbox. On a worker without a shard the operator does nothing, but exists: all
 /// workers have the same dataflow. Its output carries progress only.
 pub fn publisher<'scope>(
     commits: Stream<'scope, Epoch, Commits>,
-    SinkStep { table, sink, .. }: &SinkStep,
+    step @ SinkStep { table, sink, .. }: &SinkStep,
     shard: Option<(ShardName, SharedOutbox)>,
     site: Site,
     checkpoints: &Arc<Checkpoints>,
@@ -74,7 +74,8 @@ pub fn publisher<'scope>(
     // a checkpoint that is taken before the target has answered must not forget how far it was
     outbox.borrow_mut().published.insert(shard as u32, shard_publisher.reached);
     let watches_marker = sink.staging().is_some_and(|staging| staging.watches_marker());
-    let mut io_thread = IoThread::start("publish", &checkpoints.offload, move |job: Job| shard_publisher.work(job))?;
+    let thread = checkpoints.threads.assign("publish", step);
+    let mut io_thread = IoThread::on_thread(thread, &checkpoints.offload, move |job: Job| shard_publisher.work(job));
     io_thread.wake_with(poller.waker());
     site.local.control.add_publisher();
     let first_epoch = checkpoints.beginning.first;
@@ -200,7 +201,7 @@ enum JobResult {
     Failed(Error),
 }
 
-/// Does the jobs, on a dedicated thread.
+/// Does the jobs, on a background thread.
 struct ShardPublisher {
     sink: Arc<dyn Sink>,
     context: Context,
@@ -344,11 +345,11 @@ pub(super) fn newer_generation(store: &Store, generation: u64) -> Option<Error> 
 pub struct Refusals {
     name: ShardName,
     store: Store,
-    generation: u64,
+    pub(super) generation: u64,
     /// Whether such records may be left out.
     skip: bool,
     /// The records that were left out so far.
-    left_out: Vec<RefusedRecords>,
+    pub(super) left_out: Vec<RefusedRecords>,
 }
 
 impl Refusals {
@@ -386,6 +387,11 @@ impl Refusals {
     pub fn handle_failure(&mut self, publisher: &dyn Publisher, error: Error) -> Result<()> {
         let refused = if error.kind() == ErrorKind::Data { publisher.refused() } else { None };
         let Some(refused) = refused else { return Err(error) };
+        self.leave_out(refused, error)
+    }
+
+    /// Adds the records that were `refused` with `error` to the log, and to those that later publishers leave out, if that is allowed.
+    pub(super) fn leave_out(&mut self, refused: RefusedRecords, error: Error) -> Result<()> {
         let RefusedRecords { epoch, numbers } = &refused;
         let records = if numbers.len() == 1 { "record" } else { "records" };
         if !self.skip {
@@ -434,5 +440,5 @@ pub(super) fn stored_records(store: &Store, step: &str, shard: usize, object: &O
         Section::Output { step: of, shard: number, records } if of == step && number as usize == shard => records,
         _ => Vec::new(),
     };
-    Ok(object::read(store, object)?.into_iter().flat_map(of_shard).collect())
+    Ok(object::read_outputs(store, object)?.into_iter().flat_map(of_shard).collect())
 }

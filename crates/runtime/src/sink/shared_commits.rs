@@ -9,12 +9,12 @@
 //! pipeline back when they are full.
 
 mod commit;
-mod jobs;
 mod write;
 
 use crate::checkpointing::committer::Commits;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged, holds_output};
+use crate::sink::jobs;
 use crate::sink::publisher::check_history;
 use crate::steps::Site;
 use crate::steps::poller::Poller;

@@ -1,9 +1,9 @@
 //! The operator on worker 0 that gathers the committables of a cut, commits them, and has the table maintained.
 
-use super::jobs::Jobs;
 use super::{Notice, Notices, Progress, Target, required};
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::exchange::Packet;
+use crate::sink::jobs::Jobs;
 use crate::sink::publisher::{check_history, check_not_ahead};
 use crate::steps::poller::Poller;
 use highwater_connector::commits::{Committable, Committer};
@@ -51,7 +51,8 @@ pub(super) fn commit(
         opened: None,
     };
     target.outbox.borrow_mut().published.extend((0..).zip(table.reached.clone()));
-    let mut jobs = Jobs::start("commit table", &target, move |job: &mut Job| Ok(table.work(job)?))?;
+    let mut jobs =
+        Jobs::start("commit table", &target.site, &target.checkpoints, move |job: &mut Job| Ok(table.work(job)?))?;
     let mut poller = Poller::new(scope, builder.operator_info().address);
     builder.build(move |mut capabilities| {
         let mut held = capabilities.pop();

@@ -1,9 +1,9 @@
 //! The operator that writes the committed records of one shard into files, and describes them at each cut.
 
-use super::jobs::{Failure, Jobs};
 use super::{Notice, Notices, Order, Orders, Target, required};
 use crate::checkpointing::committer::Commits;
 use crate::checkpointing::step_checkpoint::Staged;
+use crate::sink::jobs::{Failure, Jobs};
 use crate::sink::publisher::stored_records;
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::ObjectRef;
@@ -46,7 +46,7 @@ pub(super) fn write<'scope>(
     let shard = scope.index();
     let sink = Arc::clone(&target.sink);
     let mut writer = Writer::new(&target.checkpoints.store, &target.site.name(), shard, &target.site.local.context);
-    let mut jobs = Jobs::start("publish", &target, move |job: &mut Job| {
+    let mut jobs = Jobs::start("publish", &target.site, &target.checkpoints, move |job: &mut Job| {
         writer.write(required(sink.as_ref())?, &mut job.backlog)?;
         let notice =
             if job.cut { Some(Notice::Prepared(writer.prepare()?)) } else { writer.is_full().then_some(Notice::Full) };

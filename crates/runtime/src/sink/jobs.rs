@@ -1,11 +1,13 @@
 //! Background jobs of a sink, one at a time, each repeated while the sink's target is unavailable.
 
-use super::Target;
+use crate::checkpointing::restore_point::Checkpoints;
 use crate::process::io_thread::IoThread;
 use crate::sink::publisher::{BACKOFF, newer_generation};
 use crate::sink::stop_timer::StopTimer;
 use crate::steps::Site;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::Action;
+use std::task::Waker;
 use std::time::Duration;
 use tracing::warn;
 
@@ -36,7 +38,7 @@ impl From<Error> for Failure {
 }
 
 /// A thread for jobs of type `J` with results of type `T`.
-pub(super) struct Jobs<J, T> {
+pub(super) struct Jobs<J: Send + 'static, T: Send + 'static> {
     thread: IoThread<J, (J, Result<T, Failure>)>,
     /// A job that failed, and when to try it again.
     retry: Option<(J, Duration)>,
@@ -48,26 +50,42 @@ pub(super) struct Jobs<J, T> {
 }
 
 impl<J: Send + 'static, T: Send + 'static> Jobs<J, T> {
-    /// Starts a thread called `name`. `attempt` may note in a job how far it has come.
+    /// The jobs of the sink at `site`, on a thread called `name`. `attempt` may note in a job how far it has come.
     pub fn start(
         name: &str,
-        target: &Target,
+        site: &Site,
+        checkpoints: &Checkpoints,
         mut attempt: impl FnMut(&mut J) -> Result<T, Failure> + Send + 'static,
     ) -> Result<Self> {
-        let store = target.checkpoints.store.clone();
-        let generation = target.checkpoints.beginning.generation;
+        let Action::Sink(sink) = &site.local.plan.steps[site.id].action else {
+            return Err(Error::internal("the step is not a sink"));
+        };
+        let store = checkpoints.store.clone();
+        let generation = checkpoints.beginning.generation;
         let work = move |mut job: J| {
             let outcome = attempt(&mut job);
             (job, outcome.map_err(|failure| newer_generation(&store, generation).map_or(failure, Failure::Final)))
         };
         Ok(Jobs {
-            thread: IoThread::start(name, &target.checkpoints.offload, work)?,
+            thread: IoThread::on_thread(checkpoints.threads.assign(name, sink), &checkpoints.offload, work),
             retry: None,
             pause: Duration::ZERO,
             stop_timer: StopTimer::default(),
-            site: target.site.clone(),
-            table: target.shards[0].table.clone(),
+            site: site.clone(),
+            table: sink.table.clone(),
         })
+    }
+
+    /// See [`IoThread::wake_with`].
+    pub fn wake_with(&self, waker: Waker) {
+        self.thread.wake_with(waker);
+    }
+
+    /// Lets a run that is stopping wait longer for a job that advances, unless it is being repeated.
+    pub fn note_progress(&mut self) {
+        if self.pause.is_zero() {
+            self.stop_timer.reset();
+        }
     }
 
     pub fn is_idle(&self) -> bool {
