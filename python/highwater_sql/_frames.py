@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -11,6 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from ._errors import DataError
+from ._variants import has_variant, replace_variants, to_json
 
 FORMS = "a frame of pandas, polars or Arrow, a list of dictionaries, or a dictionary of lists"
 
@@ -69,6 +71,11 @@ def column_of(name: str, values: Any, wanted: pa.DataType | None) -> pa.Array:
         values = [None if type(value).__name__ in ("NAType", "NaTType") else value for value in values]
     try:
         is_arrow = isinstance(values, (pa.Array, pa.ChunkedArray))
+        if wanted is not None and has_variant(wanted) and not is_arrow:
+            # pandas has NaN for a missing object
+            values = [
+                None if isinstance(value, float) and math.isnan(value) else replace_variants(value, wanted, to_json) for value in values
+            ]
         column = values if is_arrow else pa.array(values, with_maps(values, wanted) if has_map(wanted) else None)
     except (pa.ArrowException, OverflowError, TypeError, ValueError) as error:
         raise DataError(f'column "{name}": {error}') from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -10,7 +11,13 @@ from typing import Any
 
 import pyarrow as pa
 
+from ._spelling import spelled
+from ._variants import has_variant, is_variant, parse_variants
+
 ROWS_SHOWN = 20
+
+# The metadata key under which the engine sends the declared names within a column.
+DECLARED = b"highwater.declared"
 
 
 class Rows:
@@ -18,9 +25,16 @@ class Rows:
 
     def __init__(self, table: pa.Table) -> None:
         self._table = table.rename_columns(distinct(table.column_names))
+        declared = zip(self._table.column_names, (field.metadata or {} for field in table.schema))
+        self._declared = {name: json.loads(metadata[DECLARED]) for name, metadata in declared if DECLARED in metadata}
 
     def to_arrow(self) -> pa.Table:
-        return self._table
+        """A VARIANT column is JSON text here, and for the libraries that take Arrow."""
+        table = self._table
+        for place, field in enumerate(table.schema):
+            if is_variant(field.type):
+                table = table.set_column(place, field.name, table.column(place).flatten()[0])
+        return table
 
     def to_pandas(self, **options: Any) -> Any:
         """The options are those of `pyarrow.Table.to_pandas`. Integers with NULL among them stay exact, in pandas' nullable types."""
@@ -29,16 +43,27 @@ class Rows:
             if pa.types.is_integer(column.type) and column.null_count and "types_mapper" not in options:
                 exact = sys.modules["pandas"].api.types.pandas_dtype(str(column.type).replace("u", "U").replace("int", "Int"))
                 frame.isetitem(place, exact.__from_arrow__(column))
+            elif has_variant(column.type):
+                values = parse_variants(column.to_pylist(maps_as_pydicts="lossy"), column.type)
+                frame.isetitem(place, sys.modules["pandas"].Series(values, frame.index, object))
         return frame
 
     def to_polars(self) -> Any:
-        return importlib.import_module("polars").from_arrow(self._table)
+        return importlib.import_module("polars").from_arrow(self.to_arrow())
 
     def to_pylist(self) -> list[dict[str, Any]]:
-        return list(self._table.to_pylist(maps_as_pydicts="lossy"))
+        rows = list(self._table.to_pylist(maps_as_pydicts="lossy"))
+        for field in self._table.schema:
+            if has_variant(field.type):
+                for row, value in zip(rows, parse_variants([row[field.name] for row in rows], field.type)):
+                    row[field.name] = value
+        for name, declared in self._declared.items():
+            for row, value in zip(rows, spelled([row[name] for row in rows], self._table.field(name).type, declared)):
+                row[name] = value
+        return rows
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._table.__arrow_c_stream__(requested_schema)
+        return self.to_arrow().__arrow_c_stream__(requested_schema)
 
     def __len__(self) -> int:
         return len(self._table)

@@ -19,6 +19,7 @@ SCALARS: dict[Any, str] = {
     datetime.date: "DATE",
     datetime.time: "TIME(6)",
     datetime.datetime: "TIMESTAMP(6)",
+    Any: "VARIANT",
 }
 LISTS = (list, collections.abc.Sequence)
 MAPS = (dict, collections.abc.Mapping)

@@ -3,8 +3,11 @@
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use highwater_core::batch::Batch;
+use highwater_core::batch::variant::replace_variants;
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
+use highwater_functions::json::variant::canonical_texts;
+use std::sync::Arc;
 
 /// The cells of a row in SQL notation. Floating-point numbers have twelve digits, because the last ones of a sum depend on the order of
 /// its terms.
@@ -18,7 +21,9 @@ pub struct Row(pub Vec<String>);
 pub fn rows_of(batch: &Batch, columns: &[usize]) -> Result<Vec<Row>> {
     let mut rows = vec![Row(Vec::with_capacity(columns.len())); batch.num_rows()];
     for column in columns {
-        let cells = cells(batch.column(*column))?;
+        // variants are compared by value
+        let values = replace_variants(batch.column(*column), &|texts| Ok(Arc::new(canonical_texts(&texts))));
+        let cells = cells(&values.map_err(from_arrow)?)?;
         rows.iter_mut().zip(cells).for_each(|(row, cell)| row.0.push(cell));
     }
     Ok(rows)

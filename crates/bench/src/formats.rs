@@ -4,6 +4,7 @@ use crate::meter::{Preparation, ResourceUsage};
 use crate::{Case, data};
 use arrow::array::{ArrayRef, BinaryArray, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
+use highwater_core::batch::variant::variant_type;
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_format::{
@@ -14,10 +15,12 @@ use std::io;
 use std::sync::Arc;
 
 /// The variants: a format and an operation. Files of rows are not cut into records.
-const VARIANTS: [&str; 13] = [
+const VARIANTS: [&str; 15] = [
     "json cut",
     "json decode",
     "json encode",
+    "json copy-string",
+    "json copy-variant",
     "csv cut",
     "csv decode",
     "csv encode",
@@ -52,6 +55,8 @@ pub fn run(case: &Case, preparation: Preparation) -> Result<ResourceUsage> {
             let settings = parquet::Settings { compression: parquet::Compression::Zstd, group_bytes: 64 << 20 };
             return file(case, &FileFormat::Parquet(settings), step, preparation);
         }
+        "json" if step == "copy-string" => return copy_payloads(case, DataType::Utf8, preparation),
+        "json" if step == "copy-variant" => return copy_payloads(case, variant_type(), preparation),
         name => Format::named(name)?,
     };
     let (rows, rounds) = rows(case, &format)?;
@@ -100,6 +105,23 @@ pub fn run(case: &Case, preparation: Preparation) -> Result<ResourceUsage> {
         }
         _ => Err(unknown()),
     }
+}
+
+/// Decodes and encodes records whose only field is an object, which is read as a column of type `payload`.
+fn copy_payloads(case: &Case, payload: DataType, preparation: Preparation) -> Result<ResourceUsage> {
+    let made = case.rows.min(data::JSON_RECORDS);
+    let wrap = |object: &[u8]| [b"{\"payload\":", object, b"}"].concat();
+    let objects = data::json(made, case.distinct, case.seed);
+    let records: Vec<BinaryArray> = objects.iter().map(|all| all.iter().map(|one| one.map(wrap)).collect()).collect();
+    let schema = Arc::new(Schema::new(vec![Field::new("payload", payload, true)]));
+    let format = Format::named("json")?;
+    let mut decoder = format.decoder(&schema, &[0])?;
+    let mut encoder = format.encoder(&schema)?;
+    let meter = preparation.done()?;
+    for records in (0..case.rows / made).flat_map(|_| &records) {
+        black_box(encoder.encode(&decode(decoder.as_mut(), records)?)?);
+    }
+    meter.stop()
 }
 
 /// Runs the operation on a file of rows, which is kept in memory.

@@ -20,6 +20,7 @@ use highwater_connector::{
 };
 use highwater_core::batch::Batch;
 use highwater_core::batch::WEIGHT;
+use highwater_core::batch::variant::variants_as_json;
 use highwater_core::error::{Error, Result};
 use highwater_core::terminal::{visible, visible_json};
 use highwater_format::Precisions;
@@ -417,7 +418,7 @@ impl Printer {
     fn displayed(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
         let column = |(column, field): (&ArrayRef, &Arc<Field>)| match out_of_range(column) {
             Some(reason) => Err(Error::data(format!("column \"{}\": {reason}", field.name()))),
-            None => Ok(with_field_names(column, field.data_type())),
+            None => Ok(variants_as_json(&with_field_names(column, field.data_type()))),
         };
         rows.columns().iter().zip(self.schema.fields()).map(column).collect()
     }

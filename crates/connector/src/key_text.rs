@@ -2,6 +2,7 @@
 
 use arrow::array::ArrayRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater_core::batch::variant::variants_as_json;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::Result;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 pub fn texts(key: &Batch) -> Result<Vec<String>> {
     let options = FormatOptions::default();
     let text = |column: &ArrayRef| {
+        let column = variants_as_json(column);
         let display = ArrayFormatter::try_new(column.as_ref(), &options).map_err(from_arrow)?;
         display.value(0).try_to_string().map_err(from_arrow)
     };

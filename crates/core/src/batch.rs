@@ -9,8 +9,10 @@ pub mod display;
 #[doc(hidden)]
 pub mod equal_rows;
 pub mod keys;
+pub mod opaque;
 pub mod selected;
 mod types;
+pub mod variant;
 pub mod wire;
 
 pub use types::type_name;

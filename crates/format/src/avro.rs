@@ -9,8 +9,10 @@ use crate::avro_input::Input;
 use crate::avro_schema::Types;
 use crate::column_mapping::{ColumnMapping, Missing, from_file, refuse_types, renamed};
 use crate::declared::{DeclaredField, with_names};
-use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
+use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
+use crate::panics::{Failure, guarded};
 use crate::precision::Precisions;
+use crate::variant_columns::{with_json_texts, with_variants_as};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
@@ -315,6 +317,7 @@ pub struct AvroWriter {
 impl AvroWriter {
     /// Makes a writer for rows with `columns`, which carry their declarations.
     pub fn new(columns: &SchemaRef, settings: &Settings) -> Result<AvroWriter> {
+        let columns = &with_variants_as(columns, &DataType::Utf8);
         let schema = &if settings.flink { with_flink_units(columns) } else { with_names(columns) };
         check_types(schema)?;
         let codec = match settings.codec {
@@ -356,7 +359,7 @@ impl WriteFile for AvroWriter {
         if rows.num_rows() == 0 {
             return Ok(());
         }
-        let rows = renamed(&self.precisions.cut(rows)?, &self.schema)?;
+        let rows = renamed(&self.precisions.cut(&with_json_texts(rows)?)?, &self.schema)?;
         self.gathered_rows += rows.num_rows();
         self.gathered_bytes += rows.get_array_memory_size();
         self.gathered.push(rows);

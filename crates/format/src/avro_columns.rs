@@ -22,6 +22,7 @@ use arrow::datatypes::{
     Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, SchemaRef, TimeUnit, i256,
 };
 use arrow::error::ArrowError;
+use highwater_core::batch::variant::replace_variant_types;
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ impl RowDecoder {
         if !schemas.writer.has_records() {
             return Err(Error::data("the schema is not an Avro record"));
         }
-        let wanted = DataType::Struct(with_names(table).fields().clone());
+        let wanted = replace_variant_types(&DataType::Struct(with_names(table).fields().clone()), &DataType::Utf8);
         let empty = schemas.column("", schemas.writer.root(), &wanted, schemas.reader.as_ref().map(|own| own.root()));
         Ok(RowDecoder { mapping: ColumnMapping::of_row(&empty.field, table, direction)?, empty })
     }

@@ -5,6 +5,7 @@
 //! is an error of its row, with the column's path and the value; [`scalar`] names the few roundings.
 
 pub(crate) mod scalar;
+mod variants;
 
 use crate::BadRecord;
 use crate::declared::{find_field, find_name};
@@ -15,9 +16,11 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater_core::batch::type_name;
+use highwater_core::batch::variant::{is_variant, variants_as_json};
 use highwater_core::error::{Error, Result, nearest};
 use scalar::ScalarConversion;
 use std::sync::Arc;
+use variants::VariantConversion;
 
 /// Metadata key of a struct that stands for a union: its fields are the branches, of which at most one is not NULL.
 pub(crate) const UNION: &str = "highwater.union";
@@ -62,6 +65,7 @@ pub(crate) struct Conversion {
 enum Step {
     Nulls,
     Scalar(ScalarConversion),
+    Variant(VariantConversion),
     /// The type as which the column is taken, and the conversion of its elements.
     List(DataType, Box<Conversion>),
     Map(Box<[Conversion; 2]>),
@@ -84,6 +88,10 @@ impl Conversion {
             (T::Struct(_), T::Struct(fields)) if fields.is_empty() && path.is_empty() => Step::Row(Vec::new()),
             (T::Struct(branches), _) if from.metadata().contains_key(UNION) => {
                 match_union(branches, to, path, direction).ok_or_else(|| mismatch(from, to, path, direction))?
+            }
+            (given, wanted) if let Some(variant) = VariantConversion::between(given, wanted) => Step::Variant(variant),
+            (given, wanted) if is_variant(given) || is_variant(wanted) => {
+                return Err(mismatch(from, to, path, direction));
             }
             (T::Struct(from), T::Struct(to)) => Step::Row(match_fields(from, to, path, direction)?),
             (T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _), T::List(to)) => {
@@ -157,6 +165,9 @@ impl Conversion {
                 }
                 converted
             }
+            (Step::Variant(variant), _) => {
+                variant.apply(column, is_used).map_err(|bad| self.refuse(bad.index, &bad.reason))?
+            }
             (Step::List(from, items), DataType::List(item)) => {
                 let list =
                     if column.as_list_opt::<i32>().is_some() { Ok(Arc::clone(column)) } else { cast(column, from) };
@@ -224,7 +235,9 @@ impl Conversion {
 }
 
 /// All columns, or the error with the lowest index.
-fn collect_or_earliest(columns: impl Iterator<Item = Result<ArrayRef, BadRecord>>) -> Result<Vec<ArrayRef>, BadRecord> {
+pub(crate) fn collect_or_earliest(
+    columns: impl Iterator<Item = Result<ArrayRef, BadRecord>>,
+) -> Result<Vec<ArrayRef>, BadRecord> {
     let columns: Vec<_> = columns.collect();
     let earliest = columns.iter().filter_map(|column| column.as_ref().err()).min_by_key(|bad| bad.index).cloned();
     earliest.map_or_else(|| columns.into_iter().collect(), Err)
@@ -324,6 +337,7 @@ fn mismatch(from: &Field, to: &Field, path: &str, direction: Direction) -> Error
 
 /// The beginning of a value, for messages.
 pub fn display_value(column: &ArrayRef, row: usize) -> String {
+    let column = &variants_as_json(column);
     let text = ArrayFormatter::try_new(column, &FormatOptions::new()).and_then(|own| own.value(row).try_to_string());
     // a time that is in no calendar has only its number
     let text = text.or_else(|_| scalar::ticks(column).map(|counts| counts.value(row).to_string()));

@@ -17,6 +17,7 @@
 //! Writing: `op` is `c` or `d`, or `u` for a row that replaces the one with its PRIMARY KEY.
 
 pub(crate) mod connect;
+pub mod event_encoder;
 pub(crate) mod events;
 pub mod metadata;
 mod placeholders;
@@ -24,7 +25,7 @@ pub(crate) mod whole_rows;
 
 use crate::declared::with_names;
 use crate::json::by_name::{Values, ValuesByName};
-use crate::json::columns::{ColumnReader, Context};
+use crate::json::columns::{ColumnReader, Context, QuotedJson};
 use crate::json::padding::Padding;
 use crate::json::scan::{Scanner, unquoted};
 use crate::json::{self, JsonEncoder, Texts, explain, fields_of, one_object, text_of};
@@ -98,11 +99,11 @@ impl DebeziumDecoder {
         let reader = |row: &Schema| {
             let reader = ColumnReader::new(&Arc::new(Field::new("row", DataType::Struct(nullable_fields(row)), true)));
             let reader = reader.map_err(|mismatch| Error::invalid(format!("format 'debezium-json': {mismatch}")));
-            reader.map(|reader| reader.with_flink(settings.json.flink))
+            reader.map(|reader| reader.with_flink(settings.json.flink).with_quoted_json(QuotedJson::IfNested))
         };
         let keyed = !settings.key.is_empty();
         let events = EventReader {
-            row: reader(&schema.project(columns).map_err(from_arrow)?)?,
+            row: reader(&schema.project(columns).map_err(from_arrow)?)?.with_table(schema),
             whole_row: reader(schema).ok().filter(|_| columns.len() < schema.fields().len()),
             keyed,
             checks_single_values: !keyed && !settings.whole_rows && schema.fields().len() > 1,

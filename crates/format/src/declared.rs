@@ -6,6 +6,7 @@
 //! follow it.
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use highwater_core::batch::variant::is_variant;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -85,6 +86,7 @@ impl DeclaredField {
             fields.iter().zip(parts).map(|(field, part)| part.rename(field)).collect()
         };
         let data_type = match field.data_type() {
+            variant if is_variant(variant) => variant.clone(),
             DataType::Struct(fields) => DataType::Struct(name(fields, &self.parts)),
             // a list's element has no declared name
             DataType::List(item) => DataType::List(Arc::new(self.parts[0].rename(item).with_name(item.name()))),
@@ -106,6 +108,7 @@ impl DeclaredField {
 /// The fields nested in a type.
 pub fn parts(data_type: &DataType) -> Vec<&FieldRef> {
     match data_type {
+        _ if is_variant(data_type) => Vec::new(),
         DataType::Struct(fields) => fields.iter().collect(),
         DataType::List(item) => vec![item],
         DataType::Map(entries, _) => parts(entries.data_type()),
@@ -160,6 +163,11 @@ pub(crate) fn is_inferred(field: &Field) -> bool {
     field.metadata().contains_key(INFERRED_KEY)
 }
 
+/// True if the table with these `columns` has inferred them.
+pub(crate) fn has_inferred_columns(columns: &Schema) -> bool {
+    columns.fields().iter().any(|field| is_inferred(field))
+}
+
 /// Finds the column that an option calls `name`: by its name in the plan, else by its declared name, else in another case if only one
 /// column matches.
 pub fn column_called(schema: &Schema, name: &str) -> Option<usize> {
@@ -170,7 +178,7 @@ pub fn column_called(schema: &Schema, name: &str) -> Option<usize> {
 }
 
 /// Index of `name` in `names`: in its exact case, or else of the only one in another case.
-pub(crate) fn find_name<'a>(names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Option<usize> {
+pub fn find_name<'a>(names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Option<usize> {
     names.clone().position(|own| own == name).or_else(|| only(names, name))
 }
 

@@ -3,8 +3,11 @@
 use crate::declared::with_names;
 use crate::lines::{FileCompression, LinesWriter};
 use crate::objects::WriteFile;
+use crate::variant::binary::encoded_type;
+use crate::variant_columns::{has_variants, to_stored, with_variants_as};
 use crate::{Format, avro, parquet};
 use arrow::datatypes::SchemaRef;
+use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 
 /// The format of a file's content.
@@ -26,6 +29,15 @@ impl FileFormat {
             FileFormat::Parquet(settings) => Box::new(parquet::ParquetWriter::new(&with_names(schema), settings)?),
             FileFormat::Avro(settings) => Box::new(avro::AvroWriter::new(schema, settings)?),
         })
+    }
+
+    /// Refuses `rows` if a writer would refuse one of their variants.
+    pub fn check_variants(&self, rows: &Batch) -> Result<()> {
+        let schema = rows.schema_ref();
+        if matches!(self, FileFormat::Parquet(_)) && has_variants(schema) {
+            to_stored(rows, schema, &with_variants_as(schema, &encoded_type()))?;
+        }
+        Ok(())
     }
 
     /// The file extension, without the dot.

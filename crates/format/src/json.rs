@@ -15,23 +15,25 @@
 pub(crate) mod by_name;
 pub(crate) mod columns;
 pub mod field_order;
+pub mod framing;
 mod non_finite;
 pub(crate) mod padding;
 pub mod scan;
 mod writer;
 
 use crate::column_mapping::with_field_names;
-use crate::declared::{DeclaredField, same_name, with_names};
+use crate::declared::{DeclaredField, has_inferred_columns, same_name, with_names};
 use crate::records::RecordWriter;
 use crate::scalars::out_of_range;
 use crate::unmatched::warn_if_no_column_matches;
+use crate::variant::text::single_value;
 use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
-use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StructArray};
-use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StringArray, StructArray};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use arrow::json::EncoderOptions;
 use arrow::json::writer::make_encoder;
 use by_name::{ABSENT, GROUP_ROWS, ValuesByName};
-use columns::{ColumnReader, Context, Mismatch, earlier, values_for};
+use columns::{ColumnReader, Context, Mismatch, QuotedJson, earlier, values_for};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use padding::Padding;
@@ -71,6 +73,8 @@ pub struct JsonDecoder {
     column_names: Vec<String>,
     /// True once the first records have been checked for fields of the table.
     known: bool,
+    /// True if the columns are inferred, so that other fields are reported.
+    is_inferred: bool,
 }
 
 impl JsonDecoder {
@@ -84,12 +88,27 @@ impl JsonDecoder {
             parts: parts.map_err(|mismatch| Error::invalid(format!("format 'json': {mismatch}")))?,
             column_names: schema.fields().iter().map(|field| DeclaredField::of(field).name).collect(),
             known: false,
+            is_inferred: has_inferred_columns(schema),
         })
+    }
+
+    /// A decoder for the rows of a database, or for their changes. A VARIANT column comes as a string with the database's text, so that
+    /// it keeps its white space, and `null` differs from NULL.
+    pub fn for_database(schema: &SchemaRef, columns: &[usize], are_changes: bool) -> Result<Box<dyn Decode>> {
+        let mut decoder = JsonDecoder::new(schema, columns, &Settings::default())?;
+        for part in &mut decoder.parts {
+            let columns = if are_changes { part.fields_mut() } else { std::slice::from_mut(part) };
+            columns.iter_mut().for_each(|column| column.quoted_json = QuotedJson::Always);
+        }
+        Ok(Box::new(decoder))
     }
 
     /// Reads the records of `range`. A value that does not fit is NULL if `lenient`.
     fn read(&mut self, records: &BinaryArray, range: Range<usize>, lenient: bool) -> Result<Batch, BadRecord> {
         let mut found = values_for(&self.parts, range.len());
+        if self.is_inferred {
+            found.count_fields_except(&self.column_names);
+        }
         let texts = Texts::new(records, range.clone());
         let mut bad = texts.take_all(&mut found, |index| records.is_valid(index)).err();
         let scanned = range.start..bad.as_ref().map_or(range.end, |bad| bad.index);
@@ -118,6 +137,7 @@ impl JsonDecoder {
         if let Some(bad) = bad {
             return Err(bad);
         }
+        found.report_new_fields("");
         if !self.known
             && let Some(index) = range.clone().find(|index| records.is_valid(*index))
         {
@@ -267,30 +287,16 @@ pub(crate) fn one_object<'a>(
     match scanner.peek() {
         None => Err("the record is empty".into()),
         Some(b'{') => consume(&mut scanner).map_err(|reason| match text.trim() {
-            "{" => "an object that continues on the next line: write each on one line (jq -c . FILE)".into(),
+            "{" => "an object that does not end; a large file must not mix indented objects with lines".into(),
             _ => reason,
         }),
-        Some(b'[') => Err("an array, not an object: write each element on a line of its own (jq -c '.[]' FILE)".into()),
+        Some(b'[') => Err("an array, not an object: only a complete array of objects is read as rows".into()),
         Some(_) => Err("not an object".into()),
     }?;
     match scanner.peek() {
         None => Ok(()),
-        Some(_) if text.contains('\r') && !text.contains('\n') => {
-            Err("its lines end with a carriage return alone: write newlines (tr '\\r' '\\n')".into())
-        }
         Some(_) => Err("more than one value in the record".into()),
     }
-}
-
-/// The elements of `record`, each of which is a record; None if it is not an array.
-pub fn split_array(record: &[u8]) -> Option<Vec<&[u8]>> {
-    if !record.trim_ascii_start().starts_with(b"[") {
-        return None;
-    }
-    let mut scanner = Scanner::new(std::str::from_utf8(record).ok()?);
-    let mut elements = Vec::new();
-    scanner.array(|element| elements.push(element.as_bytes())).ok()?;
-    scanner.peek().is_none().then_some(elements)
 }
 
 /// A tombstone becomes a row of NULLs, which is an error if a column of `schema` is NOT NULL.
@@ -313,6 +319,16 @@ pub(crate) fn explain(mismatch: &Mismatch) -> String {
         true => text,
         false => format!("column \"{}\": {text}", mismatch.path.join(".")),
     }
+}
+
+/// Reads JSON `values` as a column of type `to` would. If `lenient`, a part that does not fit is NULL.
+///
+/// # Errors
+/// The reason why a value does not fit.
+pub fn read_values(values: &StringArray, to: &DataType, lenient: bool) -> Result<ArrayRef, String> {
+    let reader = ColumnReader::new(&Arc::new(Field::new("value", to.clone(), true)))?;
+    let values: Vec<_> = values.iter().map(|value| by_name::non_null(single_value(value?)?)).collect();
+    reader.column(&values, Context { lenient, ..Context::default() }).map_err(|mismatch| explain(&mismatch))
 }
 
 /// Encodes rows as JSON objects.

@@ -32,7 +32,9 @@ pub mod inference;
 pub mod json;
 mod lines;
 mod messages;
+pub mod new_fields;
 mod objects;
+mod panics;
 pub mod parquet;
 pub mod ranges;
 pub mod raw;
@@ -49,6 +51,8 @@ pub mod swar;
 pub mod text;
 mod time_types;
 mod unmatched;
+pub mod variant;
+mod variant_columns;
 
 pub use column_mapping::Missing;
 pub use column_mapping::with_field_names;
@@ -60,22 +64,24 @@ pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
 pub use precision::Precisions;
 pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
+pub use variant_columns::{with_json_texts, with_variants_as};
 
 use arrow::array::{Array, BinaryArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::concat_batches;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use confluent::avro_scalars::with_scalars;
 use confluent::guids::GuidDecoder;
 use confluent::json_schema::{FramedDecoder, FramedEncoder};
-use highwater_core::batch::{BATCH_ROWS, Batch, select_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result, nearest};
 use schemas::Registry;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use unmatched::UnmatchedCheck;
+use variant_columns::{JsonTextDecoder, JsonTextEncoder, has_variants};
 
 /// Decodes records into rows of a fixed schema.
 pub trait Decode: Send {
@@ -142,6 +148,9 @@ pub fn encode_unless_deleted(
     }
     Ok(BinaryArray::new(OffsetBuffer::new(offsets.into()), values.values().clone(), Some(NullBuffer::from(has_value))))
 }
+
+/// Returns the records in a message or a line; None if it is one record.
+pub type MessageSplitter = fn(&[u8]) -> Option<Vec<&[u8]>>;
 
 /// A record that a format cannot read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -237,7 +246,15 @@ impl Format {
     /// Makes a decoder of records that have the columns of `schema`. It returns the columns `columns`, given by index, in order and
     /// possibly none; or, if records are changes, the columns of [`change::schema`].
     pub fn decoder(&self, schema: &SchemaRef, columns: &[usize]) -> Result<Box<dyn Decode>> {
+        if has_variants(schema) && !matches!(self, Format::Json(_)) && !self.changes() {
+            let strings = self.decoder(&with_variants_as(schema, &DataType::Utf8), columns)?;
+            let schema = Arc::new(schema.project(columns).map_err(from_arrow)?);
+            return Ok(Box::new(JsonTextDecoder { strings, schema }));
+        }
         let mut decoder = self.with_avro_scalars(schema)?.own_decoder(schema, columns)?;
+        if declared::has_inferred_columns(schema) && (self.is_json() || self.registry().is_some()) {
+            decoder = Box::new(inference::InferredDecoder::new(decoder, self, schema));
+        }
         let Some(registry) = self.registry() else { return Ok(decoder) };
         if matches!(self, Format::Json(_)) {
             decoder = Box::new(FramedDecoder::new(decoder, registry.clone())?);
@@ -278,6 +295,9 @@ impl Format {
     /// Makes an encoder of rows with the columns of `schema`, or of changes of such rows. Columns of a batch are matched by position, not
     /// by name.
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
+        if has_variants(schema) && !matches!(self, Format::Json(_) | Format::DebeziumJson(_)) {
+            return Ok(Box::new(JsonTextEncoder(self.encoder(&with_variants_as(schema, &DataType::Utf8))?)));
+        }
         let encoder = self.with_avro_scalars(schema)?.own_encoder(schema)?;
         Ok(match (self, self.registry()) {
             (Format::Json(_), Some(registry)) => Box::new(FramedEncoder::new(encoder, schema, registry)),
@@ -317,9 +337,18 @@ impl Format {
         Ok(Box::new(precision::CuttingEncoder(precisions, encoder)))
     }
 
-    /// True if a record may be an array of records, which the source takes apart with [`json::split_array`].
-    pub fn splits_arrays(&self) -> bool {
-        matches!(self, Format::Json(settings) if settings.flink)
+    /// True if records are JSON objects. A stream need not have one on each line: see [`json::framing`].
+    pub fn is_json(&self) -> bool {
+        matches!(self, Format::Json(_) | Format::DebeziumJson(_))
+    }
+
+    /// The function that takes apart a message of this format with several records.
+    pub fn message_splitter(&self) -> MessageSplitter {
+        match self {
+            Format::Json(json::Settings { flink: true, .. }) => |message| json::framing::split_message(message, true),
+            Format::Json(_) | Format::DebeziumJson(_) => |message| json::framing::split_message(message, false),
+            _ => |_| None,
+        }
     }
 
     /// Rule by which a byte stream is split into records.
@@ -333,6 +362,11 @@ impl Format {
                 Framing::Lines { skips: SkippedLines::Nothing }
             }
         }
+    }
+
+    /// The number of lines that are skipped at the start of a file.
+    pub fn title_lines(&self) -> usize {
+        if let Format::Csv(settings) = self { settings.title_lines } else { 0 }
     }
 
     /// The file extension, without the dot.
@@ -351,7 +385,7 @@ impl Format {
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Advice for text that is not UTF-8.
-const CONVERT: &str = "convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8";
+const CONVERT: &str = "convert it, or set a file's 'encoding', such as 'windows-1252'";
 
 /// Logs a warning only once in this process, because every decoder of a table notices the same problem.
 fn warn_once(text: String) {

@@ -9,10 +9,8 @@ use crate::column_mapping::ColumnMapping;
 use crate::ranges::ColumnRanges;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
-use std::cell::Cell;
 use std::io::{self, Read};
-use std::panic::{self, AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 /// A file with random access.
 pub trait ReadAt: Send + Sync {
@@ -93,36 +91,7 @@ impl Read for FileStream {
     }
 }
 
-/// Calls a library, and turns its panics into errors: some corrupt files make it panic.
-pub(crate) fn guarded<T, E: Into<Failure>>(call: impl FnOnce() -> Result<T, E>) -> Result<T> {
-    thread_local!(static IS_GUARDED: Cell<bool> = const { Cell::new(false) });
-    // such a panic is reported as the error, and not as a bug of the program
-    static SILENCE: Once = Once::new();
-    SILENCE.call_once(|| {
-        let report = panic::take_hook();
-        panic::set_hook(Box::new(move |panic| {
-            if !IS_GUARDED.get() {
-                report(panic)
-            }
-        }));
-    });
-    let was_guarded = IS_GUARDED.replace(true);
-    let result = catch_unwind(AssertUnwindSafe(call));
-    IS_GUARDED.set(was_guarded);
-    match result {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(error.into().0),
-        Err(panic) => {
-            let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            Err(Error::data(format!("it is corrupt: {}", message.unwrap_or("it cannot be read"))))
-        }
-    }
-}
-
 /// The error for a file with only `available` rows, of which `rows` were read before.
 pub(crate) fn too_few(available: u64, rows: u64) -> Error {
     Error::unavailable(format!("{rows} rows of it were read before, and it has only {available} now"))
 }
-
-/// A library's error converted to ours.
-pub(crate) struct Failure(pub Error);

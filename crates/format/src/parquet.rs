@@ -9,12 +9,16 @@
 mod pages;
 mod sizes;
 mod thrift;
+mod variants;
 mod watched_file;
 
-use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
+use crate::column_mapping::{ColumnMapping, Missing, refuse_types};
 use crate::conversion::{UUID, with_metadata};
-use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
+use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
+use crate::panics::{Failure, guarded};
 use crate::ranges::{ColumnRanges, ValueRange};
+use crate::variant::binary::encoded_type;
+use crate::variant_columns::{to_stored, with_variants_as};
 use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelector};
 use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use ::parquet::arrow::{ArrowWriter, ProjectionMask, parquet_to_arrow_field_levels};
@@ -325,6 +329,8 @@ impl ReadRows for ParquetReader {
 
 /// Writes rows into a Parquet file.
 pub struct ParquetWriter {
+    declared: SchemaRef,
+    /// The same columns, with each VARIANT in its binary encoding.
     schema: SchemaRef,
     writer: ArrowWriter<Vec<u8>>,
     /// The properties, as long as the first rows may still change them.
@@ -349,8 +355,9 @@ impl ParquetWriter {
             .set_compression(compression)
             .set_max_row_group_bytes(Some(usize::try_from(settings.group_bytes).unwrap_or(usize::MAX)))
             .set_max_row_group_row_count(Some(GROUP_ROWS_MAX));
-        let writer = new_writer(schema, properties.clone())?;
-        Ok(ParquetWriter { schema: Arc::clone(schema), writer, undecided: Some(properties) })
+        let stored = with_variants_as(schema, &encoded_type());
+        let writer = new_writer(&stored, properties.clone())?;
+        Ok(ParquetWriter { declared: Arc::clone(schema), schema: stored, writer, undecided: Some(properties) })
     }
 
     /// Makes room for the open row group and a footer. The library writes them in small pieces, and each doubling would copy the buffer.
@@ -362,7 +369,10 @@ impl ParquetWriter {
 
 fn new_writer(schema: &SchemaRef, properties: WriterPropertiesBuilder) -> Result<ArrowWriter<Vec<u8>>> {
     let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-    ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)
+    variants::parquet_schema(schema)
+        .and_then(|types| {
+            ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options.with_parquet_schema(types))
+        })
         .map_err(|error| Error::invalid(format!("format 'parquet': {}", reason(&error))))
 }
 
@@ -382,7 +392,7 @@ fn is_nearly_distinct(column: &dyn Array) -> bool {
 
 impl WriteFile for ParquetWriter {
     fn write(&mut self, rows: &Batch) -> Result<()> {
-        let rows = renamed(rows, &self.schema)?;
+        let rows = to_stored(rows, &self.declared, &self.schema)?;
         if let Some(mut properties) = self.undecided.take() {
             for (field, column) in self.schema.fields().iter().zip(rows.columns()) {
                 if is_nearly_distinct(column) {

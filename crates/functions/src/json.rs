@@ -4,13 +4,16 @@
 //! hidden functions, which take every option as an argument.
 
 mod build;
+pub mod casts;
 pub mod constructors;
+pub mod edits;
 mod gather;
 mod members;
 pub mod operators;
+pub mod parts;
 mod path;
 mod text;
-pub(crate) mod variant;
+pub mod variant;
 
 pub(crate) use gather::all_aggregates;
 
@@ -20,16 +23,22 @@ use arrow::compute::{cast, interleave};
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::{Result, exec_datafusion_err, exec_err};
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque::Variant;
+use highwater_format::variant::text::parse_texts;
 use members::Members;
 use path::{Found, Path};
 use std::borrow::Cow;
 use std::sync::Arc;
 use text::{canonical, is_valid, scalar};
 
+const IS_NULL: &str = "the value is null";
+
 /// The JSON functions that can be called by name.
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     let length: fn(&[DataType]) -> _ = |arguments| Ok((documents("json_length", arguments, 1..=2)?, DataType::Int32));
     let kind: fn(&[DataType]) -> _ = |arguments| Ok((documents("json_type", arguments, 1..=2)?, DataType::Utf8));
+    let extracted: fn(&[DataType]) -> _ =
+        |arguments| Ok((documents("json_extract", arguments, 2..=2)?, Variant.data_type()));
     let functions = [
         Rowwise::new(
             "json_value",
@@ -64,6 +73,11 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
             "JSON_EXISTS(json, path [{TRUE | FALSE | UNKNOWN | ERROR} ON ERROR])",
             "Returns true if a JSON text has a value at a path.",
             "JSON_EXISTS('{\"a\": 1}', '$.a') -- TRUE",
+        ),
+        Rowwise::new("json_extract", extracted, |columns, _| json_extract(columns)).partial().documented(
+            "json_extract(json, path)",
+            "Returns the value at a path as a VARIANT, or an array of the values if the path can have several.",
+            "json_extract('{\"a\": [7, 8]}', '$.a[0]') -- 7",
         ),
         Rowwise::new("json_length", length, |columns, _| json_length(columns)).partial().documented(
             "JSON_LENGTH(json [, path])",
@@ -224,7 +238,7 @@ fn rows(columns: &[ArrayRef]) -> Result<Vec<Option<Row<'_>>>> {
             false => path.find(document),
         };
         let found = found.and_then(|found| match found {
-            Found::One("null") => Err("the value is null"),
+            Found::One("null") => Err(IS_NULL),
             found => Ok(found),
         });
         rows.push(Some(Row { lax: path.lax, found }));
@@ -342,6 +356,16 @@ fn wrapped(row: &Row<'_>, wrapper: &str) -> Result<String, Miss> {
     }
     let text = canonical(&found).ok_or_else(|| row.miss("the value is nested too deeply"))?;
     Ok(if wraps { format!("[{text}]") } else { text })
+}
+
+fn json_extract(columns: &[ArrayRef]) -> Result<ArrayRef> {
+    let value = |row: Option<Row>| match row?.found {
+        Ok(Found::One(value)) => Some(value.to_owned()),
+        Ok(Found::Many(values)) => Some(format!("[{}]", values.join(","))),
+        Ok(Found::Length(length)) => Some(length.to_string()),
+        Err(reason) => (reason == IS_NULL).then(|| "null".to_owned()),
+    };
+    Ok(parse_texts(&rows(columns)?.into_iter().map(value).collect()))
 }
 
 fn json_exists(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {

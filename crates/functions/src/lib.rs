@@ -12,7 +12,6 @@ mod groups;
 pub mod json;
 mod nested;
 pub mod numeric;
-pub mod opaque;
 pub mod postgres;
 pub mod python;
 mod rowwise;
@@ -68,6 +67,8 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
         buckets::all(),
         json::constructors::all(),
         json::operators::all(),
+        json::edits::all(),
+        json::parts::all(),
     ];
     families.into_iter().flatten().collect()
 }

@@ -2,10 +2,14 @@
 
 use crate::{Target, no_checksums, rows};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use highwater_builtin::http::content_encoding::ContentEncoding;
+use highwater_core::batch::variant::{json_texts, variant_type};
 use highwater_files::file::block::ReadResult;
+use highwater_files::file::encoding::TextEncoding;
 use highwater_files::file::handle::{FileHandle, OpenFiles};
 use highwater_files::file::stream::Stream;
 use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
+use highwater_format::inference::{Inferred, Mode, SampledFile, Usage};
 use highwater_format::{
     FileCompression, FileFormat, Format, Missing, ReadAt, ReadRows, Records, avro, csv, debezium, json, parquet,
 };
@@ -16,6 +20,10 @@ use std::sync::Arc;
 /// A stream of bytes, cut into records and decoded as JSON.
 pub const JSON: Target =
     Target { name: "json", seeds: || records(&json()), reseal: no_checksums, run: |bytes| decode(&json(), bytes) };
+
+/// JSON in any layout, cut into records whose columns are then inferred.
+pub const JSON_FRAMING: Target =
+    Target { name: "json_framing", seeds: json_layouts, reseal: no_checksums, run: json_framing };
 
 /// A stream of bytes, cut into records and decoded as CSV.
 pub const CSV: Target =
@@ -43,8 +51,102 @@ pub const AVRO: Target = Target { name: "avro", seeds: avro_files, reseal: no_ch
 /// Parquet files.
 pub const PARQUET: Target = Target { name: "parquet", seeds: parquet_files, reseal: no_checksums, run: parquet };
 
-/// Compressed streams of lines. The first byte selects the compression.
+/// Compressed streams of lines. The first byte selects the compression and the encoding.
 pub const PACKED: Target = Target { name: "packed", seeds: packed_files, reseal: no_checksums, run: packed };
+
+/// Files of CSV as spreadsheets save them: with a title, a header that may lack columns, and local numbers.
+pub const SPREADSHEET: Target =
+    Target { name: "spreadsheet", seeds: spreadsheets, reseal: no_checksums, run: spreadsheet };
+
+/// Compressed bodies of webhooks. The first byte selects the compression.
+pub const WEBHOOK_BODY: Target =
+    Target { name: "webhook_body", seeds: webhook_bodies, reseal: no_checksums, run: webhook_body };
+
+/// A VARIANT, in a record of JSON or in a Parquet file.
+pub const VARIANT: Target = Target { name: "variant", seeds: variants, reseal: no_checksums, run: variant };
+
+fn variant_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![Field::new("v", variant_type(), true)]))
+}
+
+/// The Parquet file for `record`, if both formats take it.
+fn variant_file(record: &[u8]) -> Option<Vec<u8>> {
+    let rows = json().decoder(&variant_schema(), &[0]).ok()?.decode(&vec![record].into()).ok()?;
+    for text in json_texts(rows.column(0)).iter().flatten() {
+        // only that parser has limits for numbers and depth, and refuses half a surrogate pair
+        let error = serde_json::from_str::<serde_json::Value>(text).err().map(|error| error.to_string());
+        let is_limit =
+            |error: &String| ["out of range", "recursion", "hex escape"].iter().any(|limit| error.contains(limit));
+        assert!(error.as_ref().is_none_or(is_limit), "{text}: {error:?}");
+    }
+    let format =
+        FileFormat::Parquet(parquet::Settings { compression: parquet::Compression::None, group_bytes: 1 << 20 });
+    let mut writer = format.writer(&variant_schema(), FileCompression::None).ok()?;
+    writer.write(&rows).ok()?;
+    writer.finish().ok()
+}
+
+fn variants() -> Vec<Vec<u8>> {
+    let record =
+        br#"{"v": {"a": [1, -2.50, 1e21, NaN, null, true], "b\n": {"c": "\u00e9\"", "d": 12345678901234567890123}}}"#;
+    vec![record.to_vec(), variant_file(record).expect("the record is valid")]
+}
+
+fn variant(bytes: &[u8]) -> bool {
+    let file: Arc<dyn ReadAt> = Arc::new(InMemory(variant_file(bytes).unwrap_or_else(|| bytes.to_vec())));
+    let Ok(footer) = parquet::Footer::read(&file) else { return false };
+    let groups = 0..footer.group_bytes().len();
+    parquet::ParquetReader::new(file, footer, groups, &variant_schema(), Missing::Null)
+        .is_ok_and(|reader| read(reader, 0))
+}
+
+fn spreadsheets() -> Vec<Vec<u8>> {
+    vec![b"A \"title\nword;n;price\n=1+2;1.234;-1.234,5\n\"a;b\";7;0,25\n".to_vec()]
+}
+
+fn spreadsheet(bytes: &[u8]) -> bool {
+    let format = Format::Csv(csv::Settings {
+        delimiter: b';',
+        header: true,
+        title_lines: 1,
+        allows_missing_columns: true,
+        decimal_comma: true,
+        thousands_separator: Some('.'),
+        escapes_formulas: true,
+        ..csv::Settings::default()
+    });
+    let columns =
+        [("word", DataType::Utf8), ("n", DataType::Int64), ("price", DataType::Float64), ("later", DataType::Int32)];
+    let schema = Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()));
+    let mut decoder = format.decoder(&schema, &[0, 1, 2, 3]).expect("the format has these types");
+    let mut lines = bytes.split(|byte| *byte == b'\n').skip(1).filter(|line| !line.is_empty());
+    let _ = lines.next().map(|header| decoder.header(header));
+    if let Ok(rows) = decoder.decode(&lines.map(Some).collect()) {
+        let records =
+            format.encoder(&schema).and_then(|mut encoder| encoder.encode(&rows)).expect("the rows were read");
+        assert!(!records.iter().flatten().any(|record| record.starts_with(b"=") || record.starts_with(b"\"=")));
+    }
+    let files = [bytes, &b"\nn;later\n1;2\n"[..]].map(|text| SampledFile {
+        place: String::new(),
+        text: text.to_vec(),
+        is_whole: true,
+    });
+    Inferred::from_files(&files, &format, Mode::Lossless(&Usage::default())).is_ok()
+}
+
+fn webhook_bodies() -> Vec<Vec<u8>> {
+    let mut bodies = packed_files();
+    bodies.truncate(2);
+    // `{}` in the format of zlib
+    bodies.push(b"\x02\x78\x9c\xab\xae\x05\x00\x01\x75\x00\xf9".to_vec());
+    bodies
+}
+
+fn webhook_body(bytes: &[u8]) -> bool {
+    let Some((kind, body)) = bytes.split_first() else { return false };
+    let encoding = [ContentEncoding::Gzip, ContentEncoding::Zstd, ContentEncoding::Deflate][usize::from(kind % 3)];
+    encoding.decompress(body, 1 << 20).is_ok()
+}
 
 fn json() -> Format {
     Format::Json(json::Settings::default())
@@ -93,6 +195,31 @@ fn records(format: &Format) -> Vec<Vec<u8>> {
         all.push(format!("{with_envelope}\n{{\"op\":\"d\",\"before\":{{\"word\":\"a\"}}}}\n").into_bytes());
     }
     all
+}
+
+fn json_layouts() -> Vec<Vec<u8>> {
+    let compact = r#"{"a":[{"17":"}{\\\""},null],"at":"2026-01-01T00:00:00.123456789Z","n":0.10000000000000001}"#;
+    let indented = "{\n  \"a\": [\n    {\n      \"b\": 1\n    }\n  ]\n}";
+    let layouts = |one: &str| [one.repeat(3), format!("{one}\r\n{one}\n"), format!("[{one},7, {one},\n{one}\n]")];
+    [compact, indented].into_iter().flat_map(layouts).map(String::into_bytes).collect()
+}
+
+fn json_framing(bytes: &[u8]) -> bool {
+    let mut rest = bytes;
+    let mut records = Vec::new();
+    while let Some(frame) = json::framing::first(rest, true) {
+        assert!(frame.length > 0);
+        for end in [frame.length / 2, frame.length - 1, frame.length, frame.length + 1, rest.len()] {
+            let early = json::framing::first(&rest[..end.min(rest.len())], false);
+            assert!(early.is_none_or(|early| early == frame), "a record depends on where its block ends");
+        }
+        records.extend(Some(frame.record).filter(|record| !record.is_empty()));
+        rest = &rest[frame.length..];
+    }
+    assert!(rest.is_empty());
+    json::framing::is_line_delimited(bytes);
+    let _ = Inferred::from_records(&[bytes], &json(), Mode::Legacy);
+    Inferred::from_records(&records, &json(), Mode::Lossless(&Usage::default())).is_ok()
 }
 
 fn decode(format: &Format, bytes: &[u8]) -> bool {
@@ -207,18 +334,28 @@ fn parquet(bytes: &[u8]) -> bool {
 
 fn packed_files() -> Vec<Vec<u8>> {
     let file = |kind: u8, packing| [vec![kind], written(&FileFormat::Records(json()), &files(), packing)].concat();
-    vec![file(0, FileCompression::Gzip), file(1, FileCompression::Zstd), file(2, FileCompression::Lz4)]
+    vec![
+        file(0, FileCompression::Gzip),
+        file(1, FileCompression::Zstd),
+        file(2, FileCompression::Lz4),
+        file(3, FileCompression::None),
+        file(7, FileCompression::None),
+        file(11, FileCompression::None),
+        file(15, FileCompression::None),
+    ]
 }
 
 fn packed(bytes: &[u8]) -> bool {
     let Some((kind, packed)) = bytes.split_first() else { return false };
-    let packing = [FileCompression::Gzip, FileCompression::Zstd, FileCompression::Lz4][usize::from(kind % 3)];
+    let packing = [FileCompression::Gzip, FileCompression::Zstd, FileCompression::Lz4, FileCompression::None]
+        [usize::from(kind % 4)];
+    let encoding = TextEncoding::named(["", "utf-16", "shift_jis", "iso-2022-jp"][usize::from(kind / 4 % 4)]);
     let file = tempfile::NamedTempFile::new().expect("there is room for a file");
     fs::write(file.path(), packed).expect("there is room for some bytes");
     let path = file.path().to_str().expect("temporary files have plain names");
     let read = |position| {
         let handle = FileHandle::new(path, packed.len() as u64, &Arc::new(OpenFiles::default()));
-        let mut stream = Stream::packed(handle, packing, position);
+        let mut stream = Stream::packed(handle, packing, encoding, position);
         let mut received = 0;
         loop {
             match stream.take() {

@@ -1,24 +1,21 @@
 //! The text of nested values, whose type the port announces as `json`.
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
+use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef};
 use highwater_core::batch::from_arrow;
+use highwater_core::batch::variant::{is_variant, json_texts};
 use highwater_core::error::Result;
 use highwater_format::json::objects_of;
 use std::sync::Arc;
-
-/// The only field of the struct in which a `VARIANT` has its JSON.
-pub const VARIANT_FIELD: &str = "$variant";
 
 /// The JSON in a `VARIANT`, and for other values the JSON that the HTTP API gives for them.
 ///
 /// # Errors
 /// If JSON cannot represent a value.
 pub fn json_of(values: &ArrayRef) -> Result<StringArray> {
-    let variants = values.as_struct_opt().and_then(|rows| rows.column_by_name(VARIANT_FIELD)?.as_string_opt::<i32>());
-    if let Some(texts) = variants {
-        return Ok(texts.iter().enumerate().map(|(row, text)| text.filter(|_| values.is_valid(row))).collect());
+    if is_variant(values.data_type()) {
+        return Ok(json_texts(values));
     }
     let values = cast(values, &with_string_keys(values.data_type())).map_err(from_arrow)?;
     let objects = objects_of(&RecordBatch::try_from_iter([("v", values)]).map_err(from_arrow)?)?;

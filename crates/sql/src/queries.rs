@@ -18,10 +18,10 @@ use crate::names::from::hints::HintFunction;
 use crate::names::from::match_recognize::MatchRecognize;
 use crate::names::from::temporal;
 use crate::names::from::windows::WindowFunctions;
-use crate::names::values::value_passes;
+use crate::names::values::{array_queries, value_passes};
 use crate::names::{error_texts, rephrase};
 use crate::text::place::Text;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Fields, Schema};
 use datafusion_common::{Column, DFSchema, DataFusionError, SchemaError};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
@@ -30,11 +30,13 @@ use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Old, Rules};
+use plan_passes::json_keys::spell_keys_in_value;
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
 use std::sync::{Arc, LazyLock};
 use syntax_passes::repairs::{cast_labels, merged_names, row_wildcards};
 use syntax_passes::unnest::UnnestFunction;
+use syntax_passes::variants::mark_operands;
 
 /// The alias of a subquery whose second row the planner has to refuse.
 pub(crate) const SINGLE_ROW: &str = "__single_row";
@@ -44,7 +46,10 @@ pub(crate) fn new_catalog() -> Catalog {
     // registering the functions takes longer than planning a small query
     static EMPTY: LazyLock<Catalog> = LazyLock::new(|| {
         Catalog::new(relation_planners, |name| {
-            temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
+            temporal::mark(name)
+                .or_else(|| row_wildcards::function(name))
+                .or_else(|| cast_labels::function(name))
+                .or_else(|| array_queries::function(name))
         })
     });
     EMPTY.clone()
@@ -85,7 +90,10 @@ impl<'a> Queries<'a> {
         if let Some((error, span)) = refuse::refuse(&value, self.catalog, self.text) {
             return Err(self.text.error_over(error, span));
         }
+        let speller = self.catalog.spellings.speller(&value, None);
+        let value = mark_operands(value, schema.fields(), self.catalog);
         let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new());
+        let value = value.and_then(|value| Ok(spell_keys_in_value(value, schema, &[], &speller, self.catalog)?.data));
         let value = value.and_then(|value| value_passes::rewrite_value(value, schema, self.catalog));
         value.map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))
     }
@@ -172,12 +180,17 @@ impl<'a> Queries<'a> {
 
     /// The plan of `query`, whose syntax must be rewritten already. It is not optimised.
     pub fn logical(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
-        plan_passes::complete_plan(self.bind(query)?, self.catalog)
+        let plan = self.bind(query)?;
+        let speller = self.catalog.spellings.speller(query, Some(&plan));
+        plan_passes::complete_plan(plan, &speller, self.catalog)
     }
 
     /// Binds `query`: returns DataFusion's logical plan before decorrelation.
     pub fn bind(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
-        let plan = |query| self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)));
+        let plan = |query: ast::Query| {
+            let query = mark_operands(query, &Fields::empty(), self.catalog);
+            self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
+        };
         syntax_passes::repairs::plan_with_repairs(query, self.catalog, &plan)
     }
 

@@ -15,6 +15,7 @@ use highwater::error::{Error, Result};
 use highwater::runtime::{self, Workers, replay};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
+use highwater_core::batch::variant::variants_as_json;
 use sqllogictest::{
     DB, DBOutput, DefaultColumnType, Runner, default_normalizer, default_validator, strict_column_validator,
 };
@@ -84,7 +85,8 @@ impl Database {
 
 fn texts(batch: &Batch, width: usize) -> Vec<Vec<String>> {
     let options = FormatOptions::new().with_null("NULL").with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"));
-    let columns: Vec<ArrayFormatter> = batch.columns()[..width]
+    let values: Vec<_> = batch.columns()[..width].iter().map(variants_as_json).collect();
+    let columns: Vec<ArrayFormatter> = values
         .iter()
         .map(|column| ArrayFormatter::try_new(column.as_ref(), &options).expect("it can be shown"))
         .collect();
@@ -168,6 +170,6 @@ mod files {
     highwater_testkit::test_each_file! {
         "tests/suite/sql/slt", "slt", super::check_file:
         aggregates casts changes comparisons flink_windows floats frames functions guards joins keywords lists names numbers
-        postgres queries sql_functions statements subqueries sums temporal texts times types unions unnest using wildcards windows
+        own_arrays postgres queries spelling sql_functions statements subqueries sums temporal texts times types unions unnest using variants wildcards windows
     }
 }

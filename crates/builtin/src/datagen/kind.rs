@@ -10,6 +10,7 @@ use arrow::array::Int64Array;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field};
 use highwater_connector::{OptionSpec, Options};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use std::sync::Arc;
@@ -81,6 +82,11 @@ impl Kind {
         let data_type = field.data_type();
         let kind = options.text(KIND.of(name));
         let kind = match (data_type, kind) {
+            _ if is_variant(data_type) => {
+                let error =
+                    options.wrong(KIND.of(name), format!("column \"{name}\" is a VARIANT, which cannot be generated"));
+                return Err(error.help("generate a ROW, and convert it with to_json(…) in a computed column"));
+            }
             (DataType::Struct(_), None | Some("random")) => {
                 let parts = parts_of(field).iter().map(|part| Kind::new(part, options)).collect::<Result<Vec<_>>>()?;
                 let end = parts.iter().filter_map(|(_, end)| *end).min();

@@ -1,5 +1,6 @@
 //! Values as short texts for people.
 
+use super::variant::variants_as_json;
 use super::{Batch, from_arrow};
 use crate::error::Result;
 use arrow::array::Array;
@@ -25,5 +26,5 @@ pub fn values_of(rows: &Batch, row: usize, columns: usize) -> Result<Vec<Option<
         }
         _ => Ok(None),
     };
-    rows.columns().iter().take(columns).map(|column| value(column.as_ref())).collect()
+    rows.columns().iter().take(columns).map(|column| value(variants_as_json(column).as_ref())).collect()
 }

@@ -1,5 +1,6 @@
 //! SQL's names for Arrow's types, for messages and plans.
 
+use super::variant::is_variant;
 use arrow::datatypes::{DataType, TimeUnit};
 
 /// The name of a type in SQL.
@@ -38,6 +39,7 @@ pub fn type_name(data_type: &DataType) -> String {
             }
             other => other.to_string(),
         },
+        _ if is_variant(data_type) => "VARIANT".into(),
         DataType::Struct(fields) => {
             let fields: Vec<_> = fields.iter().map(|f| format!("{} {}", f.name(), type_name(f.data_type()))).collect();
             format!("ROW<{}>", fields.join(", "))

@@ -6,17 +6,19 @@ use super::wire::{
 };
 use crate::database::convert::for_reading;
 use arrow::array::{
-    Array, ArrayRef, BinaryArray, BooleanArray, Date32Array, Float32Array, Float64Array, Int8Array, Int16Array,
-    Int32Array, Int64Array, ListArray, MapArray, StringArray, StructArray, Time64NanosecondArray,
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Date32Array, Float32Array, Float64Array, Int8Array,
+    Int16Array, Int32Array, Int64Array, ListArray, MapArray, StringArray, StructArray, Time64NanosecondArray,
     TimestampMillisecondArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
+use highwater_core::batch::variant::is_variant;
 use highwater_core::batch::{from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_format::out_of_range;
+use highwater_format::variant::text::parse_texts;
 use scylla::frame::response::result::{CollectionType, ColumnType, NativeType};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -32,6 +34,11 @@ const PLAIN_SCALE_MAX: u32 = 1000;
 pub(super) fn decode(cells: &[Cell], cql_type: &ColumnType, arrow_type: &DataType) -> Result<ArrayRef> {
     use CollectionType::{List, Map, Set};
     match (arrow_type, cql_type) {
+        (_, ColumnType::Native(NativeType::Text)) if is_variant(arrow_type) => {
+            let texts = decode(cells, cql_type, &DataType::Utf8)?;
+            exact(&texts, parse_texts(texts.as_string()), &type_name(arrow_type))
+        }
+        _ if is_variant(arrow_type) => Err(mismatch(arrow_type, cql_type)),
         (_, ColumnType::Native(native)) if intermediate(arrow_type, native).is_some() => {
             let stored = scalars(cells, native)?;
             let column = exact(&stored, for_reading(&stored, arrow_type)?, &type_name(arrow_type))?;

@@ -13,6 +13,7 @@ use arrow::datatypes::{
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
 use highwater_core::batch::from_arrow;
+use highwater_core::batch::variant::{is_variant, variants_as_json};
 use highwater_core::error::{Error, Result};
 use scylla::frame::response::result::{CollectionType, ColumnType, NativeType};
 use std::net::IpAddr;
@@ -28,6 +29,10 @@ const TIMESTAMP_DIGITS: u8 = 3;
 pub(super) fn encode(column: &ArrayRef, cql_type: &ColumnType) -> Result<BinaryArray> {
     use CollectionType::{List, Map, Set};
     match (column.data_type(), cql_type) {
+        (variant, ColumnType::Native(NativeType::Text)) if is_variant(variant) => {
+            encode(&variants_as_json(column), cql_type)
+        }
+        (variant, _) if is_variant(variant) => Err(mismatch(variant, cql_type)),
         (arrow_type, ColumnType::Native(native)) => {
             let to = intermediate(arrow_type, native).ok_or_else(|| mismatch(arrow_type, cql_type))?;
             scalars(&exact(column, for_writing(column, &to, Some(TIMESTAMP_DIGITS))?, &cql_name(cql_type))?, native)

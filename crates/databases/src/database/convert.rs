@@ -2,6 +2,7 @@
 
 use arrow::array::{Array, ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, Field, Schema};
+use highwater_core::batch::variant::{self, is_variant};
 use highwater_core::batch::{batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::DeclaredField;
@@ -43,6 +44,9 @@ pub fn misfit(values: &ArrayRef, row: usize, type_name: &str) -> Misfit {
 
 /// The JSON texts of `values`, which belong to `field`.
 pub fn json_texts(values: &ArrayRef, field: &Field) -> Result<BinaryArray> {
+    if is_variant(values.data_type()) {
+        return Ok(variant::json_texts(values).into());
+    }
     let schema = Arc::new(Schema::new(vec![field.clone().with_nullable(true)]));
     let rows = batch_of(Arc::clone(&schema), vec![Arc::clone(values)], values.len())?;
     let objects = Format::named("json")?.encoder(&schema)?.encode(&rows)?;

@@ -9,8 +9,9 @@ use arrow::compute::nullif;
 use highwater_connector::{Lookup, OptionSpec, Table};
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_format::Decode;
 use highwater_format::declared::DeclaredField;
-use highwater_format::{Decode, Format};
+use highwater_format::json::JsonDecoder;
 use std::sync::Arc;
 
 /// A connection that can query the table. After an error that is not [`ErrorKind::Data`] it is dropped.
@@ -72,7 +73,7 @@ pub fn new<Q: Query>(
 }
 
 fn decoder(spec: &LookupSpec) -> Result<Box<dyn Decode>> {
-    Format::named("json")?.decoder(&spec.schema, &spec.values)
+    JsonDecoder::for_database(&spec.schema, &spec.values, false)
 }
 
 struct Finder<Q> {

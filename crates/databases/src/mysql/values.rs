@@ -4,6 +4,7 @@ use super::catalog::{UNCONVERTED, unknown_charset};
 use crate::cdc::{write_json, write_text};
 use arrow::datatypes::DataType;
 use chrono::{DateTime, Datelike, Timelike};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use mysql::Value;
 use mysql::binlog::events::{OptionalMetaExtractor, OptionalMetadataField, TableMapEvent};
@@ -26,7 +27,7 @@ pub(super) fn write(out: &mut Vec<u8>, value: &Value, remote: ColumnType, local:
     let text = match *value {
         Value::NULL | Value::Date(0, 0, 0, ..) => return out.extend_from_slice(b"null"),
         Value::Bytes(ref bytes) if *local == DataType::Binary => hex::encode(bytes),
-        Value::Bytes(ref bytes) if local.is_nested() => return write_json(out, bytes),
+        Value::Bytes(ref bytes) if local.is_nested() && !is_variant(local) => return write_json(out, bytes),
         Value::Bytes(ref bytes) if remote == MYSQL_TYPE_BIT => {
             bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).to_string()
         }

@@ -11,6 +11,7 @@ use crate::database::sql_lookup::{self, FoundRows, Query};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use highwater_connector::{Lookup, Table};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 use tokio_postgres::types::ToSql;
@@ -75,7 +76,7 @@ fn text_of(column: &Column, data_type: &DataType) -> (String, Conversion) {
     // composite types have a JSON form, too
     let is_array = matches!(column.storage, Storage::Array(_)) && column.storage.takes(data_type);
     let has_bytes = matches!(data_type, DataType::List(item) if *item.data_type() == DataType::Binary);
-    if data_type.is_nested() && !is_array && !has_bytes {
+    if data_type.is_nested() && !is_variant(data_type) && !is_array && !has_bytes {
         return (format!("to_json({name})::text"), Conversion::between("json", data_type));
     }
     // `format` calls the type's output function, as the source does; a cast to text may give another text

@@ -9,6 +9,7 @@ use arrow::datatypes::{
     Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
 };
 use bytes::{BufMut, BytesMut};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::Result;
 use std::sync::Arc;
 use tokio_postgres::types::{IsNull, Kind, ToSql, Type, to_sql_checked};
@@ -36,6 +37,9 @@ pub(super) fn converted(mapping: &Mapping, column: usize) -> String {
     let (remote, value) = (&mapping.columns[column], format!("r.c{column}"));
     let to = &remote.base;
     match (mapping.schema.field(column).data_type(), &remote.storage) {
+        (DataType::List(item), Storage::Array(_)) if is_variant(item.data_type()) => {
+            format!("CASE WHEN {value} IS NOT NULL THEN ARRAY(SELECT json_array_elements({value}::json))::{to} END")
+        }
         (DataType::List(_), Storage::Array(_)) => {
             format!(
                 "CASE WHEN {value} IS NOT NULL THEN ARRAY(SELECT json_array_elements_text({value}::json))::{to} END"
@@ -80,6 +84,15 @@ fn array_type(data_type: &DataType) -> &'static str {
 pub(super) struct Values(ArrayRef);
 
 impl Values {
+    /// The values of column `index` of `mapping`, with the declared spelling of fields in JSON. A key keeps them in lower case, so that it
+    /// still finds the rows that earlier releases wrote.
+    pub(super) fn as_declared(column: &ArrayRef, mapping: &Mapping, index: usize) -> Result<Self> {
+        if column.data_type().is_nested() && !mapping.key.contains(&index) {
+            return Ok(Values(Arc::new(json_texts(column, mapping.schema.field(index))?)));
+        }
+        Values::new(column)
+    }
+
     /// The values of `column`. Numbers that PostgreSQL has no binary array of become text, nested values JSON.
     pub(super) fn new(column: &ArrayRef) -> Result<Self> {
         Ok(Values(match column.data_type() {

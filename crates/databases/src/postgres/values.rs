@@ -2,6 +2,7 @@
 
 use crate::cdc::{write_json, write_text};
 use arrow::datatypes::DataType;
+use highwater_core::batch::variant::is_variant;
 
 /// Conversion from a column's text to JSON.
 #[derive(Debug, Clone)]
@@ -23,9 +24,10 @@ impl Conversion {
             (_, DataType::List(item)) if remote.ends_with("[]") => match item.data_type() {
                 // the type of an array does not tell its dimensions
                 inner @ DataType::List(_) => Conversion::between(remote, inner),
+                inner if is_variant(inner) => Conversion::Array(Box::new(Conversion::Json)),
                 inner => Conversion::Array(Box::new(Conversion::between(remote.trim_end_matches("[]"), inner))),
             },
-            (_, nested) if nested.is_nested() => Conversion::Json,
+            (_, nested) if nested.is_nested() && !is_variant(nested) => Conversion::Json,
             (_, DataType::Binary) => Conversion::Bytes,
             ("boolean", _) => Conversion::Boolean,
             ("bpchar", _) => Conversion::Padded,

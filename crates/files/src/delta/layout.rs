@@ -17,6 +17,7 @@ use delta_kernel::Snapshot;
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::schema::StructType;
 use highwater_connector::Table;
+use highwater_core::batch::variant::{has_variant, is_variant};
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_format::WriteFile;
@@ -41,7 +42,10 @@ const WRITER_FEATURES: &[&str] = &[
     "typeWidening",
     "v2Checkpoint",
     "vacuumProtocolCheck",
+    "variantShredding",
+    "variantShredding-preview",
     "variantType",
+    "variantType-preview",
 ];
 
 /// Beginnings of keys in the metadata of columns that bind writers, and the names of those features.
@@ -95,6 +99,9 @@ impl Declaration {
     pub fn creation(&self, now_ms: i64) -> [Value; 2] {
         let schema = self.schema.to_string();
         let mut features = Vec::from_iter(schema.contains("\"timestamp_ntz\"").then_some("timestampNtz"));
+        if self.columns.fields().iter().any(|field| has_variant(field.data_type())) {
+            features.push("variantType");
+        }
         let mut configuration = json!({
             "delta.autoOptimize.autoCompact": "true",
             "delta.deletedFileRetentionDuration": "interval 7 days",
@@ -226,6 +233,7 @@ fn delta_type(data_type: &DataType) -> Result<Value> {
         T::Date32 => json!("date"),
         T::Timestamp(_, Some(_)) => json!("timestamp"),
         T::Timestamp(_, None) => json!("timestamp_ntz"),
+        _ if is_variant(data_type) => json!("variant"),
         T::Struct(fields) => struct_type(fields)?,
         T::List(item) => json!({"type": "array", "elementType": delta_type(item.data_type())?, "containsNull": true}),
         T::Map(entries, _) => {

@@ -72,7 +72,7 @@ pub(super) fn read_rows(
             &none
         }
     });
-    let columns = Arc::new(Schema::new(stored_fields(&physical.into(), &parquet.fields(), Matching::IdOrName)?));
+    let columns = Arc::new(Schema::new(stored_fields(&physical.into(), &parquet.fields(), Matching::IdOrName)));
     parquet.read(&columns, &mut |stored| {
         let selected = match selection {
             Selection::AllBut(_) => BooleanArray::from(!&cursor.advance(stored.num_rows())),

@@ -16,16 +16,16 @@ use crate::lake::parquet_file::footer_of;
 use crate::lake::{Signature, TableLayout};
 use crate::storage::Storage;
 use arrow::array::ArrayRef;
-use arrow::datatypes::{Fields, SchemaRef};
+use arrow::datatypes::{DataType, Fields, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use highwater_connector::Takes;
 use highwater_connector::formats::PARQUET_COMPRESSION;
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
-use highwater_format::WriteFile;
 use highwater_format::column_mapping::find;
 use highwater_format::declared::{same_name, with_names};
 use highwater_format::parquet::{Compression, ParquetWriter, Settings};
+use highwater_format::{WriteFile, with_variants_as};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -54,11 +54,12 @@ impl Declaration {
     pub fn of(table: &highwater_connector::Table) -> Result<Declaration> {
         let (options, columns) = (&table.options, with_names(&table.schema));
         let mut last_column_id = 0;
-        let mut fields = Field::from_arrow(columns.fields(), &mut last_column_id)?;
+        let mut fields =
+            Field::from_arrow(&storable(columns.fields(), options.whole(&FORMAT_VERSION)?), &mut last_column_id)?;
         // other engines know a key only as identifier fields, which have to be required
         table.primary_key.iter().for_each(|index| fields[*index].required = true);
         let key: Vec<&Field> = table.primary_key.iter().map(|index| &fields[*index]).collect();
-        let identifies = key.iter().all(|field| !matches!(field.kind.name(), "" | "float" | "double"));
+        let identifies = key.iter().all(|field| !matches!(field.kind.name(), "" | "float" | "double" | "variant"));
         let identifier_field_ids = key.iter().filter(|_| identifies).map(|field| field.id).collect();
         let schema = Schema { schema_id: 0, identifier_field_ids, fields };
         let spec = Spec::declared(options.text(&PARTITION).unwrap_or_default(), &schema);
@@ -100,7 +101,7 @@ impl Declaration {
             return Ok(None);
         }
         let mut last_column_id = metadata.last_column_id;
-        schema.fields.extend(Field::from_arrow(&missing, &mut last_column_id)?);
+        schema.fields.extend(Field::from_arrow(&storable(&missing, metadata.format_version), &mut last_column_id)?);
         schema.schema_id = metadata.schemas.iter().map(|schema| schema.schema_id + 1).max().unwrap_or(0);
         Ok(Some(Change::AddColumns { schema, last_column_id }))
     }
@@ -196,6 +197,14 @@ impl Declaration {
             parquet,
         })
     }
+}
+
+/// `columns` with the types that a table of this version has. Before version 3, a VARIANT is JSON text.
+fn storable(columns: &Fields, format_version: u8) -> Fields {
+    if format_version >= 3 {
+        return columns.clone();
+    }
+    with_variants_as(&arrow::datatypes::Schema::new(columns.clone()), &DataType::Utf8).fields().clone()
 }
 
 /// Refuses a value that a property of this name cannot have. It would stay in the table, and be ignored.

@@ -77,7 +77,7 @@ impl FileReader<'_> {
                     field.name
                 )));
             }
-            let found = stored_field(wanted, &available, matching)?;
+            let found = stored_field(wanted, &available, matching);
             constants.push(found.is_none().then(|| self.missing_value(file, field)).transpose()?);
             stored.extend(found);
         }

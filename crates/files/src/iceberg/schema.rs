@@ -3,7 +3,9 @@
 use crate::lake::columns::entry_fields;
 use arrow::datatypes::{self as arrow_types, DataType, Fields, TimeUnit};
 use highwater_core::batch::type_name;
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
+use highwater_format::variant::binary::encoded_type;
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -154,6 +156,7 @@ impl Type {
                     "timestamptz" => T::Timestamp(TimeUnit::Microsecond, utc()),
                     "timestamp_ns" => T::Timestamp(TimeUnit::Nanosecond, None),
                     "timestamptz_ns" => T::Timestamp(TimeUnit::Nanosecond, utc()),
+                    "variant" => encoded_type(),
                     "string" | "uuid" => T::Utf8,
                     _ if name == "binary" || self.fixed_length().is_some() => T::Binary,
                     _ => {
@@ -202,6 +205,7 @@ impl Type {
             T::Timestamp(_, None) => "timestamp",
             T::Timestamp(_, Some(_)) => "timestamptz",
             T::Decimal128(precision, scale) => return Ok(Type::Primitive(format!("decimal({precision}, {scale})"))),
+            _ if is_variant(data_type) => "variant",
             T::Struct(fields) => return nested(Nested::Struct { fields: Field::from_arrow(fields, last_id)? }),
             T::List(item) => {
                 let element_id = next_id();

@@ -45,6 +45,10 @@ pub(super) fn details(footer: &ParquetMetaData, with_nan: &BTreeSet<usize>, prop
     let mut details = Details { split_offsets: Some(starts.collect()), ..Details::default() };
     let schema = footer.file_metadata().schema_descr();
     for (leaf, column) in schema.columns().iter().enumerate() {
+        // the parts of a variant have no ids, and so no statistics
+        if !column.self_type().get_basic_info().has_id() {
+            continue;
+        }
         let (id, root) = (column.self_type().get_basic_info().id(), schema.get_column_root_idx(leaf));
         let chunks: Vec<&ColumnChunkMetaData> = footer.row_groups().iter().map(|group| group.column(leaf)).collect();
         let mode = Mode::of(properties, &column.path().string(), root);

@@ -3,10 +3,12 @@
 use crate::file::upload::Key;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_format::Missing;
 use highwater_format::column_mapping::{ColumnMapping, find, renamed};
+use highwater_format::variant::binary::is_encoded;
 use std::sync::Arc;
 
 /// Converts declared rows into rows of the table.
@@ -117,6 +119,7 @@ fn check_fields(declared: &Fields, table: &Fields) -> Result<()> {
 fn holds(declared_type: &DataType, stored: &DataType) -> bool {
     use DataType as T;
     match (declared_type, stored) {
+        _ if is_variant(declared_type) => is_encoded(stored) || *stored == T::Utf8,
         (T::Struct(declared_type), T::Struct(stored)) => {
             declared_type.len() == stored.len() && check_fields(declared_type, stored).is_ok()
         }

@@ -13,6 +13,7 @@ use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::find;
 use highwater_format::parquet::{Footer, ParquetReader};
+use highwater_format::variant::binary::encoded_type;
 use highwater_format::{Missing, ReadRows};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
@@ -69,51 +70,44 @@ pub fn field_id(field: &Field) -> Option<&String> {
 }
 
 /// `field` of the table, at every depth under the names that it has among the fields of a `file`; none if the file lacks it.
-pub fn stored_field(field: &Field, file: &Fields, matching: Matching) -> Result<Option<Field>> {
+pub fn stored_field(field: &Field, file: &Fields, matching: Matching) -> Option<Field> {
     let by_id = file.iter().find(|stored| field_id(field).is_some() && field_id(stored) == field_id(field));
     let by_name = || find(file, field.name()).filter(|_| matching == Matching::IdOrName).map(|index| &file[index]);
-    let renamed = |stored: &FieldRef| Ok(with_stored_type(field, stored, matching)?.with_name(stored.name()));
-    by_id.or_else(by_name).map(renamed).transpose()
+    let renamed = |stored: &FieldRef| with_stored_type(field, stored, matching).with_name(stored.name());
+    by_id.or_else(by_name).map(renamed)
 }
 
 /// As [`stored_field`], for several. A field that the file lacks gets a name that it does not have.
-pub fn stored_fields(fields: &Fields, file: &Fields, matching: Matching) -> Result<Fields> {
+pub fn stored_fields(fields: &Fields, file: &Fields, matching: Matching) -> Fields {
     let stored = |field: &FieldRef| {
         let mut absent = field.name().clone();
         while find(file, &absent).is_some() {
             absent.push('\'');
         }
-        Ok(stored_field(field, file, matching)?.unwrap_or_else(|| Field::clone(field).with_name(absent)))
+        stored_field(field, file, matching).unwrap_or_else(|| Field::clone(field).with_name(absent))
     };
     fields.iter().map(stored).collect()
 }
 
 /// `field` with the names of `stored` inside its type.
-fn with_stored_type(field: &Field, stored: &Field, matching: Matching) -> Result<Field> {
+fn with_stored_type(field: &Field, stored: &Field, matching: Matching) -> Field {
     let data_type = match (field.data_type(), stored.data_type()) {
-        (DataType::Struct(fields), DataType::Struct(parts)) => {
-            if fields.iter().map(|field| field.name()).eq(["metadata", "value"]) && parts.find("typed_value").is_some()
-            {
-                return Err(Error::invalid(format!(
-                    "\"{}\" is a shredded VARIANT, which is not supported",
-                    field.name()
-                )));
-            }
-            DataType::Struct(stored_fields(fields, parts, matching)?)
-        }
+        // the parts of a variant have no ids
+        (variant, _) if *variant == encoded_type() => variant.clone(),
+        (DataType::Struct(fields), DataType::Struct(parts)) => DataType::Struct(stored_fields(fields, parts, matching)),
         (DataType::List(item), DataType::List(stored)) => {
-            DataType::List(with_stored_type(item, stored, matching)?.into())
+            DataType::List(with_stored_type(item, stored, matching).into())
         }
         (DataType::Map(entries, sorted), DataType::Map(stored, _)) => {
             let [key, value] = entry_fields(entries);
             let [stored_key, stored_value] = entry_fields(stored);
             let pair =
-                vec![with_stored_type(key, stored_key, matching)?, with_stored_type(value, stored_value, matching)?];
+                vec![with_stored_type(key, stored_key, matching), with_stored_type(value, stored_value, matching)];
             DataType::Map(Field::new_struct(entries.name(), pair, false).into(), *sorted)
         }
         (other, _) => other.clone(),
     };
-    Ok(Field::new(field.name(), data_type, field.is_nullable()))
+    Field::new(field.name(), data_type, field.is_nullable())
 }
 
 /// A column of `rows` times the only value of `value`.

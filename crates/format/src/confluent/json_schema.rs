@@ -11,6 +11,7 @@ use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, BinaryArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use highwater_core::batch::Batch;
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use serde_json::{Map, Value, json};
 
@@ -95,6 +96,7 @@ fn object_schema(fields: &Fields) -> Value {
 fn value_schema(field: &Field) -> Value {
     let schema = match field.data_type() {
         DataType::Null => return json!({ "type": "null" }),
+        kind if is_variant(kind) => return json!({}),
         DataType::Boolean => json!({ "type": "boolean" }),
         kind if kind.is_integer() => json!({ "type": "integer" }),
         kind if kind.is_floating() => {

@@ -3,13 +3,14 @@
 //! Connect's converters write a schema in one of three notations: their own in an envelope, Avro's, or JSON Schema. [`Node`] reads them all.
 
 use crate::declared::find_name;
-use crate::json::columns::{ColumnReader, Encoding};
+use crate::json::columns::{ColumnReader, Encoding, QuotedJson};
 use crate::time_types::{Meaning, connect_time_name};
 use arrow::datatypes::{DataType, Field};
 use serde_json::Value;
 use std::sync::Arc;
 
 pub(crate) const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
+const JSON: &str = "io.debezium.data.Json";
 const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
 
 /// A type in a schema.
@@ -84,6 +85,9 @@ impl<'a> Node<'a> {
         }
         let parameters = self.0.get("parameters").unwrap_or(&self.0["connect.parameters"]);
         let scale = parameters["scale"].as_str().and_then(|scale| scale.parse().ok());
+        if self.name() == JSON {
+            reader.quoted_json = QuotedJson::Always;
+        }
         reader.stored = Meaning::of_connect_name(self.name());
         reader.encoding = match reader.stored {
             Some(Meaning::Time(unit) | Meaning::Timestamp(unit)) => Encoding::Unit(unit),

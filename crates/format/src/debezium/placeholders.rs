@@ -7,13 +7,13 @@ use super::whole_rows::is_blank;
 use crate::BadRecord;
 use crate::change::omitted_field;
 use crate::declared::DeclaredField;
+use crate::variant::text::PLACEHOLDER;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListBuilder, StringBuilder, StructArray, new_null_array};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type};
+use highwater_core::batch::variant::is_variant;
 use std::sync::Arc;
-
-const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
 /// The placeholder in text columns: itself, its bytes in base64 and in hexadecimal digits, and the UUID that is named after it.
 const TEXTS: [&str; 4] = [
@@ -97,6 +97,9 @@ fn is_placeholder(column: &ArrayRef, row: usize) -> bool {
     match column.data_type() {
         _ if column.is_null(row) => false,
         DataType::Utf8 => TEXTS.contains(&column.as_string::<i32>().value(row)),
+        kind if is_variant(kind) => {
+            column.as_struct().column(0).as_string::<i32>().value(row).trim_matches('"') == PLACEHOLDER
+        }
         DataType::Binary => column.as_binary::<i32>().value(row) == PLACEHOLDER.as_bytes(),
         DataType::Map(..) => is_only_placeholder(column.as_map().value(row).column(0)),
         DataType::List(_) => {

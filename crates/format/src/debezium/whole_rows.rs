@@ -10,6 +10,7 @@ use arrow::compute::{SortOptions, cast, concat, filter, is_not_null, take};
 use arrow::datatypes::{DataType, Int64Type};
 use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
+use highwater_core::batch::variant::variants_as_json;
 
 /// Advice for retractions that do not have the whole row.
 pub(super) const ADVICE: &str = "let the database write whole rows (REPLICA IDENTITY FULL), or declare a PRIMARY KEY";
@@ -145,7 +146,7 @@ pub(super) fn is_blank(column: &ArrayRef, row: usize) -> bool {
     if column.is_null(row) {
         return true;
     }
-    let Ok(text) = array_value_to_string(column, row) else { return false };
+    let Ok(text) = array_value_to_string(&variants_as_json(&column.slice(row, 1)), 0) else { return false };
     match column.data_type() {
         kind if kind.is_numeric() => text.parse() == Ok(0.0),
         // by its text, a TIMESTAMP_LTZ would depend on its time zone

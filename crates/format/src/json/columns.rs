@@ -8,20 +8,23 @@ mod wrapped;
 use super::by_name::{Values, ValuesByName, non_null};
 use super::padding::Padding;
 use super::scan::{Scanner, compact, unquoted};
-use crate::declared::{DeclaredField, is_inferred, takes_any_case};
+use crate::declared::{DeclaredField, has_inferred_columns, is_inferred, takes_any_case};
 use crate::scalars::{self, Zone};
 use crate::swar::{SPARE_BYTES, append_prefix};
 use crate::time_types::Meaning;
+use crate::variant::text::{Spaces, append_checked, append_parsed, single_value};
 use crate::warn_once;
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, BooleanBufferBuilder, ListArray, MapArray,
-    NullArray, PrimitiveArray, StringArray, StructArray,
+    NullArray, PrimitiveArray, StringArray, StringBuilder, StructArray,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::*;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use highwater_core::batch::opaque::Opaque;
 use highwater_core::batch::type_name;
+use highwater_core::batch::variant::is_variant;
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -68,12 +71,18 @@ pub(crate) struct ColumnReader {
     pub encoding: Encoding,
     /// What a schema says that the numbers of a date or time stand for.
     pub stored: Option<Meaning>,
+    /// For a VARIANT: the strings that stand for the JSON in them.
+    pub quoted_json: QuotedJson,
     /// True if values are read as in Flink: BYTES are base64 rather than hexadecimal digits, and INT and BIGINT drop a number's fraction.
     flink: bool,
     /// True if a field with its name in another case is read, too.
     takes_any_case: bool,
     /// True if the type is inferred; then a value that it would change does not fit.
     is_inferred: bool,
+    /// If the type is inferred: its path, for warnings.
+    path: String,
+    /// For an inferred ROW: the names of all its fields, if only some are read. Other fields are reported as new.
+    known_fields: Option<Arc<[String]>>,
     /// Readers of the nested parts of its type.
     parts: Vec<ColumnReader>,
 }
@@ -87,6 +96,15 @@ pub(crate) enum Encoding {
     Unscaled(i8),
     /// Objects have such a string and its scale.
     VariableScale,
+}
+
+/// Which strings in a VARIANT column are JSON text, as a database's JSON column is in a change event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QuotedJson {
+    Never,
+    /// Those that have an object or an array, unless the column is inferred.
+    IfNested,
+    Always,
 }
 
 impl ColumnReader {
@@ -120,26 +138,46 @@ impl ColumnReader {
             field: Arc::clone(field),
             encoding: Encoding::Unit(declared.unit()),
             stored: None,
+            quoted_json: QuotedJson::Never,
             flink: false,
             takes_any_case: takes_any_case(field, siblings),
             is_inferred: false,
+            path: String::new(),
+            known_fields: None,
             parts: parts.collect::<Result<_, _>>()?,
         };
         if is_inferred(field) {
-            reader.set_inferred();
+            reader.set_inferred(declared.name.clone());
         }
         Ok(reader)
     }
 
-    fn set_inferred(&mut self) {
+    fn set_inferred(&mut self, path: String) {
+        let is_row = matches!(self.field.data_type(), DataType::Struct(_));
+        for part in &mut self.parts {
+            part.set_inferred(if is_row { format!("{path}.{}", part.name) } else { format!("{path}[]") });
+        }
         self.is_inferred = true;
-        self.parts.iter_mut().for_each(ColumnReader::set_inferred);
+        self.known_fields = Some(Arc::default());
+        self.path = path;
+    }
+
+    /// Makes this reader of some columns of `table` report the fields that are no column, if the columns are inferred.
+    pub fn with_table(self, table: &Schema) -> Self {
+        let names = table.fields().iter().map(|field| DeclaredField::of(field).name);
+        ColumnReader { known_fields: has_inferred_columns(table).then(|| names.collect()), ..self }
     }
 
     /// Sets whether values are read as in Flink.
     pub fn with_flink(self, flink: bool) -> Self {
         let parts = self.parts.into_iter().map(|part| part.with_flink(flink)).collect();
         ColumnReader { flink, parts, ..self }
+    }
+
+    /// Sets which strings are JSON text in the fields of this ROW.
+    pub fn with_quoted_json(mut self, quoted_json: QuotedJson) -> Self {
+        self.parts.iter_mut().for_each(|field| field.quoted_json = quoted_json);
+        self
     }
 
     /// The readers of a ROW's fields.
@@ -149,7 +187,16 @@ impl ColumnReader {
 
     /// Makes room for the fields of `rows` values; None if the column is not a ROW.
     pub fn values_for_fields<'a>(&self, rows: usize) -> Option<ValuesByName<'a, '_>> {
-        matches!(self.field.data_type(), DataType::Struct(_)).then(|| values_for(&self.parts, rows))
+        (matches!(self.field.data_type(), DataType::Struct(_)) && !is_variant(self.field.data_type()))
+            .then(|| self.empty_fields(rows))
+    }
+
+    fn empty_fields<'a>(&self, rows: usize) -> ValuesByName<'a, '_> {
+        let mut values = values_for(&self.parts, rows);
+        if let Some(known) = &self.known_fields {
+            values.count_fields_except(known);
+        }
+        values
     }
 
     /// Builds the column of `values`.
@@ -256,6 +303,7 @@ impl ColumnReader {
                 list.map(|list| Arc::new(list) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
             }
             T::Map(entries, ordered) => self.map(entries, *ordered, values, context),
+            _ if is_variant(kind) => self.variants(values, lenient),
             T::Struct(fields) => self.rows(fields, values, context),
             other => Err(Mismatch::at(0, format!("JSON cannot be read as {}", type_name(other)))),
         }
@@ -265,6 +313,9 @@ impl ColumnReader {
     fn check_inferred<'a>(&self, values: &[Option<&'a str>], lenient: bool) -> Result<Option<Values<'a>>, Mismatch> {
         let kind = self.field.data_type();
         let is_plain = matches!(self.encoding, Encoding::Unit(_));
+        if self.is_inferred && is_plain && self.stored.is_none() {
+            self.warn_of_conversions(values);
+        }
         if !self.is_inferred || !is_plain || !(kind.is_numeric() || *kind == DataType::Date32) {
             return Ok(None);
         }
@@ -274,6 +325,24 @@ impl ColumnReader {
         }
         each(values, false, check).try_for_each(|checked| checked.map(drop))?;
         Ok(None)
+    }
+
+    /// Warns if one of `values` fits the inferred type only as another type of JSON.
+    fn warn_of_conversions(&self, values: &[Option<&str>]) {
+        let kind = self.field.data_type();
+        let mut values = values.iter().flatten();
+        let converts = match kind {
+            DataType::Utf8 => values.any(|value| !is_string(value)),
+            DataType::Int64 | DataType::Boolean => values.any(|value| is_string(value)),
+            _ => false,
+        };
+        if converts {
+            warn_once(format!(
+                "{:?} is inferred as {}, and has values of another type, which are converted if they fit: declare it as VARIANT to keep them",
+                self.path,
+                type_name(kind)
+            ));
+        }
     }
 
     fn integers<T: ArrowPrimitiveType<Native: TryFrom<i128>>>(
@@ -316,6 +385,32 @@ impl ColumnReader {
                 })
             },
         )
+    }
+
+    fn variants(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+        let size = values.iter().flatten().map(|value| value.len()).sum();
+        let mut texts = StringBuilder::with_capacity(values.len(), size);
+        let mut json = String::new();
+        for (row, value) in values.iter().enumerate() {
+            json.clear();
+            match value.map(|value| self.append_variant(value, &mut json)) {
+                Some(Ok(())) => texts.append_value(&json),
+                Some(Err(reason)) if !lenient => return Err(Mismatch::at(row, reason)),
+                _ => texts.append_null(),
+            }
+        }
+        Ok(Opaque::Variant.wrap(texts.finish()))
+    }
+
+    fn append_variant(&self, value: &str, json: &mut String) -> Result<(), String> {
+        if self.quoted_json != QuotedJson::Never && is_string(value) {
+            let text = unquoted(value)?;
+            let is_nested = || single_value(&text).is_some_and(|inner| inner.starts_with(['{', '[']));
+            if self.quoted_json == QuotedJson::Always || !self.is_inferred && is_nested() {
+                return append_parsed(&text, json);
+            }
+        }
+        append_checked(value, Spaces::Dropped, json)
     }
 
     /// The digits of a `value` that is a decimal by its schema.
@@ -449,12 +544,16 @@ impl ColumnReader {
         if let Some(mismatch) = first {
             return Err(mismatch);
         }
+        // a lenient pass reads records for the second time
+        if !context.lenient {
+            found.report_new_fields(&self.path);
+        }
         let rows = StructArray::try_new_with_length(fields.clone(), columns, nulls_of(&objects), values.len());
         rows.map(|rows| Arc::new(rows) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
     }
 
     fn scan_fields<'a>(&self, objects: &[Option<&'a str>], padding: Padding<'a>) -> ValuesByName<'a, '_> {
-        let mut found = values_for(&self.parts, objects.len());
+        let mut found = self.empty_fields(objects.len());
         for (row, object) in objects.iter().enumerate() {
             let read = object.map_or(Ok(()), |object| found.take_object(row, &mut Scanner::new(padding.text(object))));
             read.expect("its form was checked when the record was split into values");

@@ -355,7 +355,7 @@ impl<'a> Scanner<'a> {
 
 /// The position of the first quote or backslash. Most strings are short, and end before a call of `memchr2` would pay.
 #[inline(always)]
-fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     let (chunks, rest) = bytes.as_chunks();
     for (index, chunk) in chunks.iter().enumerate() {
         if let found @ 1.. = quotes_and_backslashes(chunk) {

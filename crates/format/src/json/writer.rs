@@ -8,6 +8,7 @@
 
 use super::Settings;
 use super::non_finite::NonFiniteEncoders;
+use super::scan::compact;
 use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
 use crate::swar::{SPARE_BYTES, append_prefix};
 use arrow::array::{Array, AsArray, BinaryArray, StringArray, StructArray};
@@ -18,6 +19,7 @@ use arrow::json::writer::{NullableEncoder, make_encoder};
 use arrow::json::{Encoder, EncoderFactory, EncoderOptions};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use highwater_core::batch::variant::is_variant;
 use std::sync::Arc;
 
 /// The options with which [`make_encoder`] writes by `settings`.
@@ -59,6 +61,11 @@ enum Values<'a> {
     },
     /// Some of the texts need escapes.
     Texts(&'a StringArray),
+    Variants {
+        texts: &'a StringArray,
+        /// A record must stay on one line.
+        has_line_breaks: bool,
+    },
     Base64(&'a BinaryArray),
     Objects(Objects<'a>),
     Arrow(NullableEncoder<'a>),
@@ -75,6 +82,12 @@ impl<'a> Values<'a> {
                 Some(if needs_escapes(used) { Values::Texts(texts) } else { Values::PlainTexts { offsets, bytes } })
             }
             DataType::Binary if style.flink => Some(Values::Base64(array.as_binary())),
+            kind if is_variant(kind) => {
+                let texts: &StringArray = array.as_struct().column(0).as_string();
+                let offsets = texts.value_offsets();
+                let used = &texts.value_data()[offsets[0] as usize..offsets[texts.len()] as usize];
+                Some(Values::Variants { texts, has_line_breaks: memchr::memchr2(b'\n', b'\r', used).is_some() })
+            }
             DataType::Struct(_) => Some(Values::Objects(Objects::new(array.as_struct(), style, options)?)),
             kind if kind.is_numeric() => Printer::new(array, style).map(Values::Numbers),
             _ => Printer::new(array, style).map(Values::Times),
@@ -95,6 +108,7 @@ impl Encoder for Values<'_> {
                 out.push(b'"');
             }
             Values::Texts(texts) => write_string(texts.value(row), out),
+            Values::Variants { texts, has_line_breaks } => write_variant(texts.value(row), *has_line_breaks, out),
             Values::Base64(values) => {
                 write_quoted(out, |out| out.extend_from_slice(BASE64_STANDARD.encode(values.value(row)).as_bytes()));
             }
@@ -162,6 +176,14 @@ impl<'a> Objects<'a> {
 /// The search does not stop early, so that it compiles to vector instructions.
 fn needs_escapes(text: &[u8]) -> bool {
     text.iter().fold(0, |found, byte| found | u8::from((*byte < b' ') | (*byte == b'"') | (*byte == b'\\'))) != 0
+}
+
+fn write_variant(json: &str, may_have_line_breaks: bool, out: &mut Vec<u8>) {
+    if may_have_line_breaks && json.contains(['\n', '\r']) {
+        out.extend_from_slice(compact(json).as_bytes());
+    } else {
+        out.extend_from_slice(json.as_bytes());
+    }
 }
 
 fn write_string(text: &str, out: &mut Vec<u8>) {

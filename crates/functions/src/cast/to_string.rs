@@ -3,7 +3,6 @@
 use super::flink_text::{float_texts, time_texts};
 use crate::nested::bitmaps;
 use crate::nested::objects::attribute_names;
-use crate::opaque::Opaque;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StringBuilder};
 use arrow::compute::cast;
@@ -12,6 +11,7 @@ use arrow::datatypes::{
 };
 use datafusion_common::Result;
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque;
 use std::ops::Range;
 use std::sync::Arc;
 

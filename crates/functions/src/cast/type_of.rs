@@ -1,10 +1,10 @@
 //! `TYPEOF`: the type of a value in Flink's notation.
 
-use crate::opaque::Opaque;
 use crate::rowwise::Rowwise;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion_common::{DFSchema, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::{Expr, ExprSchemable, ScalarUDF, lit};
+use highwater_core::batch::opaque::Opaque;
 use highwater_plan::type_name;
 use std::sync::{Arc, LazyLock};
 

@@ -2,7 +2,6 @@
 
 use super::text::{canonical, is_valid, quoted};
 use crate::nested::objects::attribute_names;
-use crate::opaque::Opaque;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StringBuilder};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -12,6 +11,7 @@ use arrow::json::writer::{Encoder, EncoderFactory, NullableEncoder, make_encoder
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use datafusion_common::{Result, exec_err, plan_err};
+use highwater_core::batch::opaque::Opaque;
 use std::sync::Arc;
 
 pub(super) fn all() -> [Rowwise; 3] {

@@ -5,13 +5,14 @@
 use super::path::{elements, members};
 use super::text::{is_valid, quoted, scalar};
 use crate::arguments::try_by_row;
-use crate::opaque::Opaque::Variant;
 use crate::postgres::texts::{session_zone, text_of};
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray};
 use arrow::datatypes::DataType;
 use datafusion_common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion_expr::{Expr, ScalarUDF, lit};
+use highwater_core::batch::opaque::Opaque::Variant;
+use highwater_core::batch::variant::{self, is_variant};
 use highwater_format::json::DEPTH_MAX;
 use highwater_pgtext::Zone;
 use std::collections::BTreeMap;
@@ -93,11 +94,14 @@ pub fn cast_to_jsonb() -> Arc<ScalarUDF> {
 
 /// The valid JSON of texts or nested values.
 pub(super) fn documents(values: &ArrayRef) -> Result<StringArray> {
-    let texts = if values.data_type().is_string() { text_of(values, Zone::UTC)? } else { json_texts(values)? };
+    if !values.data_type().is_string() {
+        return json_texts(values);
+    }
+    let texts = text_of(values, Zone::UTC)?;
     if let Some(text) = texts.iter().flatten().find(|text| !is_valid(text)) {
         return exec_err!("'{text:.100}' is not JSON: to_json(value) makes a JSON string of a text");
     }
-    Ok(texts)
+    Ok(texts.iter().map(|text| text.map(str::trim)).collect())
 }
 
 /// As [`documents`], in the form of `jsonb`.
@@ -138,6 +142,7 @@ fn any_types(given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
 fn json_texts(values: &ArrayRef) -> Result<StringArray> {
     let given = values.data_type();
     let texts = match given {
+        _ if is_variant(given) => return Ok(variant::json_texts(values)),
         DataType::List(_) => return join_lists(values, ","),
         DataType::Timestamp(..) => iso_times(values, Zone::UTC)?,
         _ => text_of(values, Zone::UTC)?,

@@ -1,18 +1,19 @@
 //! PostgreSQL's operators and functions that read JSON. A document is a VARIANT, a ROW, a MAP, an ARRAY, or a text with JSON in it.
 
 use super::constructors::{documents, normalized_documents};
-use super::path::{elements, members};
+use super::path::{elements, member_of, members};
 use super::text::scalar;
 use crate::arguments::{by_row, texts, try_by_row};
-use crate::opaque::Opaque::Variant;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, StringArray};
 use arrow::datatypes::DataType::{self, Boolean, Int32, Int64, Utf8};
 use arrow::datatypes::Int64Type;
 use datafusion_common::{Result, exec_datafusion_err};
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque::Variant;
+use highwater_format::variant::numbers::canonical_number;
+use highwater_format::variant::text::plain_text;
 use highwater_pgtext::arrays::parse_array;
-use std::borrow::Cow;
 use std::sync::Arc;
 
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
@@ -31,7 +32,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     functions.map(Rowwise::planned).into()
 }
 
-/// The function for the operator `symbol`: one of `->`, `->>`, `#>`, `#>>`, `@>` and `?`.
+/// The function for the operator `symbol`: one of `->`, `->>`, `#>`, `#>>`, `@>`, `?`, `?|` and `?&`.
 pub fn operator(symbol: &str) -> Option<Arc<ScalarUDF>> {
     let function = match symbol {
         "->" => Rowwise::new("json_get", |given| key_types(given, Variant.data_type()), by_key),
@@ -44,13 +45,23 @@ pub fn operator(symbol: &str) -> Option<Arc<ScalarUDF>> {
             containments,
         ),
         "?" => Rowwise::new("json_has_key", |given| types("json_has_key", given, Some(Utf8), Boolean), has_keys),
+        "?|" => Rowwise::new(
+            "json_has_any_key",
+            |given| path_types(given, Boolean),
+            |columns, _| has_listed_keys(columns, false),
+        ),
+        "?&" => Rowwise::new(
+            "json_has_all_keys",
+            |given| path_types(given, Boolean),
+            |columns, _| has_listed_keys(columns, true),
+        ),
         _ => return None,
     };
     Some(function.partial().planned())
 }
 
 /// The types of a function of a document, and perhaps of a `second` argument.
-fn types(
+pub(super) fn types(
     name: &str,
     given: &[DataType],
     second: Option<DataType>,
@@ -69,7 +80,7 @@ fn key_types(given: &[DataType], result: DataType) -> Result<(Vec<DataType>, Dat
     types("json_get", given, Some(if given[1].is_integer() { Int64 } else { Utf8 }), result)
 }
 
-fn path_types(given: &[DataType], result: DataType) -> Result<(Vec<DataType>, DataType)> {
+pub(super) fn path_types(given: &[DataType], result: DataType) -> Result<(Vec<DataType>, DataType)> {
     types(
         "json_get_path",
         given,
@@ -81,8 +92,8 @@ fn path_types(given: &[DataType], result: DataType) -> Result<(Vec<DataType>, Da
 fn by_key(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let documents = documents(&columns[0])?;
     let found = by_row(columns, |row| match columns[1].as_primitive_opt::<Int64Type>() {
-        Some(indexes) => element(documents.value(row).trim(), indexes.value(row)),
-        None => member(documents.value(row).trim(), texts(columns, 1).value(row)),
+        Some(indexes) => element(documents.value(row), indexes.value(row)),
+        None => member_of(documents.value(row), texts(columns, 1).value(row)),
     });
     Ok(column_of(found.collect(), result))
 }
@@ -90,15 +101,15 @@ fn by_key(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 fn by_path(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let documents = documents(&columns[0])?;
     let found = try_by_row(columns, &mut |row| {
-        Ok(path_at(&columns[1], row)?.into_iter().try_fold(documents.value(row).trim(), |value, step| {
-            if value.starts_with('[') { element(value, step?.parse().ok()?) } else { member(value, &step?) }
+        Ok(path_at(&columns[1], row)?.into_iter().try_fold(documents.value(row), |value, step| {
+            if value.starts_with('[') { element(value, step?.parse().ok()?) } else { member_of(value, &step?) }
         }))
     })?;
     Ok(column_of(found.into_iter().map(Option::flatten).collect(), result))
 }
 
 /// The steps of a path, which is an array or the text of one.
-fn path_at(paths: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
+pub(super) fn path_at(paths: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
     if let Some(lists) = paths.as_list_opt::<i32>() {
         return Ok(lists.value(row).as_string::<i32>().iter().map(|step| step.map(str::to_owned)).collect());
     }
@@ -108,19 +119,11 @@ fn path_at(paths: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
 }
 
 /// JSON values as VARIANT, or as texts. In a text a string has no quotes, and `null` is NULL.
-fn column_of(values: Vec<Option<&str>>, result: &DataType) -> ArrayRef {
+pub(super) fn column_of(values: Vec<Option<&str>>, result: &DataType) -> ArrayRef {
     if *result != Utf8 {
         return Variant.wrap(StringArray::from(values));
     }
-    let texts = values
-        .into_iter()
-        .map(|value| if value?.starts_with(['{', '[']) { value.map(Cow::Borrowed) } else { scalar(value?) });
-    Arc::new(texts.collect::<StringArray>())
-}
-
-/// The last member of `object` with this key.
-fn member<'a>(object: &'a str, key: &str) -> Option<&'a str> {
-    members(object)?.into_iter().rfind(|(name, _)| name == key).map(|(_, value)| value)
+    Arc::new(values.into_iter().map(|value| plain_text(value?)).collect::<StringArray>())
 }
 
 /// An element of `array`, counted from 0, or from the end if `index` is negative.
@@ -144,32 +147,44 @@ fn containments(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 fn contains(whole: &str, part: &str) -> bool {
     if let Some(wanted) = members(part) {
         return whole.starts_with('{')
-            && wanted.iter().all(|(key, part)| member(whole, key).is_some_and(|whole| contains(whole, part)));
+            && wanted.iter().all(|(key, part)| member_of(whole, key).is_some_and(|whole| contains(whole, part)));
     }
     if let Some(wanted) = elements(part) {
         return elements(whole)
             .is_some_and(|present| wanted.iter().all(|part| present.iter().any(|whole| contains(whole, part))));
     }
-    // integers are compared by their digits, which a DOUBLE may not hold
-    let has_fraction = [whole, part].iter().any(|number| number.contains(['.', 'e', 'E']));
-    whole == part || has_fraction && whole.parse::<f64>().is_ok_and(|number| part.parse::<f64>() == Ok(number))
+    whole == part || canonical_number(whole).is_some_and(|number| canonical_number(part) == Some(number))
+}
+
+/// True for an object with this key, for an array with this string, and for this string.
+fn has_key(document: &str, key: &str) -> bool {
+    let is_key = |value: &str| is_string(value, key);
+    member_of(document, key).is_some() || is_key(document) || elements(document).into_iter().flatten().any(is_key)
+}
+
+/// True if `value` is the JSON string of `text`.
+pub(super) fn is_string(value: &str, text: &str) -> bool {
+    value.starts_with('"') && scalar(value).is_some_and(|own| own == text)
 }
 
 fn has_keys(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let documents = documents(&columns[0])?;
-    let results = by_row(columns, |row| {
-        let document = documents.value(row).trim();
-        let key = texts(columns, 1).value(row);
-        let is_key = |value: &str| value.starts_with('"') && scalar(value).is_some_and(|text| text == key);
-        Some(
-            member(document, key).is_some() || is_key(document) || elements(document).into_iter().flatten().any(is_key),
-        )
-    });
+    let results = by_row(columns, |row| Some(has_key(documents.value(row), texts(columns, 1).value(row))));
     Ok(Arc::new(results.collect::<BooleanArray>()))
 }
 
+fn has_listed_keys(columns: &[ArrayRef], needs_all: bool) -> Result<ArrayRef> {
+    let documents = documents(&columns[0])?;
+    let results = try_by_row(columns, &mut |row| {
+        let mut keys = path_at(&columns[1], row)?.into_iter().flatten();
+        let is_there = |key: String| has_key(documents.value(row), &key);
+        Ok(if needs_all { keys.all(is_there) } else { keys.any(is_there) })
+    })?;
+    Ok(Arc::new(BooleanArray::from(results)))
+}
+
 fn type_names(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let name = |document: &str| match document.trim_start().as_bytes().first() {
+    let name = |document: &str| match document.as_bytes().first() {
         Some(b'{') => "object",
         Some(b'[') => "array",
         Some(b'"') => "string",
@@ -183,7 +198,7 @@ fn type_names(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 fn lengths(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let documents = documents(&columns[0])?;
     let lengths = try_by_row(columns, &mut |row| {
-        let document = documents.value(row).trim();
+        let document = documents.value(row);
         let elements =
             elements(document).ok_or_else(|| exec_datafusion_err!("'{document:.100}' is not a JSON array"))?;
         Ok(elements.len() as i32)

@@ -145,13 +145,13 @@ fn member<'a>(object: &mut Scanner<'a>, name: &str) -> Result<Option<&'a str>, S
 /// True if `quoted`, a name in an object, stands for `name`.
 fn is_name(quoted: &str, name: &str) -> bool {
     let inner = &quoted[1..quoted.len() - 1];
-    inner == name || (inner.contains('\\') && unquoted(quoted).is_ok_and(|own| own == name))
+    if inner.contains('\\') { unquoted(quoted).is_ok_and(|own| own == name) } else { inner == name }
 }
 
 /// The value that `steps`, which match one at most, find in `value`.
 pub(super) fn follow<'a>(value: &'a str, steps: &[Step]) -> Option<&'a str> {
     steps.iter().try_fold(value, |value, step| match step {
-        Step::Member(name) => member(&mut Scanner::new(value), name).ok()?,
+        Step::Member(name) => member_of(value, name),
         Step::Element(number) => {
             let elements = elements(value)?;
             Some(elements[place(*number, elements.len())?])
@@ -226,6 +226,11 @@ pub(super) fn members(value: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
         Ok(())
     });
     read.ok().map(|()| members)
+}
+
+/// The last member of `object` with this key; None if it is no object.
+pub(super) fn member_of<'a>(object: &'a str, key: &str) -> Option<&'a str> {
+    member(&mut Scanner::new(object), key).ok()?
 }
 
 fn parts(value: &str) -> Option<Vec<&str>> {

@@ -7,6 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+pub(super) use highwater_format::variant::text::quote as quoted;
+
 /// True if `text` is one JSON value.
 pub(super) fn is_valid(text: &str) -> bool {
     let is_plain = match text.as_bytes() {
@@ -22,14 +24,9 @@ pub(super) fn scalar(value: &str) -> Option<Cow<'_, str>> {
     match value.as_bytes().first()? {
         b'{' | b'[' | b'n' => None,
         b'"' if value.contains('\\') => serde_json::from_str(value).ok().map(Cow::Owned),
-        b'"' => Some(Cow::Borrowed(&value[1..value.len() - 1])),
+        b'"' => value.get(1..value.len() - 1).map(Cow::Borrowed),
         _ => Some(Cow::Borrowed(value)),
     }
-}
-
-/// `text` as a JSON string.
-pub(super) fn quoted(text: &str) -> String {
-    serde_json::to_string(text).expect("every text is a JSON string")
 }
 
 /// Writes `value`, which must be valid, without white space and with the members of objects in the order of their names. Of members with

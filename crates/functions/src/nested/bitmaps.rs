@@ -5,12 +5,12 @@ mod aggregates;
 pub(crate) use aggregates::all_aggregates;
 
 use crate::arguments::coerce_arguments;
-use crate::opaque::Opaque::{self, Bitmap};
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, Int64Array, ListArray, StringArray};
 use arrow::datatypes::{DataType, Int32Type};
 use datafusion_common::{Result, exec_datafusion_err, exec_err};
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque::{self, Bitmap};
 use roaring::RoaringBitmap;
 use std::sync::Arc;
 

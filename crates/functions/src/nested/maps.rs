@@ -2,15 +2,15 @@
 
 use super::lists::{Lists, common_element_type, comparable};
 use crate::json::variant;
-use crate::opaque::Opaque;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, MapArray, StructArray, UInt32Array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::compute::{concat, take};
+use arrow::compute::{concat, is_null, nullif, take};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type};
 use arrow::row::Row;
 use datafusion_common::{Result, exec_datafusion_err, exec_err};
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -18,6 +18,13 @@ use std::sync::Arc;
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         map_from_arrays(),
+        Rowwise::new("map_from_entries", entry_types, from_entries)
+            .documented(
+                "map_from_entries(entries)",
+                "A map of an array whose elements are ROWs of a key and a value.",
+                "map_from_entries(ARRAY[ROW('a', 2)])['a'] = 2",
+            )
+            .planned(),
         Rowwise::new("map_union", same_map, union)
             .documented(
                 "map_union(map, …)",
@@ -93,6 +100,16 @@ fn arrays(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     }
 }
 
+fn entry_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+    if let [DataType::List(entry)] = arguments
+        && let DataType::Struct(fields) = entry.data_type()
+        && let [key, value] = &fields[..]
+    {
+        return Ok((arguments.to_vec(), map_of(key.data_type().clone(), value.data_type().clone())));
+    }
+    type_mismatch("map_from_entries", arguments)
+}
+
 fn same_map(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     let mut known: Option<(DataType, DataType)> = None;
     for map in arguments {
@@ -166,6 +183,15 @@ fn from_arrays(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
         }
         chosen.extend(keys.zip(values).map(|(key, value)| (key as u32, value as u32)));
         Ok(Some(()))
+    })
+}
+
+fn from_entries(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
+    let lists = Lists::new(&columns[0]);
+    let entries = lists.values.as_struct();
+    let keys = nullif(entries.column(0), &is_null(entries)?)?;
+    build(&keys, entries.column(1), columns[0].len(), given, |row, chosen| {
+        Ok(lists.row(row).map(|places| chosen.extend(places.map(|place| (place as u32, place as u32)))))
     })
 }
 

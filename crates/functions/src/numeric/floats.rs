@@ -1,12 +1,15 @@
-//! One zero and one NaN, for whatever compares floating-point numbers by their bits.
+//! One zero and one NaN, for whatever compares floating-point numbers by their bits, and likewise one text for equal variants.
 //!
 //! Arrow tells -0.0 from 0.0, and sorts a NaN with a sign below all numbers. The NaN that x86 processors compute has that sign.
 
 use crate::Rowwise;
+use crate::json::variant::canonical_texts;
 use arrow::array::{Array, ArrayRef, AsArray, make_array};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use datafusion_common::Result;
 use datafusion_expr::ScalarUDF;
+use highwater_core::batch::opaque::Opaque;
+use highwater_core::batch::variant::{has_variant, is_variant, json_texts};
 use highwater_plan::expr::{NAN_HIGH, NAN_LOW, NORMALIZED};
 use std::sync::Arc;
 
@@ -34,11 +37,16 @@ pub fn has_floats(data_type: &DataType) -> bool {
     }
 }
 
+/// True if equal values of this type can have different bytes.
+pub fn needs_normalizing(data_type: &DataType) -> bool {
+    has_floats(data_type) || has_variant(data_type)
+}
+
 fn same_type(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     Ok((arguments.to_vec(), arguments[0].clone()))
 }
 
-/// `values` with 0.0 for -0.0, and with one NaN, which has `sign`.
+/// `values` with 0.0 for -0.0, with one NaN, which has `sign`, and with canonical variants.
 pub fn normalize(values: &ArrayRef, sign: f32) -> Result<ArrayRef> {
     Ok(match values.data_type() {
         DataType::Float32 => {
@@ -49,7 +57,8 @@ pub fn normalize(values: &ArrayRef, sign: f32) -> Result<ArrayRef> {
             let normal = |value: f64| if value.is_nan() { f64::NAN.copysign(sign.into()) } else { value + 0.0 };
             Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(normal))
         }
-        nested if has_floats(nested) => {
+        variant if is_variant(variant) => Opaque::Variant.wrap(canonical_texts(&json_texts(values))),
+        nested if needs_normalizing(nested) => {
             let data = values.to_data();
             let parts = data.child_data().iter().map(|part| Ok(normalize(&make_array(part.clone()), sign)?.to_data()));
             let parts = parts.collect::<Result<_>>()?;
@@ -57,4 +66,9 @@ pub fn normalize(values: &ArrayRef, sign: f32) -> Result<ArrayRef> {
         }
         _ => Arc::clone(values),
     })
+}
+
+/// True if the aggregate or window `function` compares the values of its first argument, which must then be [`normalized`].
+pub fn compares_values(function: &str) -> bool {
+    matches!(function, "collect" | "max" | "median" | "min" | "mode" | "percentile" | "percentile_disc")
 }

@@ -30,8 +30,10 @@ use std::time::Duration;
 /// The program of the process, in the order of its imports. It is part of ours, so that both sides have one version, and the interpreter
 /// needs only pyarrow. [`BOOT`] reads it from the socket.
 const BOOT: &str = include_str!("worker/boot.py");
-const MODULES: [(&str, &str); 8] = [
+const MODULES: [(&str, &str); 10] = [
     ("link", include_str!("worker/link.py")),
+    ("spelling", include_str!("worker/spelling.py")),
+    ("variants", include_str!("worker/variants.py")),
     ("values", include_str!("worker/values.py")),
     ("function", include_str!("worker/function.py")),
     ("scalar", include_str!("worker/scalar.py")),
@@ -142,6 +144,8 @@ impl Process {
             "arguments": function.arguments.len(),
             "returns": type_name(returns),
             "state": Vec::from_iter(function.state.iter().map(|column| type_name(column.data_type()))),
+            "declared_arguments": function.declared_arguments,
+            "declared_state": function.declared_state,
             "timeout": function.timeout.as_secs_f64(),
             "tolerant": function.is_tolerant,
         });

@@ -17,6 +17,7 @@ use datafusion_expr::ColumnarValue;
 use datafusion_physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, LikeExpr};
 use datafusion_physical_expr::utils::collect_columns;
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use highwater_core::batch::variant::variants_as_json;
 use highwater_core::batch::{Batch, WEIGHT};
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::fmt;
@@ -85,7 +86,8 @@ impl Expr {
         columns.sort_unstable();
         columns.dedup();
         let describe = |column: &usize| {
-            let text = literal_text(&ScalarValue::try_from_array(batch.columns().get(*column)?, row).ok()?);
+            let text =
+                literal_text(&ScalarValue::try_from_array(&variants_as_json(batch.columns().get(*column)?), row).ok()?);
             let cut = text.char_indices().nth(CHARACTERS_MAX).map(|(end, _)| format!("{}…", &text[..end]));
             Some(format!("{} = {}", batch.schema_ref().field(*column).name(), cut.unwrap_or(text)))
         };

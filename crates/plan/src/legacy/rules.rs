@@ -124,6 +124,16 @@ pub enum Old {
     LateRoundedTypes,
     /// A minus sign before an interval such as `'1 day 2 hours'` applies only to its first part.
     PartlyNegatedIntervals,
+    /// A subquery over the arrays of its own row is a join.
+    JoinedRowQueries,
+    /// The fields of a ROW are in lower case in JSON, and a cast matches them by name only if their case is the same.
+    LowerCaseFields,
+    /// The name of a deeply nested call has the whole text of its arguments.
+    LongNames,
+    /// Inference knows no instants, maps or variants.
+    LossyInference,
+    /// A VARIANT in a key is compared by its text.
+    RawVariantKeys,
 }
 
 /// The rules by which one query, table or view is planned. The default is the current rules.

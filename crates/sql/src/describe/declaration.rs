@@ -1,13 +1,13 @@
 //! Formats a table as its CREATE TABLE, inferred columns included.
 
-use crate::session::schema_inference::column_type;
 use crate::text::create_table::{ColumnKind, ColumnText, CreateTable};
 use crate::text::dialect::normal;
 use crate::text::types::is_event_time;
 use crate::text::written::{loose_name, written_name};
 use arrow::datatypes::DataType;
+use highwater_core::batch::opaque::Opaque;
 use highwater_format::declared::{DeclaredField, parts, same_name};
-use highwater_functions::opaque::Opaque;
+use highwater_plan::type_name;
 
 /// The CREATE TABLE of `table`. If the columns were inferred, it proposes a watermark for the first timestamp.
 pub(super) fn declaration(table: &CreateTable) -> String {
@@ -59,15 +59,14 @@ fn column_name(column: &ColumnText) -> String {
     }
 }
 
-fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
+pub(super) fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
     let part = |place: usize| written_type(parts(data_type)[place].data_type(), &declared.parts[place]);
     match (data_type, declared.precision) {
-        (DataType::Timestamp(_, None), Some(digits)) => format!("TIMESTAMP({digits})"),
-        (DataType::Timestamp(_, Some(_)), Some(digits)) => format!("TIMESTAMP_LTZ({digits})"),
+        (DataType::Timestamp(_, None), digits) => format!("TIMESTAMP({})", digits.unwrap_or(6)),
+        (DataType::Timestamp(_, Some(_)), digits) => format!("TIMESTAMP_LTZ({})", digits.unwrap_or(6)),
         (DataType::Time64(_), Some(digits)) => format!("TIME({digits})"),
-        _ if !declared.describes(data_type) => {
-            Opaque::of(data_type).map_or_else(|| column_type(data_type), |opaque| opaque.name().to_owned())
-        }
+        _ if let Some(opaque) = Opaque::of(data_type) => opaque.name().to_owned(),
+        _ if !declared.describes(data_type) => type_name(data_type),
         (DataType::List(_), _) => format!("ARRAY<{}>", part(0)),
         (DataType::Map(..), _) => format!("MAP<{}, {}>", part(0), part(1)),
         (DataType::Struct(_), _) => {
@@ -79,6 +78,6 @@ fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
             };
             format!("ROW<{}>", declared.parts.iter().enumerate().map(field).collect::<Vec<_>>().join(", "))
         }
-        _ => column_type(data_type),
+        _ => type_name(data_type),
     }
 }

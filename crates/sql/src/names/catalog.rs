@@ -3,12 +3,16 @@
 use super::errors::to_datafusion;
 use super::from::custom::CustomFunctions;
 use super::from::keyed::KeyedPlanner;
+use super::spelling::{FieldInAnyCase, Spellings, resolve_path};
 use super::tables::{TableDef, TableRead, ViewDef, ViewRead, WorkTable};
 use super::values::arithmetic::Arithmetic;
 use super::values::external_aggregates::ExternalAggregate;
 use super::values::flink::Precisions;
 use super::values::flink_casts;
+use super::values::lambdas;
 use super::values::postgres::{self, PostgresOperators};
+use super::values::variant_origins::InferredTables;
+use super::values::variants::VariantOperators;
 use crate::text::calls;
 use crate::text::reads::Reads;
 use crate::text::settings::Dialect;
@@ -72,8 +76,11 @@ pub(crate) struct Catalog {
     pub precisions_by_name: Precisions,
     /// The precision of the times in each table and view.
     pub precisions_of: BTreeMap<String, Precisions>,
+    /// The declared names of the fields of ROWs.
+    pub spellings: Spellings,
     /// The tables with computed columns for which a bad record ends the run.
     pub failing_tables: BTreeSet<String>,
+    pub inferred_tables: InferredTables,
 }
 
 /// Plans `array_agg(…)[n]` as an element of a list. DataFusion would plan it as `nth_value`, which needs sorted input.
@@ -103,7 +110,8 @@ impl ExprPlanner for FieldOfRow {
         qualifier: Option<&TableReference>,
         nested_names: &[String],
     ) -> Result<PlannerResult<Vec<Expr>>> {
-        let planned = self.0.plan_compound_identifier(field, qualifier, nested_names)?;
+        let planned =
+            self.0.plan_compound_identifier(field, qualifier, &resolve_path(field.data_type(), nested_names))?;
         Ok(match (planned, nested_names.last()) {
             (PlannerResult::Planned(value), Some(name)) => PlannerResult::Planned(value.alias(name)),
             (planned, _) => planned,
@@ -153,14 +161,16 @@ impl Catalog {
             scalars: Arc::default(),
             aggregates: Arc::default(),
             windows: Arc::default(),
-            higher_order: Arc::default(),
+            higher_order: Arc::new(lambdas::all().map(|function| (function.name().to_owned(), function)).collect()),
             expr_planners: vec![
                 // must be first: `set_dialect` replaces it
                 Arc::new(Arithmetic(Dialect::default())),
+                Arc::new(VariantOperators { is_postgres: false }),
                 Arc::new(FieldOfRow(CoreFunctionPlanner::default())),
                 Arc::new(CoreFunctionPlanner::default()),
                 Arc::new(datafusion_functions_nested::planner::NestedFunctionPlanner),
                 Arc::new(ElementOfAggregate),
+                Arc::new(FieldInAnyCase),
                 Arc::new(super::probes::WrappedNames),
                 Arc::new(datafusion_functions_nested::planner::FieldAccessPlanner),
                 Arc::new(datafusion_functions::datetime::planner::DatetimeFunctionPlanner),
@@ -182,7 +192,9 @@ impl Catalog {
             precisions: Precisions::default(),
             precisions_by_name: Precisions::default(),
             precisions_of: BTreeMap::new(),
+            spellings: Spellings::default(),
             failing_tables: BTreeSet::new(),
+            inferred_tables: InferredTables::new(),
         };
         let scalars = datafusion_functions::all_default_functions()
             .into_iter()
@@ -203,11 +215,6 @@ impl Catalog {
         }
         for function in datafusion_functions_window::all_default_window_functions() {
             Arc::make_mut(&mut catalog.windows).insert(function.name().to_owned(), function);
-        }
-        for function in datafusion_functions_nested::all_default_higher_order_functions() {
-            for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
-                Arc::make_mut(&mut catalog.higher_order).insert(name.to_owned(), Arc::clone(&function));
-            }
         }
         catalog
     }
@@ -240,7 +247,7 @@ impl Catalog {
     /// True if CREATE FUNCTION cannot have this name. It replaces other built-in functions, so that a definition keeps working when a
     /// new version brings a function with the name of one of its own.
     pub fn is_function_name_taken(&self, name: &str) -> bool {
-        self.core.contains(name) || self.own.contains(name) || self.higher_order.contains_key(name)
+        self.core.contains(name) || self.own.contains(name)
     }
 
     /// The dialect of the statements to come.
@@ -271,6 +278,7 @@ impl Catalog {
         if let Dialect::Postgres(_) = dialect {
             self.dialect = dialect;
             self.expr_planners.insert(0, Arc::new(PostgresOperators));
+            self.expr_planners.insert(1, Arc::new(VariantOperators { is_postgres: true }));
         }
         if dialect != Dialect::Flink || self.dialect == dialect {
             return;

@@ -26,6 +26,11 @@ const LIMITED: &str = "limited";
 const LEFTMOST: &str = "leftmost";
 /// The first word of the hidden operator of [`scope_probe`].
 const SCOPE: &str = "scope";
+/// The hidden operator of [`with_short_name`].
+const SHORT: &str = "short";
+
+/// The number of the first [`scope_probe`] for a path. Those for wildcards, which the same query may have, are below it.
+pub(crate) const FIRST_PATH_PROBE: usize = usize::MAX / 2;
 
 /// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
@@ -90,6 +95,11 @@ pub(crate) fn scope_probe(number: usize) -> ast::Expr {
     hidden_operation(null(), &format!("{SCOPE} {number}"), null())
 }
 
+/// Wraps `value` so that its name is a digest. DataFusion formats the whole name of each nested call whenever it needs a type.
+pub(crate) fn with_short_name(value: ast::Expr) -> ast::Expr {
+    hidden_operation(value, SHORT, ast::Expr::Value(Value::Null.into()))
+}
+
 /// The columns that are in scope at a [`scope_probe`].
 #[derive(Debug)]
 pub(crate) struct ProbedScope {
@@ -118,7 +128,7 @@ fn with_operator(name: &Ident, operator: &str) -> ast::Expr {
     hidden_operation(ast::Expr::Identifier(name.clone()), operator, ast::Expr::Value(Value::Null.into()))
 }
 
-fn hidden_operation(left: ast::Expr, operator: &str, right: ast::Expr) -> ast::Expr {
+pub(crate) fn hidden_operation(left: ast::Expr, operator: &str, right: ast::Expr) -> ast::Expr {
     let op = BinaryOperator::Custom(format!("{HIDDEN}{operator}"));
     ast::Expr::Nested(Box::new(ast::Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }))
 }
@@ -142,6 +152,10 @@ impl ExprPlanner for WrappedNames {
                 return Err(DataFusionError::Plan(format!("{LIMITED}{number}")));
             }
             return Ok(PlannerResult::Planned(expr.left));
+        }
+        if operator == SHORT {
+            let digest = blake3::hash(expr.left.schema_name().to_string().as_bytes()).to_hex();
+            return Ok(PlannerResult::Planned(expr.left.alias(&digest[..16])));
         }
         let is_unknown = |column: &Column| !schema.has_column_with_unqualified_name(&column.name);
         Ok(PlannerResult::Planned(match expr.left {

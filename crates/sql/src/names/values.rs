@@ -1,6 +1,7 @@
 //! Expressions: the meaning of operators, casts and calls, the passes that rewrite them, and their compilation.
 
 pub(super) mod arithmetic;
+pub(crate) mod array_queries;
 pub(crate) mod by_type;
 pub(crate) mod compile;
 pub(crate) mod doubles;
@@ -8,9 +9,13 @@ pub(super) mod external_aggregates;
 pub(crate) mod fallible;
 pub(crate) mod flink;
 pub(crate) mod flink_casts;
+pub(crate) mod lambdas;
 pub(crate) mod operands;
 pub(crate) mod postgres;
 pub(crate) mod rounding;
 pub(crate) mod row_key;
+pub(crate) mod row_queries;
 pub(crate) mod simplifier;
 pub(crate) mod value_passes;
+pub(crate) mod variant_origins;
+pub(crate) mod variants;

@@ -15,11 +15,13 @@ mod grouping_sets;
 mod guarded_subqueries;
 mod guards;
 mod join_keys;
+pub(super) mod json_keys;
 mod lateral_aggregates;
 mod limited_queries;
 pub(crate) mod multiset;
 mod nullable_failures;
 mod optimizer;
+mod own_arrays;
 mod postgres;
 mod quantified;
 pub(crate) mod random_queries;
@@ -29,13 +31,15 @@ pub(crate) mod single_values;
 mod subqueries;
 mod subquery_exprs;
 mod temporal_filters;
+mod variant_keys;
 mod volatile_calls;
 
 use crate::legacy::subqueries::refuse_correlated_set_operations;
 use crate::names::catalog::Catalog;
 use crate::names::from::{temporal, windows};
+use crate::names::spelling::Speller;
 use crate::names::time::{clock, processing_time, time_zone};
-use crate::names::values::{by_type, doubles, flink_casts, operands, rounding, simplifier};
+use crate::names::values::{array_queries, by_type, doubles, flink_casts, operands, rounding, simplifier};
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
 use datafusion_expr::Expr;
@@ -49,15 +53,21 @@ pub(crate) use deferred_columns::has_deferred_columns;
 pub(super) use optimizer::coerce_types;
 
 /// The first half: gives the plan from DataFusion's planner the meaning of the query. Types are as written, not yet coerced.
-pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
+pub(super) fn complete_plan(plan: LogicalPlan, speller: &Speller, catalog: &Catalog) -> Result<LogicalPlan> {
     let dialect = catalog.dialect();
     let rules = catalog.rules;
     // Subqueries in ORDER BY get the columns that they read. First: the other passes look for these in the sort's input.
     let plan = rules.correct(Old::DataFusionSubqueries, plan, decorrelate::select_columns_of_sort_keys)?;
+    // ROWs that become JSON get the declared names of their fields. Before the passes that turn casts into calls.
+    let plan = json_keys::spell_keys(plan, speller, catalog)?;
+    // ARRAY(SELECT …) becomes a scalar subquery. Before the passes that would take its query for one.
+    let plan = simplifier::map_expressions(plan, array_queries::aggregate_arrays)?;
     // Operators, casts and calls get PostgreSQL's results. Before the passes that read types, some of which it changes.
     let plan = if let Dialect::Postgres(zone) = dialect { postgres::rewrite_values(plan, zone)? } else { plan };
-    // typeof(x) becomes a constant; a cast of a BITMAP or VARIANT to text becomes a call.
-    let plan = by_type::rewrite_by_type(plan)?;
+    // typeof(x) becomes a constant; a cast from or to a BITMAP or VARIANT becomes a call.
+    let plan = by_type::rewrite_by_type(plan, &catalog.inferred_tables)?;
+    // Variants that are ordered, and inferred ones that are compared, are refused.
+    let plan = variant_keys::check_variant_keys(plan, &catalog.inferred_tables)?;
     // A constant number of places in `round` becomes a literal. Before `coerce_types`, which derives other types from the result's.
     let plan =
         rules.correct(Old::LateRoundedTypes, plan, |plan| simplifier::map_expressions(plan, rounding::fold_places))?;
@@ -79,6 +89,9 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = if is_correlated { lateral_aggregates::inline_lateral_projections(plan)? } else { plan };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
+    // Lambdas, and subqueries over the row's own arrays, become calls. After the passes over values, which cannot look into these calls,
+    // and before those that take a subquery for a join.
+    let plan = own_arrays::compile_row_queries(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
     let plan = temporal::build_temporal_joins(plan)?;
     // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time where rows have no positions. Before the clock's passes, as that may be PROCTIME().

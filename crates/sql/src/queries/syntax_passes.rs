@@ -1,6 +1,7 @@
 //! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
 
 mod aggregate_syntax;
+mod deep_calls;
 mod empty_groups;
 mod expressions;
 mod group_windows;
@@ -8,6 +9,7 @@ mod matched_queries;
 mod named_windows;
 mod ordinals;
 mod outer_using;
+mod paths;
 mod postgres;
 pub(crate) mod refuse;
 pub(super) mod repairs;
@@ -15,6 +17,7 @@ mod row_lists;
 mod shift_defaults;
 mod synonyms;
 pub(super) mod unnest;
+pub(super) mod variants;
 
 use crate::names::catalog::Catalog;
 use crate::names::from::{hints, temporal};
@@ -57,6 +60,10 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) -> NestedNames
     temporal::mark_temporal_joins(query, catalog);
     // Expressions that DataFusion refuses or misreads become others. Last, to reach those that the passes above have written.
     expressions::rewrite_expressions(query, catalog, precisions);
+    // Deeply nested calls get short names. After the pass that adds calls.
+    if !catalog.rules.has(Old::LongNames) {
+        deep_calls::shorten_names(query);
+    }
     nested
 }
 
@@ -72,8 +79,9 @@ pub(super) fn rewrite_query_with_hints(
     Ok(nested)
 }
 
-/// The only pass that applies to an expression outside of a query.
+/// The passes that apply to an expression outside of a query.
 pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
     let precisions = expressions::precisions_in(value, catalog);
     expressions::rewrite_expressions(value, catalog, precisions);
+    deep_calls::shorten_names(value);
 }

@@ -14,7 +14,9 @@ use arrow::datatypes::SchemaRef;
 use datafusion_expr::{Cast, Expr};
 use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
 use highwater_core::error::{Error, Result};
+use highwater_functions::json::casts::convert_variants;
 use highwater_plan::Connectors;
+use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Plan, type_name};
 use sqlparser::tokenizer::Span;
 use std::collections::BTreeMap;
@@ -65,12 +67,12 @@ fn plan_in<'a>(
     let mut exprs = Vec::new();
     for (position, ((column, from), field)) in given.into_iter().zip(schema.fields()).enumerate() {
         let to = field.data_type();
+        let (expr, from) = convert_variants(Expr::Column(column), &from, to, false).map_err(from_datafusion)?;
         if !can_cast_types(&from, to) {
             let (from, to) = (type_name(&from), type_name(to));
             let error = Error::invalid(format!("column '{}' is {to}, but this value is {from}", field.name()));
             return Err(text.error_at(error, item_place(&rows.query, position).unwrap_or(start)));
         }
-        let expr = Expr::Column(column);
         let expr = if from == *to { expr } else { Expr::Cast(Cast::new(Box::new(expr), to.clone())) };
         exprs.push(expr.alias(field.name()));
     }

@@ -1,27 +1,30 @@
 //! `INSERT INTO`: plans the query and casts its columns to those of the table.
 
 use super::Session;
-use super::casing::NameCasing;
+use super::casing::{NameCasing, with_spelling};
 use super::tables::unknown_column;
 use crate::names::catalog::Catalog;
 use crate::names::from::late;
 use crate::names::time::time_zone;
+use crate::names::values::variant_origins::Origins;
 use crate::names::values::{by_type, compile};
 use crate::planner::Query;
-use crate::queries::row_casts::cast_row;
+use crate::queries::row_casts::{cast_row, with_names};
 use crate::queries::{columns_of, project};
 use crate::text::dialect::normal;
 use crate::text::types::assignable;
 use crate::text::{EmitClause, Insert, OnConflict, TrailingClauses};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
 use datafusion_expr::{Cast, Expr};
 use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
+use highwater_core::batch::variant::has_variant;
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::with_distinct_names;
 use highwater_functions::cast::narrowing::{always_fits, to_decimal};
+use highwater_functions::json::casts::convert_variants;
 use highwater_plan::Old;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::type_name;
@@ -58,8 +61,9 @@ impl Session<'_> {
                 let plan = by_type::printable(plan).map_err(from_datafusion)?;
                 let mut casing = self.casing.clone();
                 casing.note_query(&insert.query);
-                let table = Rc::new(printed(&plan, number, &casing));
-                (plan, table)
+                let mut table = printed(&plan, number, &casing);
+                table.schema = self.with_spellings(&table.schema, &insert.query, &plan);
+                (plan, Rc::new(table))
             }
         };
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
@@ -73,9 +77,11 @@ impl Session<'_> {
         let sorted = self.sorted_at(&insert.query, emit);
         let emit_final = emit == Some(EmitClause::Final) || sorted.is_some();
         let optimize = |plan| {
-            self.queries().optimize_for(plan, emit_final).map_err(|error| {
-                self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
-            })
+            let optimized = self.queries().optimize_for(plan, emit_final);
+            let keeps_types = insert.table.is_some() && !self.catalog.rules.has(Old::LateRoundedTypes);
+            optimized.and_then(|plan| if keeps_types { with_types_of(&plan, &table.schema) } else { Ok(plan) }).map_err(
+                |error| self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start),
+            )
         };
         let marked = self.apply_emit(plan.clone(), emit)?;
         let mut fallback = (marked.transformed && emit.is_some()).then(|| optimize(plan)).transpose()?;
@@ -105,6 +111,16 @@ impl Session<'_> {
             emit_on_close: emit == Some(EmitClause::OnWindowClose),
             emit_changes: emit == Some(EmitClause::Changes),
         })
+    }
+
+    /// `schema`, which starts with the columns of the `plan` of `query`, with the declared names of their fields as metadata.
+    pub fn with_spellings(&self, schema: &Schema, query: &ast::Query, plan: &LogicalPlan) -> SchemaRef {
+        let speller = self.catalog.spellings.speller(query, Some(plan));
+        let mut fields = schema.fields().to_vec();
+        for (index, field) in fields.iter_mut().enumerate().take(plan.schema().fields().len()) {
+            *field = with_spelling(field, &speller.column_type(plan, index, field.data_type()));
+        }
+        Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
     }
 
     /// The place of an ORDER BY that sorts all results: one without a limit. That of DISTINCT ON does so only for final results.
@@ -172,12 +188,18 @@ impl Session<'_> {
             let names: Vec<&str> = targets.iter().map(|index| target.field(*index).name().as_str()).collect();
             return Err(self.text.error_at(error.help(format!("the columns are {}", names.join(", "))), insert.start));
         }
+        let speller = self.catalog.spellings.speller(&insert.query, Some(&plan));
         let mut exprs = Vec::new();
         for (index, field) in target.fields().iter().enumerate() {
             let value = match targets.iter().position(|target| *target == index) {
                 Some(position) => {
                     let (column, data_type) = &given[position];
-                    cast_to_column(column, data_type, field, &written.name, &self.catalog).map_err(|error| {
+                    // in a VARIANT the names of fields are data
+                    let shows_names = has_variant(field.data_type()) && data_type != field.data_type();
+                    let named =
+                        if shows_names { speller.column_type(&plan, position, data_type) } else { data_type.clone() };
+                    let value = with_names(Expr::Column(column.clone()), data_type, &named).map_err(from_datafusion)?;
+                    cast_to_column(value, &plan, &named, field, &written.name, &self.catalog).map_err(|error| {
                         self.text.error_at(error, item_place(&insert.query, position).unwrap_or(insert.start))
                     })?
                 }
@@ -225,29 +247,47 @@ impl Session<'_> {
     }
 }
 
-/// Casts `column`, which has type `given`, to column `field` of `table`.
-fn cast_to_column(column: &Column, given: &DataType, field: &Field, table: &str, catalog: &Catalog) -> Result<Expr> {
-    let value = Expr::Column(column.clone());
+/// Casts `value`, which reads `input` and has type `given`, to column `field` of `table`.
+fn cast_to_column(
+    value: Expr,
+    input: &LogicalPlan,
+    given: &DataType,
+    field: &Field,
+    table: &str,
+    catalog: &Catalog,
+) -> Result<Expr> {
     let wanted = field.data_type();
     if given == wanted {
         return Ok(value);
     }
-    if let Some(text) = by_type::opaque_as_text(&value, given).filter(|_| *wanted == DataType::Utf8) {
+    let origins = Origins { inputs: &[input], tables: &catalog.inferred_tables };
+    if let Some(text) = by_type::opaque_as_text(&value, given, origins).filter(|_| *wanted == DataType::Utf8) {
         return Ok(text);
     }
     if catalog.casts_as_flink() && wanted.is_decimal() && given.is_numeric() && !always_fits(given, wanted) {
         let zero = ScalarValue::new_zero(wanted).map_err(from_datafusion)?;
         return Ok(to_decimal().call(vec![value, Expr::Literal(zero, None)]));
     }
-    if assignable(given, wanted) {
-        return cast_row(value, given, wanted, catalog).map_err(from_datafusion);
+    let (value, converted) = convert_variants(value, given, wanted, false).map_err(from_datafusion)?;
+    if assignable(&converted, wanted) {
+        return cast_row(value, &converted, wanted, catalog).map_err(from_datafusion);
     }
     let (have, want) = (type_name(given), type_name(wanted));
     let error = format!("column '{}' of '{table}' is {want}, but the query gives {have}", field.name());
-    Err(Error::invalid(error).help(match given.is_nested() {
+    Err(Error::invalid(error).help(match converted.is_nested() {
         true => "take a part of it: list[1], row['field']".to_owned(),
         false => format!("write CAST(… AS {want})"),
     }))
+}
+
+/// Casts the columns of the optimised `plan` back to the types of `table`, in case a function's result has depended on a constant that
+/// only the optimiser has found.
+fn with_types_of(plan: &LogicalPlan, table: &Schema) -> datafusion_common::Result<LogicalPlan> {
+    by_type::map_columns(plan, |index, column| {
+        let wanted = table.fields().get(index)?.data_type();
+        let differs = plan.schema().field(index).data_type() != wanted;
+        differs.then(|| Expr::Cast(Cast::new(Box::new(column.clone()), wanted.clone())))
+    })
 }
 
 /// The name of the table of a SELECT without an INSERT that follows `number` others.

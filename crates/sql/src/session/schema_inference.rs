@@ -1,40 +1,40 @@
 //! Infers the schema of a table that declares no columns: `CREATE TABLE orders WITH ('connector' = 'file', …)`.
 //!
 //! Tables of databases are in a catalog, with their keys. Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. The fields of JSON are
-//! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
-//! plan still follows from its text and the connectors' answers.
+//! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns. They
+//! are among the plan's choices, so a restart does not sample again.
 
-pub(crate) mod records;
-pub(crate) mod schemas;
+mod fallback;
+pub(crate) mod fields;
+mod stored;
+mod targets;
+mod usage;
 
-pub use records::json_columns;
-pub use schemas::avro_columns;
-pub(crate) use schemas::column_type;
+pub(crate) use fallback::{SharedSamples, plan_with_samples};
 
 use super::Session;
 use super::tables::check_options;
 use super::views::distinct_names;
 use crate::legacy::inference;
-use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
-use crate::text::dialect::{DIALECT, normal};
-use crate::text::nesting::parser;
+use crate::names::values::variant_origins::Origin;
+use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, typed};
+use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
-use crate::text::tokens::rewrite;
-use crate::text::written::{loose_name, written_name};
-use arrow::datatypes::FieldRef;
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_expr::LogicalPlan;
 use highwater_connector::catalog::CatalogTable;
 use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, Options, Sample};
+use highwater_core::batch::variant::variant_type;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
-use highwater_format::inference::{Inferred, is_avro_change};
+use highwater_format::avro_inference;
+use highwater_format::inference::{Inferred, Mode, is_avro_change};
+use highwater_format::variant::binary::decoded_field;
 use highwater_format::{FileFormat, Format};
-use highwater_plan::{Connectors, Old};
-use schemas::{arrow_columns, record_columns};
+use highwater_plan::{Connectors, InferredColumns, Old};
 use sqlparser::ast::Query;
-use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
-use std::collections::BTreeMap;
+use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
 /// Number of records that are read: of the first files, or of each partition of a topic.
@@ -43,8 +43,8 @@ const RECORDS: usize = 1000;
 /// The option with the columns that are in names of directories.
 const PARTITION: &str = "partition.by";
 
-/// Names and types in SQL.
-type Columns = Vec<(String, String)>;
+/// Columns with their names as the data spells them.
+type Columns = Vec<Field>;
 
 impl Session<'_> {
     /// Infers the columns of `table` from its records, if it declares none but computed ones.
@@ -57,33 +57,34 @@ impl Session<'_> {
             let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
             table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
         }
-        let is_computed = |column: &ColumnText| matches!(column.kind, ColumnKind::Computed { .. });
-        let declared = !table.columns.iter().all(is_computed) || self.is_declared(&normal(&table.name));
-        if declared || !table.wrong.is_empty() {
+        if !table.infers_columns() || self.is_declared(&normal(&table.name)) {
             return Ok(());
         }
+        // wrong options are reported when the table is created
+        let options = self.valid_options(table, connectors);
+        let (name, at) = (normal(&table.name), table.name.span.start);
         if let Some(query) = &table.query {
-            let columns = self.columns_of_query(query, table.name.span.start)?;
+            let mut columns = self.columns_of_query(query, at)?;
+            if let Some(options) = &options {
+                self.keep_target_types(&name, &mut columns, options, connectors)?;
+            }
             return self.declare(table, columns, false);
         }
-        let dialect = self.catalog.dialect() == Dialect::Flink;
-        let translated = translated(table.options.clone(), dialect, connectors.specs());
-        let options =
-            Options::new(translated.options).with_presets(translated.presets).with_table_name(table.users_name());
-        if !translated.wrong.is_empty() || !check_options(&options, connectors).is_empty() {
-            // reported when the table is created
-            return Ok(());
-        }
-        let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-        let connector = options.text(&CONNECTOR).and_then(|name| connectors.find(name));
-        let found = match connector.map(|connector| connector.sample(&options, RECORDS, &context)) {
-            Some(Ok(Sample::Table(described))) => return self.declare_from_catalog(table, &described),
-            Some(sample) => sample.and_then(|sample| self.columns_of_sample(sample, &options, &normal(&table.name))),
-            None => Ok(None),
+        let Some(options) = options else { return Ok(()) };
+        let input = self.input_digest(&options);
+        // Databases and lakes have no format. They are asked at each start, because their own schema decides what can be read.
+        let is_stored = format_name(&options).is_some();
+        let found = match self.chosen_columns(&name, &input).filter(|_| is_stored) {
+            Some(columns) => Ok(columns),
+            None => match sample(&options, connectors) {
+                Ok(Sample::Table(described)) => return self.declare_from_catalog(table, described, &input),
+                sample => sample
+                    .and_then(|sample| self.columns_of_sample(sample, &options, &name))
+                    .and_then(|(columns, legacy)| self.choose_columns(&name, &input, columns, legacy)),
+            },
         };
-        let (name, at) = (normal(&table.name), table.name.span.start);
         let columns = match found {
-            Ok(Some(columns)) if !columns.is_empty() => columns,
+            Ok(columns) if !columns.is_empty() => columns,
             // computed columns can be enough, as in a table that counts lines and needs only the processing time
             Ok(_) if !table.columns.is_empty() => return Ok(()),
             Ok(_) => {
@@ -107,23 +108,80 @@ impl Session<'_> {
                 return Err(self.text.error_at(error, at));
             }
         };
+        if is_stored {
+            self.store_columns(&name);
+        }
         self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
         table.columns_inferred = true;
         self.notes.push(format!(
-            "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
+            "table \"{name}\": its columns are inferred from its records at the first start; `highwater tables … --format sql` prints them"
         ));
         Ok(())
     }
 
-    /// Gives `table` the columns of `described`, and its key unless it declares one.
-    fn declare_from_catalog(&mut self, table: &mut CreateTable, described: &CatalogTable) -> Result<()> {
-        let columns = described.columns.iter().map(|column| (column.name.clone(), column_type(&column.data_type)));
-        self.declare(table, columns.collect(), false)?;
-        if let Some(key) = catalog_elements(described).1.filter(|_| table.primary_key.is_empty()) {
-            let invalid_key = || Error::internal(format!("{key} cannot be declared"));
-            let mut parser = parser().try_with_sql(&key).map_err(|_| invalid_key())?;
-            parse_element(self.text, &mut parser, table).map_err(|_| invalid_key())?;
+    fn valid_options(&self, table: &CreateTable, connectors: &dyn Connectors) -> Option<Options> {
+        let dialect = self.catalog.dialect() == Dialect::Flink;
+        let translated = translated(table.options.clone(), dialect, connectors.specs());
+        let options =
+            Options::new(translated.options).with_presets(translated.presets).with_table_name(table.users_name());
+        (translated.wrong.is_empty() && check_options(&options, connectors).is_empty()).then_some(options)
+    }
+
+    /// True if the current table gets the types that 0.3.0 inferred.
+    fn infers_as_released(&self) -> bool {
+        self.settings.legacy_inference || self.catalog.rules.has(Old::LossyInference)
+    }
+
+    /// See [`InferredColumns::input`]. Addresses and credentials are left out, because they change while the data stays the same.
+    fn input_digest(&self, options: &Options) -> String {
+        let selects_data = |name: &str| {
+            let name = name.strip_prefix("value.").unwrap_or(name);
+            ["connector", "path", "topic", "table-name", "format", "avro.schema"].contains(&name)
+                || ["csv.", "protobuf."].iter().any(|prefix| name.starts_with(prefix))
+        };
+        let mut digest = blake3::Hasher::new();
+        digest.update(&[self.settings.legacy_inference, self.catalog.rules.has(Old::LooseInference)].map(u8::from));
+        for (name, option) in options.all().filter(|(name, _)| selects_data(name)) {
+            digest.update(format!("{name}\0{}\0", option.text).as_bytes());
         }
+        digest.finalize().to_hex()[..16].to_owned()
+    }
+
+    /// The columns that a checkpoint or an earlier attempt at planning has for table `name` with this `input`.
+    fn chosen_columns(&self, name: &str, input: &str) -> Option<Columns> {
+        let samples = self.samples.borrow();
+        stored::decode(&samples.chosen.get(name).filter(|chosen| chosen.input == input)?.columns)
+    }
+
+    /// Chooses `columns` for table `name`, unless it has some already. `legacy` are tried if the definition is refused with them.
+    fn choose_columns(&self, name: &str, input: &str, columns: Columns, legacy: Option<Columns>) -> Result<Columns> {
+        if let Some(chosen) = self.chosen_columns(name, input) {
+            return Ok(chosen);
+        }
+        let encode = |columns: &[Field]| {
+            stored::encode(columns).map(|columns| InferredColumns { input: input.to_owned(), columns })
+        };
+        let mut samples = self.samples.borrow_mut();
+        samples.chosen.insert(name.to_owned(), encode(&columns)?);
+        if let Some(legacy) = legacy.filter(|legacy| *legacy != columns) {
+            samples.legacy.insert(name.to_owned(), encode(&legacy)?);
+        }
+        Ok(columns)
+    }
+
+    /// Adds the chosen columns of table `name` to the choices that checkpoints store.
+    fn store_columns(&mut self, name: &str) {
+        self.choices.columns.insert(name.to_owned(), self.samples.borrow().chosen[name].clone());
+    }
+
+    /// Gives `table` the columns of `described`, and its key unless it declares one.
+    fn declare_from_catalog(&mut self, table: &mut CreateTable, described: CatalogTable, input: &str) -> Result<()> {
+        let columns = catalog_columns(&described, !self.infers_as_released());
+        let columns =
+            self.choose_columns(&normal(&table.name), input, columns, Some(catalog_columns(&described, false)))?;
+        self.declare(table, columns, false)?;
+        self.catalog.inferred_tables.insert(normal(&table.name), Origin::Database);
+        table.add_catalog_table(&CatalogTable { columns: Vec::new(), ..described })?;
         table.columns_inferred = true;
         self.notes.push(format!(
             "table \"{}\": its columns are those that the database has now; `highwater tables … --format sql` prints them",
@@ -132,27 +190,18 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The columns that `sample` shows of table `name` with `options`. None if its records have no field names.
-    fn columns_of_sample(&self, sample: Sample, options: &Options, name: &str) -> Result<Option<Columns>> {
+    /// The columns that `sample` shows of table `name` with `options`, and those of 0.3.0 if they may differ. There are none if its
+    /// records have no field names.
+    fn columns_of_sample(&self, sample: Sample, options: &Options, name: &str) -> Result<(Columns, Option<Columns>)> {
         if self.catalog.rules.has(Old::LooseInference) {
-            return inference::columns(sample);
+            return Ok((inference::columns(sample)?, None));
         }
-        // a connector of a program's own may have no such option
-        let format =
-            || options.format(if options.has_format("value.") { "value." } else { "" }).or(Format::named("json"));
-        let inferred = match sample {
-            Sample::Records(records) => Inferred::from_records(&records, &format()?)?,
-            Sample::Avro(schema) if is_avro_change(&schema) && !format()?.changes() => {
-                let error = Error::invalid("its records are changes as Debezium writes them");
-                return Err(error.help("read a topic as 'debezium-avro', or declare the columns op, before and after"));
-            }
-            Sample::Files(files, format) => Inferred::from_files(&files, &format)?,
-            Sample::Avro(schema) => return record_columns(&schema, is_avro_change(&schema), loose_name).map(Some),
-            Sample::Columns(schema) => return Ok(Some(arrow_columns(&schema, loose_name))),
-            Sample::Table(_) | Sample::Nameless => return Ok(None),
-        };
+        let usage = usage::of(self.text.sql);
+        let mode = if self.infers_as_released() { Mode::Legacy } else { Mode::Lossless(&usage) };
+        let (columns, inferred) = infer(&sample, options, mode)?;
         inferred.log_warnings(&format!("table \"{name}\""));
-        Ok(Some(records::columns(&inferred, loose_name)))
+        let legacy = if self.infers_as_released() { None } else { infer(&sample, options, Mode::Legacy).ok() };
+        Ok((columns, legacy.map(|(columns, _)| columns)))
     }
 
     /// The columns that `query`, which fills a table at `start`, gives.
@@ -167,14 +216,15 @@ impl Session<'_> {
     fn columns_of_plan(&self, query: &Query, plan: LogicalPlan) -> Result<Columns> {
         let mut casing = self.casing.clone();
         casing.note_query(query);
-        let column = |field: &FieldRef| {
-            let field = casing.as_typed(field);
-            (field.name().clone(), column_type(field.data_type()))
+        let speller = self.catalog.spellings.speller(query, Some(&plan));
+        let column = |(index, field): (usize, &FieldRef)| {
+            Field::new(casing.typed_name(field.name()), speller.column_type(&plan, index, field.data_type()), true)
         };
-        let mut columns: Columns = self.queries().result_schema(&plan)?.fields().iter().map(column).collect();
+        let schema = self.queries().result_schema(&plan)?;
+        let mut columns: Columns = schema.fields().iter().enumerate().map(column).collect();
         let names = distinct_names(&plan).unwrap_or_default().into_iter().zip(plan.schema().fields());
-        for ((own, _), (distinct, field)) in columns.iter_mut().zip(names) {
-            own.push_str(&distinct[field.name().len()..]);
+        for (own, (distinct, field)) in columns.iter_mut().zip(names) {
+            own.set_name(format!("{}{}", own.name(), &distinct[field.name().len()..]));
         }
         Ok(columns)
     }
@@ -184,67 +234,78 @@ impl Session<'_> {
         let computed = std::mem::take(&mut table.columns);
         let directories = table.options.get(PARTITION).map(|option| option.text.clone()).unwrap_or_default();
         let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty());
-        let directories = directories.map(|name| (name.to_owned(), "STRING".to_owned()));
         let mut all = columns;
-        for column in directories {
-            if !all.iter().any(|(name, _)| name.eq_ignore_ascii_case(&column.0)) {
-                all.push(column);
+        for name in directories {
+            if !all.iter().any(|column| column.name().eq_ignore_ascii_case(name)) {
+                all.push(Field::new(name, DataType::Utf8, true));
             }
         }
-        for (name, data_type) in &all {
-            if computed.iter().any(|column| normal(&column.name).eq_ignore_ascii_case(name)) {
-                continue;
-            }
-            let element = format!("{} {data_type}", name_among(name, all.iter().map(|(other, _)| other)));
-            let invalid_column = || Error::internal(format!("the column {element} cannot be declared"));
-            let mut tokens =
-                Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
-            tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
-            if !self.catalog.rules.has(Old::LooseInference) {
-                quote_namesakes(&mut tokens);
-            }
-            let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
-            parse_element(self.text, &mut parser, table).map_err(|_| invalid_column())?;
-        }
+        let columns = typed::columns_of(&all, !self.catalog.rules.has(Old::LooseInference));
+        table.columns = columns.map_err(|error| self.text.error_at(error, table.name.span.start))?;
+        table
+            .columns
+            .retain(|own| !computed.iter().any(|column| normal(&column.name).eq_ignore_ascii_case(&own.name.value)));
         table.columns.iter_mut().for_each(|column| column.is_inferred = is_inferred);
+        if is_inferred {
+            self.catalog.inferred_tables.insert(normal(&table.name), Origin::Sample);
+        }
         self.inferred.insert(normal(&table.name), table.columns.clone());
         table.columns.extend(computed);
         Ok(())
     }
 }
 
-/// `name` as it is declared among `all` columns: in quotes if another differs from it only in case.
-fn name_among<'a>(name: &str, all: impl Iterator<Item = &'a String>) -> String {
-    if all.filter(|other| other.eq_ignore_ascii_case(name)).count() > 1 { written_name(name) } else { loose_name(name) }
+impl CreateTable {
+    /// True if the table declares no columns but computed ones.
+    pub fn infers_columns(&self) -> bool {
+        self.wrong.is_empty() && self.columns.iter().all(|column| matches!(column.kind, ColumnKind::Computed { .. }))
+    }
 }
 
-/// The columns of `table` and its key, as CREATE TABLE declares them.
-pub(super) fn catalog_elements(table: &CatalogTable) -> (Vec<String>, Option<String>) {
-    let name = |name: &String| name_among(name, table.columns.iter().map(|column| &column.name));
-    let columns =
-        table.columns.iter().map(|column| format!("{} {}", name(&column.name), column_type(&column.data_type)));
-    let key: Vec<String> = table.key.iter().map(name).collect();
-    (columns.collect(), (!key.is_empty()).then(|| format!("PRIMARY KEY ({}) NOT ENFORCED", key.join(", "))))
+/// The format of the values of a table with `options`, if its connector has formats.
+fn format_name(options: &Options) -> Option<&str> {
+    let given = options.all().find(|(name, _)| matches!(*name, "format" | "value.format"));
+    given.map(|(_, option)| option.text.as_str())
 }
 
-/// Quotes the fields of a ROW in `tokens` whose names differ only in case. Without quotes they would be one name.
-fn quote_namesakes(tokens: &mut [TokenWithSpan]) {
-    let mut open = Vec::new();
-    let mut places: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-    for (place, three) in tokens.windows(3).enumerate() {
-        match three[0].token {
-            Token::Lt => open.push(place),
-            Token::Gt => open.truncate(open.len().saturating_sub(1)),
-            Token::ShiftRight => open.truncate(open.len().saturating_sub(2)),
-            _ => {}
+fn sample(options: &Options, connectors: &dyn Connectors) -> Result<Sample> {
+    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+    let connector = options.text(&CONNECTOR).and_then(|name| connectors.find(name));
+    connector.map_or(Ok(Sample::Nameless), |connector| connector.sample(options, RECORDS, &context))
+}
+
+/// The columns of `sample`, and the warnings if they come from records.
+fn infer(sample: &Sample, options: &Options, mode: Mode) -> Result<(Columns, Inferred)> {
+    let is_lossless = matches!(mode, Mode::Lossless(_));
+    // a connector of a program's own may have no such option
+    let format = || options.format(if options.has_format("value.") { "value." } else { "" }).or(Format::named("json"));
+    let of_records = |inferred: Inferred| (fields::of_kinds(&inferred.columns, is_lossless), inferred);
+    let columns = match sample {
+        Sample::Records(records) => return Inferred::from_records(records, &format()?, mode).map(of_records),
+        Sample::Files(files, format) => return Inferred::from_files(files, format, mode).map(of_records),
+        Sample::Avro(schema) if is_avro_change(schema) && !format()?.changes() => {
+            let error = Error::invalid("its records are changes as Debezium writes them");
+            return Err(error.help("read a topic as 'debezium-avro', or declare the columns op, before and after"));
         }
-        if let [Token::Lt | Token::Comma, Token::Word(name), Token::Word(_)] = [0, 1, 2].map(|at| &three[at].token) {
-            places.entry((open.last().copied(), name.value.to_lowercase())).or_default().push(place + 1);
+        Sample::Avro(schema) => {
+            fields::supported(&avro_inference::columns_of(schema, is_avro_change(schema), is_lossless)?)
         }
-    }
-    for place in places.into_values().filter(|places| places.len() > 1).flatten() {
-        if let Token::Word(name) = &tokens[place].token {
-            tokens[place].token = Token::make_word(&name.value, Some('"'));
+        Sample::Columns(schema) if is_lossless => {
+            fields::supported(&schema.fields().iter().map(decoded_field).collect())
         }
-    }
+        Sample::Columns(schema) => fields::supported(schema.fields()),
+        Sample::Table(table) => catalog_columns(table, is_lossless),
+        Sample::Nameless => Vec::new(),
+    };
+    Ok((columns, Inferred::default()))
+}
+
+/// The columns of a database's `table`. Those of JSON are texts, unless it `has_variants`.
+fn catalog_columns(table: &CatalogTable, has_variants: bool) -> Columns {
+    let fields = table.columns.iter().map(|column| {
+        let is_json = matches!(column.native_type.as_deref(), Some("json" | "jsonb"));
+        let is_variant = has_variants && is_json && !table.key.contains(&column.name);
+        Field::new(&column.name, if is_variant { variant_type() } else { column.data_type.clone() }, true)
+    });
+    fields.collect()
 }

@@ -2,6 +2,7 @@
 
 use super::Session;
 use crate::names::errors::to_datafusion;
+use crate::names::spelling::spelled_type;
 use crate::names::tables::{ColumnDef, TableDef};
 use crate::names::time::{clock, time_zone};
 use crate::names::values::flink::Precisions;
@@ -19,9 +20,9 @@ use highwater_connector::flink::translated;
 use highwater_connector::{
     self as connector, CONNECTOR, ConnectorSpec, MetadataColumn, Options, find_metadata, unknown_connector,
 };
+use highwater_core::batch::opaque::Opaque;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::declared::{mark_inferred, with_distinct_names};
-use highwater_functions::opaque::Opaque;
 use highwater_functions::volatile::nondeterministic_function;
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
@@ -67,6 +68,7 @@ impl Session<'_> {
         let connector = connectors.specs().iter().find(|spec| Some(spec.name) == connector);
         let Records { physical, declared, metadata } = self.records(&table, connector, &mut wrong);
         self.catalog.precisions = Precisions::of_table(&table);
+        self.note_spellings(&table);
         // an error in a column would be repeated by the columns computed from it
         let columns = match wrong.is_empty() {
             true => self.columns(&table, &physical).map_err(|error| wrong.push(error)).ok(),
@@ -120,6 +122,19 @@ impl Session<'_> {
         };
         self.catalog.tables.insert(name, Arc::new(table));
         Ok(())
+    }
+
+    fn note_spellings(&mut self, table: &CreateTable) {
+        let mut columns = Vec::new();
+        for column in &table.columns {
+            match &column.kind {
+                ColumnKind::Computed { value, .. } => self.catalog.spellings.note_casts(value),
+                ColumnKind::Physical { data_type, .. } | ColumnKind::Metadata { data_type, .. } => {
+                    columns.push((normal(&column.name), spelled_type(&column.declared, data_type)));
+                }
+            }
+        }
+        self.catalog.spellings.note_table(normal(&table.name), columns);
     }
 
     /// The columns of the records of `table`.
@@ -303,18 +318,16 @@ impl Session<'_> {
     }
 }
 
-/// The type in which `connector` gets a column of the `declared` type. No format has opaque types, but they can be printed.
+/// The type in which `connector` gets a column of the `declared` type. No format has a BITMAP, but it can be printed.
 fn stored_type(declared: &DataType, connector: Option<&ConnectorSpec>) -> Result<DataType> {
-    let Some(opaque) = Opaque::within(declared) else { return Ok(declared.clone()) };
+    if !Opaque::Bitmap.is_within(declared) {
+        return Ok(declared.clone());
+    }
     if connector.is_some_and(|spec| matches!(spec.name, "print" | "blackhole")) {
         return Ok(DataType::Utf8);
     }
-    Err(Error::invalid(format!("a {} cannot be read from a table or written to one", opaque.name())).help(
-        match opaque {
-            Opaque::Bitmap => "declare it BYTES: bitmap_from_bytes(…) reads it, and bitmap_to_bytes(…) writes it",
-            Opaque::Variant => "declare it STRING: parse_json(…) reads it, and json_string(…) writes it",
-        },
-    ))
+    Err(Error::invalid("a BITMAP cannot be read from a table or written to one")
+        .help("declare it BYTES: bitmap_from_bytes(…) reads it, and bitmap_to_bytes(…) writes it"))
 }
 
 /// The error for a computed column that reads the random column `name`: it would call the function again.

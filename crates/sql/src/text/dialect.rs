@@ -1,7 +1,7 @@
 //! The SQL dialect: sqlparser's generic one, except for the precedence of some operators.
 
 use super::calls::call;
-use super::json_syntax;
+use super::{json_syntax, lambdas};
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{Array, BinaryOperator, CaseWhen, CastKind, Expr, Ident, UnaryOperator};
 use sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect, Precedence};
@@ -49,7 +49,7 @@ impl Dialect for Highwater {
     }
 
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
-        let postgres = self.postgres?;
+        let Some(postgres) = self.postgres else { return self.json_precedence(parser).map(Ok) };
         match self.postgres_operator(parser) {
             Some(_) => Some(Ok(postgres.prec_value(Precedence::PgOther))),
             None => postgres.get_next_precedence(parser),
@@ -77,7 +77,7 @@ impl Dialect for Highwater {
     /// such calls is parsed a thousand times. Before a parenthesis these words cannot be anything else, so here they are parsed once.
     /// `user` without a parenthesis is a column and not a function.
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        if let Some(call) = json_syntax::parse_call(parser) {
+        if let Some(call) = lambdas::parse_prefix(parser).or_else(|| json_syntax::parse_call(parser)) {
             return Some(call);
         }
         // in PostgreSQL `-2^2` is 4
@@ -119,6 +119,9 @@ impl Dialect for Highwater {
         }
         if let Some(op) = self.postgres_operator(parser) {
             parser.advance_token();
+            if matches!(op, BinaryOperator::QuestionPipe | BinaryOperator::QuestionAnd) {
+                parser.advance_token();
+            }
             let right = parser.parse_subexpr(precedence);
             return Some(right.map(|right| Expr::BinaryOp {
                 left: Box::new(left.clone()),
@@ -217,12 +220,27 @@ impl Dialect for Highwater {
 }
 
 impl Highwater {
-    /// The next token as an operator, if only PostgreSQL has it.
+    /// The precedence of the next token, if it is a JSON operator. sqlparser puts these below the comparisons.
+    fn json_precedence(&self, parser: &Parser) -> Option<u8> {
+        Some(self.prec_value(match parser.peek_token_ref().token {
+            // as in PostgreSQL, these are level with `||`
+            Token::Arrow | Token::LongArrow | Token::HashArrow | Token::HashLongArrow | Token::HashMinus => {
+                Precedence::MulDivModOp
+            }
+            Token::AtArrow | Token::ArrowAt => Precedence::Pipe,
+            _ => self.postgres_operator(parser).and(Some(Precedence::Pipe))?,
+        }))
+    }
+
+    /// The next operator, if sqlparser reads it only in its dialect for PostgreSQL.
     fn postgres_operator(&self, parser: &Parser) -> Option<BinaryOperator> {
-        self.postgres?;
         match &parser.peek_token_ref().token {
-            Token::Sharp => Some(BinaryOperator::PGBitwiseXor),
-            Token::Placeholder(text) if text == "?" => Some(BinaryOperator::Question),
+            Token::Sharp if self.postgres.is_some() => Some(BinaryOperator::PGBitwiseXor),
+            Token::Placeholder(text) if text == "?" => Some(match parser.peek_nth_token_ref(1).token {
+                Token::Pipe => BinaryOperator::QuestionPipe,
+                Token::Ampersand => BinaryOperator::QuestionAnd,
+                _ => BinaryOperator::Question,
+            }),
             _ => None,
         }
     }

@@ -2,9 +2,9 @@
 
 use super::dialect::normal;
 use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
+use highwater_core::batch::opaque::Opaque;
 use highwater_core::error::{Error, nearest};
 use highwater_format::declared::DeclaredField;
-use highwater_functions::opaque::Opaque;
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as SqlType, ExactNumberInfo, Ident, TimezoneInfo};
 use std::sync::Arc;
 
@@ -40,6 +40,7 @@ pub(crate) fn arrow_type(sql: &SqlType) -> Result<DataType, Error> {
         | S::Text
         | S::String(_) => DataType::Utf8,
         S::Bytes(_) | S::Bytea | S::Binary(_) | S::Varbinary(_) | S::Blob(_) => DataType::Binary,
+        S::JSON | S::JSONB => Opaque::Variant.data_type(),
         S::Date => DataType::Date32,
         S::Time(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
             micros(precision)?;
@@ -119,7 +120,7 @@ pub(crate) fn declared(name: &str, sql: &SqlType) -> DeclaredField {
 }
 
 /// The names of all types, for suggestions.
-const NAMES: [&str; 19] = [
+const NAMES: [&str; 20] = [
     "BOOLEAN",
     "TINYINT",
     "SMALLINT",
@@ -139,6 +140,7 @@ const NAMES: [&str; 19] = [
     "ARRAY",
     "MAP",
     "ROW",
+    "VARIANT",
 ];
 
 pub(super) fn is_type_name(word: &str) -> bool {

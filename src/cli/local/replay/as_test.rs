@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater_connector::Gives;
 use highwater_core::batch::changes::weights;
+use highwater_core::batch::variant::{is_variant, json_texts};
 use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Watermark, format_micros};
@@ -193,6 +194,7 @@ fn literal(column: &ArrayRef, row: usize) -> Result<String> {
         ))
     };
     match column.data_type() {
+        kind if is_variant(kind) => Ok(format!("CAST({} AS VARIANT)", quoted(json_texts(column).value(row)))),
         DataType::List(_) => array(&column.as_list::<i32>().value(row)),
         DataType::Map(..) => {
             let entries = column.as_map().value(row);

@@ -93,6 +93,7 @@ impl Stager for FileStager {
         let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &casting));
         let columns = columns.collect::<Result<_, _>>().map_err(highwater_core::batch::from_arrow)?;
         let rows = batch_of(Arc::clone(&self.sink.table), columns, rows.num_rows())?;
+        self.sink.format.check_variants(&rows)?;
         if let Some((columns, encoder)) = &mut self.encoder {
             encoder.encode(&rows.project(columns).map_err(highwater_core::batch::from_arrow)?)?;
         }

@@ -1,9 +1,9 @@
 //! Aggregates that build or combine bitmaps. The state of a group is a bitmap, or NULL until it has a value.
 
 use super::{Bitmaps, cardinalities, column_of, read};
-use crate::opaque::Opaque::Bitmap;
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int32Type};
+use highwater_core::batch::opaque::Opaque::Bitmap;
 use highwater_core::error::Result;
 use highwater_plan::expr::{Accumulate, AggregateFunction, from_datafusion};
 use roaring::RoaringBitmap;

@@ -13,6 +13,9 @@ from typing import Any
 
 import pyarrow as pa
 
+from .spelling import Row
+from .variants import is_variant, parse_variants, to_json
+
 FLOAT_MAX = 3.4028235e38
 NONE = type(None)
 
@@ -24,7 +27,7 @@ def has_map(of: pa.DataType) -> bool:
 def values_of(column: pa.Array) -> list[Any]:
     # the option is several times slower
     values: list[Any] = column.to_pylist(maps_as_pydicts="lossy") if has_map(column.type) else column.to_pylist()
-    return values
+    return parse_variants(values, column.type)
 
 
 class Misfit(Exception):
@@ -36,10 +39,19 @@ def is_missing(kind: type) -> bool:
     return kind is NONE or kind.__name__ in ("NAType", "NaTType")
 
 
+def copy_variant(value: Any) -> tuple[str] | None:
+    try:
+        return None if is_missing(type(value)) else (to_json(value),)
+    except (TypeError, RecursionError) as error:
+        raise Misfit(str(error)) from None
+
+
 def copier(of: pa.DataType) -> Callable[[Any], Any]:
     """Makes plain lists, dicts and tuples of a result. They are copies, since a function may change what it has returned or yielded."""
     if not of.num_fields:
         return lambda value: None if is_missing(type(value)) else value
+    if is_variant(of):
+        return copy_variant
     names = [of.field(index).name for index in range(of.num_fields)]
     parts = [copier(of.field(index).type) for index in range(of.num_fields)]
 
@@ -107,11 +119,11 @@ def array_of(values: Sequence[Any], of: pa.DataType) -> pa.Array:
 
 def changed_containers(values: Iterable[Any], of: pa.DataType) -> Iterator[tuple[type, type]]:
     """The types of the containers in `values` that would be others after a way through Arrow, each with that other."""
-    if not of.num_fields:
+    if not of.num_fields or is_variant(of):
         return
     given = [value for value in values if value is not None]
     plain = dict if pa.types.is_map(of) or pa.types.is_struct(of) else list
-    if others := set(map(type, given)) - {plain}:
+    if others := set(map(type, given)) - {plain, Row}:
         yield others.pop(), plain
     elif pa.types.is_map(of):
         yield from changed_containers(chain.from_iterable(map(dict.values, given)), of.item_type)

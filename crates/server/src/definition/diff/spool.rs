@@ -11,6 +11,7 @@ use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::batch::changes::weights;
+use highwater_core::batch::variant::variants_as_json;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
@@ -292,6 +293,7 @@ fn changes_of(rows: &Batch, width: usize) -> Result<Changes> {
     let weight = |row: usize| if rows.num_columns() > width { weights(rows)[row] } else { 1 };
     let mut changes: Changes = (0..rows.num_rows()).map(|row| (Vec::with_capacity(width), weight(row))).collect();
     for column in &rows.columns()[..width] {
+        let column = &variants_as_json(column);
         // without quotes, ['a, b'] would equal ['a', 'b']
         let options = FormatOptions::new().with_null("NULL").with_quoted_strings(column.data_type().is_nested());
         let (formatter, nulls) =

@@ -15,9 +15,9 @@ use std::sync::{Arc, LazyLock};
 /// Functions that have a result for all arguments. A function that is missing here only loses some rewrites.
 const TOTAL: &str = "array_contains array_element array_has array_length btrim cardinality char character_length coalesce concat \
     concat_ws contains current_watermark date_format date_of_text date_part date_trunc decode_value encode_value ends_with endswith floor_time get_field greatest hash_code \
-    hour if interval_times is_alpha is_decimal is_digit is_json item justified kept least left length locate lower ltrim md5 minute \
+    hour if interval_times is_alpha is_decimal is_digit is_json item json_subscript justified kept least left length locate lower ltrim md5 minute \
     nan_high nan_low now null_if_any_null nullable nullif nvl nvl2 padded_time right row_key rtrim split_index starts_with startswith strpos substr \
-    text_of_value time_digits timestampadd timestampdiff to_decimal to_integer upper varchar without_exponent without_fraction";
+    text_of_value time_digits timestampadd timestampdiff to_decimal to_integer upper varchar variant_json variant_text without_exponent without_fraction";
 
 /// Functions that have a result for each first argument if the others are constants.
 const TOTAL_WITH_CONSTANTS: &str =
@@ -55,7 +55,6 @@ pub(crate) fn operation_can_fail(expr: &Expr, schema: &DFSchema) -> Result<bool>
             let constants = args.len() <= 3 && args.iter().skip(1).all(|argument| argument.as_literal().is_some());
             func.inner().is::<UserFunction>() || !(is_in(TOTAL) || constants && is_in(TOTAL_WITH_CONSTANTS))
         }
-        Expr::HigherOrderFunction(_) => true,
         _ => false,
     })
 }

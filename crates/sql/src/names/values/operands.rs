@@ -13,7 +13,7 @@ use datafusion_expr::expr::{Between, Case, InList};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF, TryCast};
 use highwater_functions::cast::exponents::without_exponent;
-use highwater_functions::numeric::floats::{has_floats, nan_high, nan_low};
+use highwater_functions::numeric::floats::{nan_high, nan_low, needs_normalizing};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use highwater_plan::expr::{NULLABLE, UNSHOWN};
 use std::sync::Arc;
@@ -97,13 +97,13 @@ fn misread_operands<'a>(expr: &'a mut Expr, schema: &DFSchema, dialect: Dialect)
     operands.filter(|(operand, _)| may_be_irregular(operand, schema)).collect()
 }
 
-/// True if `operand` may have a NaN or -0.0.
+/// True if `operand` may have a NaN, -0.0 or a VARIANT.
 fn may_be_irregular(operand: &Expr, schema: &DFSchema) -> bool {
     let is_irregular = |number: f64| number.is_nan() || number == 0.0 && number.is_sign_negative();
     match operand {
         Expr::Literal(ScalarValue::Float32(number), _) => number.is_some_and(|number| is_irregular(number.into())),
         Expr::Literal(ScalarValue::Float64(number), _) => number.is_some_and(is_irregular),
-        _ => wrapped_operand(operand).is_none() && operand.get_type(schema).is_ok_and(|of| has_floats(&of)),
+        _ => wrapped_operand(operand).is_none() && operand.get_type(schema).is_ok_and(|of| needs_normalizing(&of)),
     }
 }
 

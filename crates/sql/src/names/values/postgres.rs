@@ -4,16 +4,16 @@
 
 use crate::text::types::arrow_type;
 use arrow::datatypes::{DataType, Field};
-use datafusion_common::{DFSchema, Result, plan_err};
+use datafusion_common::{DFSchema, Result};
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
 use datafusion_expr::{Expr, ExprSchemable, GetFieldAccess, Operator, cast, lit};
 use datafusion_functions::core::greatest;
 use datafusion_functions::regex::regexp_match;
 use datafusion_functions_nested::expr_fn::array_element;
+use highwater_core::batch::opaque::Opaque;
+use highwater_core::batch::variant::is_variant;
 use highwater_functions::json::constructors::cast_to_jsonb;
-use highwater_functions::json::operators::operator;
 use highwater_functions::numeric::decimals::instead_of;
-use highwater_functions::opaque::Opaque;
 use highwater_functions::postgres::numbers::{QUOTIENT_DIGITS, arithmetic};
 use highwater_functions::temporal::times::{INTERVAL, date_part, is_length};
 use sqlparser::ast::{BinaryOperator, DataType as SqlType, ExactNumberInfo};
@@ -61,7 +61,7 @@ pub(crate) struct PostgresOperators;
 
 impl ExprPlanner for PostgresOperators {
     fn plan_binary_op(&self, mut raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        use BinaryOperator::{And, ArrowAt, AtArrow, Divide, Gt, GtEq, Lt, LtEq, Or, StringConcat};
+        use BinaryOperator::{And, Divide, Or, StringConcat};
         if matches!(raw.op, And | Or) {
             return Ok(PlannerResult::Original(raw));
         }
@@ -77,16 +77,6 @@ impl ExprPlanner for PostgresOperators {
                 return Ok(PlannerResult::Planned(raw.right));
             }
             _ => {}
-        }
-        let has_json = [&left, &right].iter().any(|side| matches!(side, DataType::Struct(_) | DataType::Map(..)));
-        if raw.op == ArrowAt && has_json {
-            raw = RawBinaryExpr { left: raw.right, op: AtArrow, right: raw.left };
-        }
-        if let Some(function) = operator(&raw.op.to_string()).filter(|_| has_json || raw.op != AtArrow) {
-            return Ok(PlannerResult::Planned(function.call(vec![raw.left, raw.right])));
-        }
-        if matches!(raw.op, Gt | GtEq | Lt | LtEq) && (is_variant(&left) || is_variant(&right)) {
-            return refuse_json_order();
         }
         // VALUES casts its rows to the types that they have now
         if raw.op == Divide && instead_of(Operator::Divide, &left, &right, true).is_some() {
@@ -123,15 +113,6 @@ impl ExprPlanner for PostgresOperators {
         }
         Ok(PlannerResult::Original(access))
     }
-}
-
-pub(crate) fn is_variant(data_type: &DataType) -> bool {
-    Opaque::of(data_type) == Some(Opaque::Variant)
-}
-
-/// JSON is held as text, in whose order 10 would come before 9.
-pub(crate) fn refuse_json_order<T>() -> Result<T> {
-    plan_err!("ordering JSON values is not supported\nread the value with ->> and cast it: (document ->> 'n')::numeric")
 }
 
 /// Gives a string literal or a parameter the type that `op` expects beside an operand of type `other`.

@@ -1,4 +1,5 @@
 //! Floating-point values that steps group, join or sort by. Steps compare the bytes of keys, so these get one zero and one NaN first.
+//! A VARIANT gets its canonical text in the same way.
 //!
 //! A key that has floats is therefore a column of its own, and the rows keep their values. Where the key is the row's identity, as a
 //! PRIMARY KEY is, it takes the place of its column.
@@ -10,7 +11,7 @@ use arrow::datatypes::{Field, Schema};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, ExprSchemable, LogicalPlan, Projection};
 use highwater_core::error::Result;
-use highwater_functions::numeric::floats::{has_floats, normalized};
+use highwater_functions::numeric::floats::{compares_values, has_floats, needs_normalizing, normalized};
 use highwater_plan::Old;
 use highwater_plan::expr::{Expr, from_datafusion};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use std::sync::Arc;
 impl Planner<'_> {
     /// `value`, over `schema`, in the form in which steps can compare it.
     pub(in crate::planner) fn as_key(&self, value: &Logical, schema: &DFSchema) -> Logical {
-        if !self.rules.has(Old::RawFloatKeys) && value.get_type(schema).is_ok_and(|of| has_floats(&of)) {
+        let is_irregular = if self.rules.has(Old::RawVariantKeys) { has_floats } else { needs_normalizing };
+        if !self.rules.has(Old::RawFloatKeys) && value.get_type(schema).is_ok_and(|of| is_irregular(&of)) {
             return normalized().call(vec![unaliased(value).clone()]);
         }
         value.clone()
@@ -102,8 +104,7 @@ impl Planner<'_> {
         schema: &DFSchema,
     ) {
         if let Some(value) = arguments.first_mut()
-            && (distinct
-                || matches!(function, "collect" | "max" | "median" | "min" | "mode" | "percentile" | "percentile_disc"))
+            && (distinct || compares_values(function))
         {
             *value = self.as_key(value, schema);
         }

@@ -11,7 +11,6 @@ mod types;
 
 use super::subquery_exprs::subquery_mut;
 use crate::names::values::by_type::map_columns;
-use crate::names::values::postgres::{is_variant, refuse_json_order};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -31,12 +30,12 @@ pub(super) fn rewrite_values(plan: LogicalPlan, zone: Zone) -> Result<LogicalPla
 
 /// Makes the casts of times in `plan` use the session's zone. Its types must be coerced, so that implicit casts are among them.
 pub(super) fn localize_casts(plan: LogicalPlan, zone: Zone) -> Result<LogicalPlan> {
-    let localized = rewrite_plan(plan, |node| {
-        map_roots(node, &mut |expr, schema| {
-            expr.transform_up(|part| Ok(casts::localize(part, Context { schema, zone })))
-        })
-    });
-    Ok(localized?.data)
+    Ok(rewrite_plan(plan, |node| map_roots(node, &mut |expr, schema| localize_value(expr, schema, zone)))?.data)
+}
+
+/// As [`localize_casts`], for an expression over `schema`.
+pub(super) fn localize_value(expr: Expr, schema: &DFSchema, zone: Zone) -> Result<Transformed<Expr>> {
+    expr.transform_up(|part| Ok(casts::localize(part, Context { schema, zone })))
 }
 
 type Change<'a> = &'a mut dyn FnMut(Expr, &DFSchema) -> Result<Transformed<Expr>>;
@@ -81,14 +80,10 @@ impl Pass {
     fn rewrite_node(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let outer = self.scopes.len();
         let node = node.map_children(|input| self.rewrite_node(input))?;
-        let is_sort = matches!(node.data, LogicalPlan::Sort(_));
         let mut computed = Vec::new();
         let mut node = node.transform_data(|node| {
             map_roots(node, &mut |expr, schema| {
                 let context = Context { schema, zone: self.zone };
-                if is_sort && is_variant(&context.type_of(&expr)) {
-                    return refuse_json_order();
-                }
                 let (relation, name) = expr.qualified_name();
                 let (expr, number_type) = self.rewrite_expr(expr, context, outer)?;
                 computed.push((Column::new(relation, name), number_type));

@@ -1,11 +1,10 @@
 //! Rewrites SQL expressions that DataFusion's planner refuses or misreads: into calls of hidden functions, which no text can name, or
 //! into simpler expressions that mean the same.
 
-use super::{aggregate_syntax, postgres, shift_defaults, synonyms};
+use super::{aggregate_syntax, paths, postgres, shift_defaults, synonyms};
 use crate::names::catalog::Catalog;
-use crate::names::values::flink;
+use crate::names::values::{array_queries, flink};
 use crate::text::calls::{call, hidden, named, unnamed};
-use crate::text::dialect::normal;
 use crate::text::nesting::joined;
 use crate::text::settings::Dialect;
 use crate::text::types::{arrow_type, length_of};
@@ -86,6 +85,13 @@ impl Syntax<'_> {
                 let unknown = call("null_if_any_null", vec![(**right).clone()], span);
                 nested(binary(nested(expr), BinaryOperator::Or, unknown))
             }
+            Expr::Lambda(mut lambda) => {
+                paths::expose_parameters(&mut lambda);
+                Expr::Lambda(lambda)
+            }
+            Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) => {
+                call(array_queries::ARRAY, vec![Expr::Subquery(query)], span)
+            }
             // Arrow reads a number without a unit as months
             Expr::Cast {
                 kind,
@@ -155,7 +161,7 @@ impl Syntax<'_> {
                     if let AccessExpr::Dot(field @ Expr::Identifier(_)) = access
                         && let Expr::Identifier(name) = &*field
                     {
-                        *field = Expr::Value(Value::SingleQuotedString(normal(name)).with_span(name.span));
+                        *field = paths::field_name(name);
                     }
                 }
                 Expr::CompoundFieldAccess { root, access_chain }

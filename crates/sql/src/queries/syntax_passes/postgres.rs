@@ -9,7 +9,7 @@ use highwater_functions::templates::is_template;
 use highwater_pgtext::Zone;
 use highwater_pgtext::datetime::parse_interval;
 use sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Select,
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Select,
     SelectItem, Spanned, TimezoneInfo, Value, ValueWithSpan,
 };
 use sqlparser::tokenizer::Span;
@@ -53,14 +53,7 @@ fn rewrite_call(function: &Function, catalog: &Catalog, zone: Zone, span: Span) 
         ("date_trunc", &[unit, time, zone]) => {
             call("date_trunc_in_zone", vec![unit.clone(), time.clone(), zone.clone()], span)
         }
-        (
-            "json_extract_path" | "json_extract_path_text" | "jsonb_extract_path" | "jsonb_extract_path_text",
-            [document, steps @ ..],
-        ) => {
-            let op = if name.ends_with("text") { BinaryOperator::HashLongArrow } else { BinaryOperator::HashArrow };
-            let path = Expr::Array(Array { elem: steps.iter().copied().cloned().collect(), named: true });
-            Expr::BinaryOp { left: Box::new((*document).clone()), op, right: Box::new(path) }
-        }
+        ("jsonb_set" | "jsonb_insert", _) => call("jsonb", vec![Expr::Function(function.clone())], span),
         _ => return None,
     })
 }
@@ -109,7 +102,7 @@ fn makes_json(value: &Expr) -> bool {
         || is_call(value, &|name| matches!(hidden(name.trim_matches('"')), Some("json_of_group" | "jsonb")))
 }
 
-/// Makes a `generate_series` in the select list return rows instead of an array.
+/// Makes `generate_series` and its like in the select list return rows instead of an array.
 pub(super) fn unnest_series(select: &mut Select) {
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
@@ -118,12 +111,15 @@ pub(super) fn unnest_series(select: &mut Select) {
     }
 }
 
+fn returns_rows(function: &str) -> bool {
+    let json = function.strip_prefix("json_").or(function.strip_prefix("jsonb_"));
+    function == "generate_series" || matches!(json, Some("object_keys" | "array_elements" | "array_elements_text"))
+}
+
 fn unnest_in(value: &mut Expr) {
     match value {
         Expr::Cast { expr, .. } | Expr::Nested(expr) => unnest_in(expr),
-        _ if is_call(value, &|name| name == "generate_series") => {
-            *value = named("unnest", vec![value.clone()], value.span())
-        }
+        _ if is_call(value, &returns_rows) => *value = named("unnest", vec![value.clone()], value.span()),
         _ => {}
     }
 }

@@ -15,6 +15,7 @@ mod scopes;
 pub(super) mod using_joins;
 pub(super) mod wildcard_options;
 
+use super::paths;
 use crate::names::catalog::Catalog;
 use crate::names::error_texts::{is_ambiguous, is_name_clash, unknown_column};
 use datafusion_common::Result;
@@ -24,7 +25,7 @@ use sqlparser::ast::Query;
 use using_joins::Scope;
 
 /// The repairs in their order.
-const REPAIRS: [(Repair, Mode); 12] = [
+const REPAIRS: [(Repair, Mode); 13] = [
     (name_joined_queries, Mode::Once),
     (qualify_merged_columns, Mode::Once),
     (qualify_merged_column_in_subquery, Mode::Repeated),
@@ -39,6 +40,7 @@ const REPAIRS: [(Repair, Mode); 12] = [
     (label_casts_in_aggregates, Mode::Alternative),
     (label_all_casts, Mode::Alternative),
     (label_parentheses, Mode::Alternative),
+    (label_paths, Mode::AlternativeIfSuccessful),
 ];
 
 /// Returns the rewritten query, or None if the repair does not apply to the attempt.
@@ -194,6 +196,13 @@ fn label_parentheses(attempt: &Attempt) -> Option<Query> {
     Some(query)
 }
 
+/// A path has the name of its last field, so `count(actor.id)` and `count(repo.id)` have one name.
+fn label_paths(attempt: &Attempt) -> Option<Query> {
+    let mut query = label_parentheses(attempt)?;
+    cast_labels::label_paths(&mut query);
+    Some(query)
+}
+
 /// DataFusion's planner, with the corrections that every attempt needs.
 #[derive(Clone, Copy)]
 struct Binder<'a> {
@@ -210,7 +219,10 @@ impl Binder<'_> {
         if self.catalog.rules.has(Old::LooseBinding) {
             return plan(query);
         }
-        outer_names::plan_with_outer_names(query, &|query| ambiguous_names::plan_by_nearest_scope(query, plan))
+        let with_names = |query| {
+            outer_names::plan_with_outer_names(query, &|query| ambiguous_names::plan_by_nearest_scope(query, plan))
+        };
+        paths::plan_with_outer_paths(query, &with_names, plan)
     }
 
     /// Plans `query` with a wildcard for each table in place of `*` after USING or NATURAL. Only a plan has the columns that NATURAL merges.

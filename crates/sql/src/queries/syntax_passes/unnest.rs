@@ -8,21 +8,24 @@ use crate::names::catalog::Catalog;
 use crate::names::errors::at;
 use crate::names::from::temporal;
 use crate::names::from::windows::{Function as Windows, relation};
+use crate::names::nodes::{LIST, unnest};
+use crate::names::values::lambdas;
+use crate::names::values::variants::as_array;
+use crate::queries::plan_passes::decorrelate::substitute;
 use crate::text::calls::{function_call, is_hidden, unnamed};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use crate::text::walk::walk_mut;
-use arrow::array::{ArrayRef, ListArray, new_null_array};
-use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion_common::{
-    Column, Result, ScalarValue, TableReference, UnnestOptions, internal_err, plan_datafusion_err,
-};
+use arrow::datatypes::{DataType, Field};
+use datafusion_common::{Column, Result, TableReference, internal_err, plan_datafusion_err};
+use datafusion_expr::expr::LambdaVariable;
+use datafusion_expr::expr_rewriter::normalize_col;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
-use datafusion_expr::{Expr as Logical, ExprSchemable, cast, lit, when};
+use datafusion_expr::{Expr as Logical, ExprSchemable, cast, lit};
 use datafusion_functions::core::expr_fn::get_field;
 use datafusion_functions_nested::expr_fn::{array_length, arrays_zip, gen_series, map_entries};
+use highwater_core::batch::variant::is_variant;
 use highwater_core::error::Error;
 use highwater_plan::type_name;
 use sqlparser::ast::{
@@ -34,9 +37,6 @@ use std::sync::Arc;
 
 /// The name of the hidden function.
 const FUNCTION: &str = "\0UNNEST";
-
-/// The name of the column that holds the list before its elements become rows. The planner recognises it by its prefix.
-const LIST: &str = "__unnest_placeholder(list)";
 
 /// Rewrites every such relation in `query`. Forms that are not supported are left, to be refused.
 pub(super) fn wrap_unnest_joins(query: &mut Query, catalog: &Catalog) {
@@ -167,7 +167,7 @@ impl Relations<'_> {
             flag(lists.numbered),
             flag(joined.outer),
             flag(self.catalog.dialect() == Dialect::Flink),
-            joined.condition.unwrap_or_else(null),
+            joined.condition.unwrap_or_else(|| flag(true)),
             rows,
         ];
         arguments.extend(lists.values);
@@ -178,21 +178,22 @@ impl Relations<'_> {
 
 /// The join with a relation of lists that `operator` specifies. None if such a relation cannot be joined so.
 fn joined(operator: &JoinOperator) -> Option<Joined> {
-    let always = |condition: &Expr| matches!(condition, Expr::Value(value) if value.value == Value::Boolean(true));
     match operator {
         JoinOperator::CrossJoin(JoinConstraint::None)
         | JoinOperator::Join(JoinConstraint::None)
         | JoinOperator::Inner(JoinConstraint::None) => Some(Joined::default()),
         JoinOperator::Join(JoinConstraint::On(condition)) | JoinOperator::Inner(JoinConstraint::On(condition)) => {
-            Some(Joined { outer: false, condition: Some(condition.clone()).filter(|condition| !always(condition)) })
+            Some(Joined { outer: false, condition: Some(condition.clone()) })
         }
-        JoinOperator::Left(JoinConstraint::On(condition)) | JoinOperator::LeftOuter(JoinConstraint::On(condition))
-            if always(condition) =>
-        {
-            Some(Joined { outer: true, condition: None })
+        JoinOperator::Left(JoinConstraint::On(condition)) | JoinOperator::LeftOuter(JoinConstraint::On(condition)) => {
+            Some(Joined { outer: true, condition: Some(condition.clone()) })
         }
         _ => None,
     }
+}
+
+fn is_true(expr: &Expr) -> bool {
+    matches!(expr, Expr::Value(value) if value.value == Value::Boolean(true))
 }
 
 fn values_of(arguments: &[FunctionArg]) -> Option<Vec<Expr>> {
@@ -214,8 +215,7 @@ impl RelationPlanner for UnnestFunction {
             TableFactor::TableFunction { expr: Expr::Function(function), alias } if is_unnest_join(&function) => {
                 let FunctionArguments::List(list) = function.args else { return internal_err!("an UNNEST of nothing") };
                 let mut arguments = values_of(&list.args).unwrap_or_default().into_iter();
-                let mut flag =
-                    || matches!(arguments.next(), Some(Expr::Value(set)) if set.value == Value::Boolean(true));
+                let mut flag = || arguments.next().is_some_and(|flag| is_true(&flag));
                 let (numbered, outer, fields) = (flag(), flag(), flag());
                 let (Some(condition), Some(rows)) = (arguments.next(), arguments.next()) else {
                     return internal_err!("an UNNEST without rows");
@@ -225,11 +225,19 @@ impl RelationPlanner for UnnestFunction {
                     rows => context.plan(relation(rows).map_err(|reason| plan_datafusion_err!("{reason}"))?)?,
                 };
                 let lists: Vec<Expr> = arguments.collect();
-                let elements = Elements::of(&lists, &rows, numbered, context)?;
-                let mut plan = named(elements.rows(rows, outer)?, elements.parts, fields, alias)?;
-                if !matches!(&condition, Expr::Value(value) if value.value == Value::Null) {
+                let mut elements = Elements::of(&lists, &rows, numbered, context)?;
+                let join = |elements: &Elements| {
+                    named(unnest(rows.clone(), elements.list.clone(), outer)?, &elements.parts, fields, alias.clone())
+                };
+                let mut plan = join(&elements)?;
+                if !is_true(&condition) {
                     let condition = context.sql_to_expr(condition, plan.schema())?;
-                    plan = LogicalPlanBuilder::from(plan).filter(condition)?.build()?;
+                    plan = if outer {
+                        elements.keep_matches(normalize_col(condition, &plan)?, &plan)?;
+                        join(&elements)?
+                    } else {
+                        LogicalPlanBuilder::from(plan).filter(condition)?.build()?
+                    };
                 }
                 Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))))
             }
@@ -268,7 +276,7 @@ impl Elements {
     ) -> Result<Self> {
         let mut values = Vec::new();
         for list in lists {
-            let value = context.sql_to_expr(list.clone(), rows.schema())?;
+            let value = as_array(context.sql_to_expr(list.clone(), rows.schema())?, rows.schema());
             values.push(match value.get_type(rows.schema())? {
                 DataType::Map(..) => (map_entries(value), PartKind::Entry),
                 DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..) => (value, PartKind::Element),
@@ -296,36 +304,23 @@ impl Elements {
         Ok(Elements { list: arrays_zip(lists), parts: parts.collect() })
     }
 
-    /// `rows`, each once for every element, which is the last column. With `outer`, a row without elements stays, with NULL.
-    fn rows(&self, rows: LogicalPlan, outer: bool) -> Result<LogicalPlan> {
-        let mut list = self.list.clone();
-        if outer {
-            let (_, field) = list.to_field(rows.schema())?;
-            let nothing = ScalarValue::try_from(field.data_type())?;
-            let nothing = one_null(field.data_type()).map_or(nothing, |list| ScalarValue::List(Arc::new(list)));
-            list = when(array_length(list.clone()).gt(lit(0_u64)), list).otherwise(lit(nothing))?;
-        }
-        let columns = rows.schema().iter().map(|column| Logical::Column(Column::from(column)));
-        let columns: Vec<Logical> = columns.chain([list.alias(LIST)]).collect();
-        let options = UnnestOptions::new().with_preserve_nulls(false);
-        LogicalPlanBuilder::from(rows)
-            .project(columns)?
-            .unnest_column_with_options(Column::from_name(LIST), options)?
-            .build()
+    /// Leaves out the elements for which `condition` is not true. It reads the columns of `named`, the plan that [`named`] has made.
+    fn keep_matches(&mut self, condition: Logical, named: &LogicalPlan) -> Result<()> {
+        let LogicalPlan::Projection(named) = named else { return internal_err!("an UNNEST without columns") };
+        let last = named.input.schema().fields().len() - 1;
+        let element = LambdaVariable::new(LIST.to_owned(), Some(Arc::clone(named.input.schema().field(last))));
+        let element = [(Column::from_name(LIST), Logical::LambdaVariable(element))];
+        let columns = named.schema.columns().into_iter().zip(&named.expr).skip(last);
+        let columns = columns.map(|(column, value)| Ok((column, substitute(value.clone().unalias(), &element)?)));
+        let condition = substitute(condition, &columns.collect::<Result<Vec<_>>>()?)?;
+        self.list = lambdas::filter(self.list.clone(), LIST, condition);
+        Ok(())
     }
-}
-
-/// A list of this type with one element, which is NULL.
-fn one_null(data_type: &DataType) -> Option<ListArray> {
-    let DataType::List(element) = data_type else { return None };
-    let element: FieldRef = Arc::new(element.as_ref().clone().with_nullable(true));
-    let null: ArrayRef = new_null_array(element.data_type(), 1);
-    Some(ListArray::new(element, OffsetBuffer::from_lengths([1]), null, None))
 }
 
 /// Makes columns of the last column of `rows`, an element with these parts, and names them as `alias` says. Entries of a MAP are two
 /// columns. A ROW is one column for each field if there are names for them, or if `fields` is true and it can be; else it is one column.
-fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableAlias>) -> Result<LogicalPlan> {
+fn named(rows: LogicalPlan, parts: &[Part], fields: bool, alias: Option<TableAlias>) -> Result<LogicalPlan> {
     let mut columns: Vec<Logical> = rows.schema().iter().map(|column| Column::from(column).into()).collect();
     let Some(element) = columns.pop() else { return internal_err!("an UNNEST without an element") };
     let (table, names) = match &alias {
@@ -335,13 +330,13 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
     // the value and the name of each column, with the fields of ROWs flattened or not
     let values = |flatten: bool| -> Result<Vec<(Logical, String)>> {
         let mut values: Vec<(Logical, String)> = Vec::new();
-        for Part { field, kind } in &parts {
+        for Part { field, kind } in parts {
             let value = match field {
                 Some(field) => get_field(element.clone(), (field + 1).to_string()),
                 None => element.clone(),
             };
             match value.get_type(rows.schema())? {
-                DataType::Struct(inner) if flatten || *kind == PartKind::Entry => {
+                ref row @ DataType::Struct(ref inner) if !is_variant(row) && (flatten || *kind == PartKind::Entry) => {
                     let field =
                         |field: &Arc<Field>| (get_field(value.clone(), field.name().as_str()), field.name().clone());
                     values.extend(inner.iter().map(field));
@@ -359,7 +354,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
     let chosen = [values(fields)?, values(!fields)?].into_iter().find(fits);
     let Some(chosen) = chosen else {
         let (given, other) = (values(false)?.len(), element.get_type(rows.schema())?);
-        let error = match parts.as_slice() {
+        let error = match parts {
             [Part { field: None, .. }] => {
                 format!("UNNEST gives {}, which does not have {} fields to name", type_name(&other), names.len())
             }

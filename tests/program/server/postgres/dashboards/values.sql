@@ -83,6 +83,8 @@ address ->> 'city'; address -> 'city'; address -> 'zip'; address ->> 'zip'; addr
 address#>>'{geo,lat}'; address #> ARRAY['lines', '1']; address #>> ARRAY['city']::text[]; (address ->> 'zip')::int + 1; address ->> 'city' = 'Ulm'; 'Ulm' = address ->> 'city'; address ->> 'city' || '!'; address ->> 'zip' IS NULL
 doc::json; doc::jsonb; doc::json -> 'b'; doc::jsonb ->> 'aa'; address::jsonb; address::jsonb -> 'geo'; json_typeof(doc::json); json_array_length(to_json(tags)); json_extract_path_text(address, 'geo', 'lat')
 address::jsonb @> '{"city": "Ulm"}'; doc::jsonb @> '{"b": [2.5]}'; doc::jsonb ? 'b'; doc::jsonb -> 'b' = '"t"'
+address::jsonb - 'geo'; address::jsonb || '{"a": 1}'; address::jsonb #- '{geo,lat}'; jsonb_set(address::jsonb, '{zip}', '[1]'); (address::jsonb)['lines'][0]; address::jsonb ?| ARRAY['x', 'zip']
+SELECT id, jsonb_object_keys(address::jsonb) FROM sales
 json_build_object('id', id, 'price', price, 'w', weight, 'ts', ts, 'tags', tags, 'a', address, 'o', json_build_object('p', paid)); json_build_array(id, city); to_json(city); jsonb_build_object('bb', id, 'c', day)
 json_agg(city ORDER BY id); json_agg(json_build_object('id', id) ORDER BY id DESC); json_agg(qty ORDER BY id) FILTER (WHERE paid); jsonb_agg(address ORDER BY id); coalesce(json_agg(id) FILTER (WHERE id < 0), '[]')
 SELECT address ->> 'city', count(*) FROM sales GROUP BY address ->> 'city'

@@ -8,6 +8,7 @@ use super::Place;
 use crate::names::errors::{at, to_datafusion};
 use crate::names::values::compile::{compile, compile_call};
 use crate::names::values::value_passes;
+use crate::names::values::variants::is_path;
 use crate::text::calls::unnamed;
 use crate::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
@@ -309,7 +310,7 @@ impl VisitorMut for NavigationRewriter<'_, '_> {
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<DataFusionError> {
         let rewritten = match expr {
             ast::Expr::Function(call) => self.call(call),
-            ast::Expr::CompoundIdentifier(_) => self.row(expr.clone(), End::Last, 0).map(|value| match value {
+            _ if is_path(expr) => self.row(expr.clone(), End::Last, 0).map(|value| match value {
                 // a column of the current row must not be visited again
                 ast::Expr::Nested(value) => Some(*value),
                 column => Some(column),

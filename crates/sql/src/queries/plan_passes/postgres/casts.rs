@@ -2,15 +2,16 @@
 
 use super::number_types::NumberType;
 use super::types::{Context, is_instant, is_local};
-use crate::names::values::postgres::{JSON, JSONB, NUMERIC, is_variant};
+use crate::names::values::postgres::{JSON, JSONB, NUMERIC};
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Result, ScalarValue, plan_err};
 use datafusion_expr::{Cast, Expr, cast, lit};
 use datafusion_functions::math::round;
+use highwater_core::batch::opaque::Opaque;
+use highwater_core::batch::variant::is_variant;
 use highwater_functions::json::constructors::{cast_to_json, cast_to_jsonb};
 use highwater_functions::numeric::decimals::digits_of;
-use highwater_functions::opaque::Opaque;
 use highwater_functions::postgres::numbers::{round_as_numeric, round_half_even, significant_digits};
 use highwater_functions::postgres::texts::{elements_to_text, from_text, to_text};
 use highwater_functions::postgres::times::{as_interval, instant, local_time, round_time};

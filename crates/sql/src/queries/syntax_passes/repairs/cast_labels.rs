@@ -1,7 +1,9 @@
 //! Distinguishes `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
 
 use crate::names::catalog::Catalog;
+use crate::queries::syntax_passes::paths::for_each_expr;
 use crate::text::calls::{call, hidden, is_call};
+use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -10,6 +12,7 @@ use datafusion_expr::utils::grouping_set_to_exprlist;
 use datafusion_expr::{LogicalPlan, ScalarUDF};
 use highwater_functions::Rowwise;
 use sqlparser::ast::{BinaryOperator, Expr, Query, Spanned, Value, VisitorMut};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -28,6 +31,23 @@ pub(crate) fn label_all_casts(query: &mut Query, catalog: &Catalog) {
 /// Wraps parenthesized arithmetic in `labeled(…)`, since DataFusion gives `a - b - c` and `a - (b - c)` the same column name.
 pub(crate) fn label_parentheses(query: &mut Query) {
     let _ = walk_mut(query, &mut Parentheses);
+}
+
+/// Wraps each path that ends with the same name as another one.
+pub(crate) fn label_paths(query: &mut Query) {
+    let last_name =
+        |expr: &Expr| if let Expr::CompoundIdentifier(names) = expr { names.last().map(normal) } else { None };
+    let mut paths: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for_each_expr(query, &mut |expr| {
+        if let Some(name) = last_name(expr) {
+            paths.entry(name).or_default().insert(expr.to_string());
+        }
+    });
+    for_each_expr(query, &mut |expr| {
+        if last_name(expr).is_some_and(|name| paths[&name].len() > 1) {
+            *expr = labeled(expr, expr.to_string());
+        }
+    });
 }
 
 struct Parentheses;

@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, Fields};
 use datafusion_common::{DataFusionError, Result, internal_err, plan_err};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use highwater_core::batch::variant::is_variant;
 use sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, VisitorMut};
 use std::fmt;
 use std::ops::ControlFlow;
@@ -101,7 +102,9 @@ impl ScalarUDFImpl for Probe {
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         match arguments {
-            [DataType::Struct(fields)] => Err(DataFusionError::External(Box::new(Found(fields.clone())))),
+            [row @ DataType::Struct(fields)] if !is_variant(row) => {
+                Err(DataFusionError::External(Box::new(Found(fields.clone()))))
+            }
             _ => plan_err!("only a ROW has fields"),
         }
     }

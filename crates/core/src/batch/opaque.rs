@@ -1,4 +1,4 @@
-//! `BITMAP` and `VARIANT`: types that Arrow lacks, and whose content only their functions read.
+//! `BITMAP` and `VARIANT`: types that Arrow lacks.
 //!
 //! Each is a struct of one field with a reserved name. So operators and checkpoints need not know them, and no STRING or BYTES passes for one.
 
@@ -6,7 +6,6 @@ use arrow::array::{Array, ArrayRef, AsArray, StructArray};
 use arrow::compute::{is_null, nullif};
 use arrow::datatypes::{DataType, Field, Fields};
 use arrow::error::ArrowError;
-use highwater_pgtext::json::VARIANT_FIELD;
 use std::sync::Arc;
 
 /// One of these types.
@@ -37,16 +36,26 @@ impl Opaque {
     /// The type that `data_type` stores, if it is one of these.
     pub fn of(data_type: &DataType) -> Option<Self> {
         let DataType::Struct(fields) = data_type else { return None };
-        Self::ALL.into_iter().find(|opaque| opaque.fields() == *fields)
+        let [field] = &fields[..] else { return None };
+        Self::ALL.into_iter().find(|opaque| {
+            let (name, content) = opaque.field();
+            field.name() == name && *field.data_type() == content
+        })
     }
 
-    /// The first opaque type in `data_type`, at any depth.
+    /// An opaque type in `data_type`, at any depth.
     pub fn within(data_type: &DataType) -> Option<Self> {
-        Self::of(data_type).or_else(|| match data_type {
-            DataType::Struct(fields) => fields.iter().find_map(|field| Self::within(field.data_type())),
-            DataType::List(element) | DataType::Map(element, _) => Self::within(element.data_type()),
-            _ => None,
-        })
+        Self::ALL.into_iter().find(|opaque| opaque.is_within(data_type))
+    }
+
+    /// True if `data_type` is this type, or has it at any depth.
+    pub fn is_within(self, data_type: &DataType) -> bool {
+        match data_type {
+            _ if Self::of(data_type) == Some(self) => true,
+            DataType::Struct(fields) => fields.iter().any(|field| self.is_within(field.data_type())),
+            DataType::List(element) | DataType::Map(element, _) => self.is_within(element.data_type()),
+            _ => false,
+        }
     }
 
     /// The Arrow type in which values are stored.
@@ -54,11 +63,16 @@ impl Opaque {
         DataType::Struct(self.fields())
     }
 
+    fn field(self) -> (&'static str, DataType) {
+        match self {
+            Opaque::Bitmap => ("$bitmap", DataType::Binary),
+            Opaque::Variant => ("$variant", DataType::Utf8),
+        }
+    }
+
     fn fields(self) -> Fields {
-        Fields::from(vec![match self {
-            Opaque::Bitmap => Field::new("$bitmap", DataType::Binary, true),
-            Opaque::Variant => Field::new(VARIANT_FIELD, DataType::Utf8, true),
-        }])
+        let (name, content) = self.field();
+        Fields::from(vec![Field::new(name, content, true)])
     }
 
     /// A column of this type with `content`.
@@ -69,6 +83,10 @@ impl Opaque {
 
     /// The content of `values`, which have an opaque type.
     pub fn content(values: &dyn Array) -> Result<ArrayRef, ArrowError> {
-        nullif(values.as_struct().column(0), &is_null(values)?)
+        let content = values.as_struct().column(0);
+        if values.null_count() == 0 || values.nulls() == content.nulls() {
+            return Ok(Arc::clone(content));
+        }
+        nullif(content, &is_null(values)?)
     }
 }
