@@ -28,6 +28,8 @@ tests:
       - { series: 'highwater_pipeline_cause_detail{pipeline="few-late",cause="late_rows",detail="some_rows"}', values: 1x30 }
       - { series: 'highwater_pipeline_cause_detail{pipeline="healthy",cause="restarting",detail="retrying"}', values: 1x10 stale _x17 1 stale }
       - { series: 'highwater_pipeline_cause_detail{pipeline="denied",cause="restarting",detail="retrying"}', values: _x24 1 1 stale 1 stale 1 1 }
+      - { series: 'highwater_table_status{pipeline="mirror",table="a",status="set_aside"}', values: 1x30 }
+      - { series: 'highwater_table_status{pipeline="healthy",table="b",status="snapshotting"}', values: 1x30 }
       - { series: 'highwater_pipeline_status{pipeline="mute",status="running"}', values: 1x30 }
       - { series: 'highwater_certificate_expiry_timestamp_seconds{node="old"}', values: 864000x30 }
       - { series: 'highwater_certificate_expiry_timestamp_seconds{node="new"}', values: 31536000x30 }
@@ -48,6 +50,7 @@ tests:
           - { labels: '{alertname="HighwaterLateRows",pipeline="few-late"}', value: 1 }
           - { labels: '{alertname="HighwaterPipelineRetries",pipeline="denied"}', value: 1 }
           - { labels: '{alertname="HighwaterPipelineExportsNothing",pipeline="mute"}', value: 1 }
+          - { labels: '{alertname="HighwaterTableSetAside",pipeline="mirror"}', value: 1 }
           - { labels: '{alertname="HighwaterCertificateExpires",node="old"}', value: 1 }
   - interval: 1m
     input_series:

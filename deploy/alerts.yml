@@ -37,6 +37,14 @@ groups:
         annotations:
           summary: "Pipeline {{ $labels.pipeline }} is held up: {{ $labels.cause }}"
           description: "`highwater why {{ $labels.pipeline }}` names the step or split, and what to do."
+      - alert: HighwaterTableSetAside
+        # The range bridges the restarts by which a mirror follows migrations.
+        expr: max by (pipeline, table) (max_over_time(highwater_table_status{status="set_aside"}[2m])) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Table {{ $labels.table }} of pipeline {{ $labels.pipeline }} is set aside"
+          description: "Its copy is out of date. `highwater why {{ $labels.pipeline }}` names the cause; the table catches up once that is gone."
       - alert: HighwaterPipelineWritesNothing
         expr: max by (pipeline, cause) (highwater_pipeline_cause{cause=~"no_rows|nothing_passes"}) == 1
         for: 1h

@@ -5,7 +5,7 @@
 //! | code | meaning |
 //! |---|---|
 //! | 0 | the input ended, or the pipeline was stopped cleanly (Ctrl-C, SIGTERM) |
-//! | 1 | a bug in Highwater; a test that fails; or a `diff` that finds a difference |
+//! | 1 | a bug in Highwater; a test that fails; or a `diff` or `reconcile` that finds a difference |
 //! | 2 | the definition or the call is wrong |
 //! | 3 | the input holds something that the definition does not allow |
 //! | 4 | a service, a file or another process did not answer |
@@ -34,7 +34,7 @@ use highwater_core::error::{Error, ErrorKind, Result, report};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::attempt::child;
 use local::run::progress;
-use local::{diff, explain, init, replay, run, state, stop, tables, test, verify};
+use local::{diff, explain, init, reconcile, replay, run, state, stop, tables, test, verify};
 use remote::{context, node, pipelines, query, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
@@ -131,6 +131,8 @@ enum Command {
     Replay(replay::Arguments),
     /// Compare the results of two versions of a pipeline over recorded epochs
     Diff(diff::Arguments),
+    /// Compare a mirror's copies with their source, and optionally repair them
+    Reconcile(reconcile::Arguments),
     /// List, inspect or remove checkpoints and savepoints
     State(state::Arguments),
     /// Run a Kafka-compatible broker for development, on a loopback address
@@ -157,6 +159,9 @@ enum Command {
     /// Tell a server how a definition differs from that
     #[command(hide = true)]
     DiffNew(diff::NewArguments),
+    /// Tell a server how a mirror's copies differ from their source
+    #[command(hide = true)]
+    ReconcileCopies(reconcile::Comparison),
     /// Run a query or a pipeline for the Python module
     #[command(hide = true)]
     PythonApi,
@@ -190,6 +195,8 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Diff(arguments) => return diff::run(&arguments, extensions),
         Command::DiffOld(arguments) => diff::replay_old(&arguments, extensions),
         Command::DiffNew(arguments) => diff::replay_new(&arguments, extensions),
+        Command::Reconcile(arguments) => return reconcile::run(&arguments, extensions),
+        Command::ReconcileCopies(arguments) => reconcile::run_for_server(&arguments, extensions),
         Command::PythonApi => python_api::run(extensions),
         Command::Run(arguments) => match verify::trial() {
             Ok(None) => run::run(arguments, extensions, extensions),

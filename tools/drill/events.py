@@ -6,10 +6,11 @@ from collections.abc import Callable
 import acls
 from brokers import NODES
 from credentials import USER
+from mirror import MIGRATIONS, NAME, Mirror
 from on_call import OnCall
 from pipelines import EDITS, OUTPUT_RECORD_BYTES_MAX, PIPELINES
 from rig import Rig
-from system import DrillError, wait_until
+from system import DrillError, repeating, wait_until
 
 Event = Callable[[Rig, OnCall], None]
 EVENTS: dict[str, Event] = {}
@@ -132,3 +133,32 @@ def edits(rig: Rig, on_call: OnCall) -> None:
         except DrillError as error:
             on_call.record(f"gave up an edit of {version.name}: {error}")
         on_call.wait_for_output()
+
+
+@event
+def migrations(rig: Rig, on_call: OnCall) -> None:
+    """A mirrored database is migrated under writes, and the mirror's server is killed."""
+    mirror = Mirror(rig.database.url)
+    file = rig.folder / f"{NAME}.sql"
+    file.write_text(mirror.definition())
+    rig.command("submit", file, "--wait")
+    fatal = rig.random.choice(MIGRATIONS)
+    for migration in MIGRATIONS:
+        with repeating(mirror.write, 0.5) as writer:
+            time.sleep(1)
+            nodes = rig.statuses()[NAME]["nodes"]
+            mirror.execute(migration)
+            for server in rig.servers:
+                if migration == fatal and server.name in nodes:
+                    server.kill()
+                    server.start()
+                    on_call.watch(server.is_ready)
+            time.sleep(3)
+        writer.result()
+        if not on_call.watch(mirror.is_copied):
+            on_call.record(f"gave up the mirror, whose copies differ after: {migration}")
+            break
+    else:
+        rig.command("reconcile", NAME)
+    rig.command("rm", NAME, "--drop-state")
+    on_call.wait_for_spread()

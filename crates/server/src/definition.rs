@@ -4,5 +4,6 @@ pub mod diff;
 pub mod files;
 pub mod inspect;
 pub mod preview;
+pub mod reconciliation;
 pub mod stored_state;
 pub mod upgrade;

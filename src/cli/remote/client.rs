@@ -236,6 +236,15 @@ impl Client {
         })
     }
 
+    /// Sends a request that may take hours, and returns the response with its control characters.
+    pub fn post_without_timeout<T: DeserializeOwned>(&self, path: &[&str], body: &impl Serialize) -> Result<T> {
+        let text = self.runtime.block_on(async {
+            let response = self.respond(Method::POST, path, &[], Some(json!(body).to_string()), None).await?;
+            response.text().await.map_err(|error| self.failed(&error))
+        })?;
+        serde_json::from_str(&text).map_err(|error| self.invalid_response(&error.to_string()))
+    }
+
     /// Sends a request whose response is in Arrow's IPC format.
     pub fn post_for_arrow(&self, path: &[&str], body: String) -> Result<Vec<u8>> {
         self.runtime.block_on(async {

@@ -9,7 +9,7 @@ use highwater_core::time::{Clock, Rewind, SystemClock};
 use highwater_server::api::problem::Problem;
 use highwater_server::cluster::request::{StartOptions, StopOptions};
 use highwater_server::definition::stored_state::Removed;
-use highwater_server::diagnosis::why::Health;
+use highwater_server::diagnosis::why::{Cause, Detail, Health};
 use highwater_server::model::audit::AuditEntry;
 use highwater_server::model::live::Live;
 use highwater_server::model::view::{Details, Status, Summary};
@@ -175,7 +175,10 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         }
         let paths: Vec<_> = all.iter().map(|summary| ["pipelines", &summary.name, "live"]).collect();
         let mut table = table(["pipeline", "status", "for", "version", "workers", "attempt", "node", "health"]);
+        let mut tables_behind = Vec::new();
         for (summary, live) in all.iter().zip(client.get_all::<Live>(&paths, HEALTH_TIMEOUT)) {
+            let causes = live.iter().flat_map(|live| &live.why).filter(|cause| table_detail(cause).is_some());
+            tables_behind.extend(causes.map(|cause| format!("\n\n{}: {}", summary.name, cause.text)));
             let workers = match summary.processes {
                 1 => summary.workers.to_string(),
                 processes => format!("{processes} × {}", summary.workers),
@@ -188,7 +191,7 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         let failed = all.iter().filter(|summary| summary.status == Status::Failed);
         let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
         let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
-        table.trim_fmt() + failed.chain(rolled_back).collect::<String>().trim_end()
+        table.trim_fmt() + failed.chain(rolled_back).chain(tables_behind).collect::<String>().trim_end()
     })?;
     warn_of_outdated(all.iter().map(|summary| (&summary.name, &summary.outdated_outputs)));
     Ok(())
@@ -198,7 +201,13 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
 fn health(live: Option<Live>) -> String {
     let Some(live) = live else { return Health::Unknown.text().to_owned() };
     let cause = live.why.iter().find(|cause| cause.health == Health::Unhealthy);
-    cause.map_or(live.health.text().to_owned(), |cause| cause.cause.name())
+    let cause = cause.or_else(|| live.why.iter().find(|cause| table_detail(cause).is_some()));
+    cause.map_or(live.health.text().to_owned(), |cause| table_detail(cause).map_or(cause.cause.name(), Detail::name))
+}
+
+/// The detail of a cause that concerns only some tables.
+fn table_detail(cause: &Cause) -> Option<Detail> {
+    cause.detail.filter(|detail| matches!(detail, Detail::SetAside | Detail::Snapshotting | Detail::Repairing))
 }
 
 /// The error of pipeline `name` as the command line reports it.

@@ -217,3 +217,22 @@ fn a_promoted_standby_has_the_slot_and_changes_that_it_lacks_are_noticed() {
     refused(resume(&ahead, false).next(1), "the server was promoted");
     assert_eq!(resume(&ahead, true).next(1).unwrap(), ["NULL | {id: 3, v: c}"]);
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_former_primary_and_a_two_phase_slot_are_refused() {
+    let url = database("former", &format!("{PLAIN}; CREATE PUBLICATION p FOR TABLE t"));
+    let options = format!("{NAMED}, 'scan.on-gap' = 'snapshot'");
+    let mut changes = Changes::begin(table(&url, KEYED, &options)).unwrap();
+    sql(&url, "INSERT INTO t VALUES (1, 'a')");
+    changes.next(1).unwrap();
+    let mut start = changes.checkpoint();
+    // as if these changes had been read from a promoted standby
+    start.name = start.name.replace("\"timeline\":1", "\"timeline\":2");
+    refused(Changes::resume(table(&url, KEYED, &options), &start, false), "it may be a former primary");
+
+    sql(&url, "SELECT pg_create_logical_replication_slot('prepared', 'pgoutput', false, true)");
+    let options = format!("{NAMED}, 'scan.startup.mode' = 'committed-offset', 'slot.name' = 'prepared'");
+    refused(Changes::begin(table(&url, KEYED, &options)), "two_phase");
+    reset(&url);
+}

@@ -7,6 +7,8 @@ mod guards;
 mod insight;
 mod kills;
 mod live;
+#[cfg(feature = "postgres")]
+mod mirrors;
 mod outages;
 mod page;
 #[cfg(feature = "postgres")]

@@ -192,6 +192,8 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         ),
         1205 => Error::unavailable(refusal.message)
             .help("a snapshot waits for open transactions that have written the table"),
+        1412 => Error::unavailable(refusal.message)
+            .help("the table was altered during its snapshot, which has to begin again"),
         1236 => Error::gap(refusal.message)
             .help(format!("if the log was purged, {START_OVER}, or continue with --accept-gap")),
         // the host, a connection without TLS, or a setting is refused

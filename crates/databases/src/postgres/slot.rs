@@ -6,18 +6,27 @@
 use super::server::Client;
 use super::wire::{Wire, malformed};
 use crate::cdc::START_OVER;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
 use tracing::{info, warn};
 
-/// `wal_status` and `conflicting` came with PostgreSQL 13 and 16, so they are looked up by name.
+/// `wal_status`, `two_phase` and `conflicting` came with PostgreSQL 13, 14 and 16, so they are looked up by name.
 const STATE: &str = "\
 SELECT s.confirmed_flush_lsn, \
   (s.restart_lsn IS NULL OR to_jsonb(s) ->> 'wal_status' = 'lost' OR to_jsonb(s) ->> 'conflicting' = 'true') IS TRUE, \
-  (s.plugin = 'pgoutput' AND s.database = current_database()) IS TRUE, s.active_pid, coalesce(a.application_name, '') \
+  (s.plugin = 'pgoutput' AND s.database = current_database()) IS TRUE, s.active_pid, coalesce(a.application_name, ''), \
+  (to_jsonb(s) ->> 'two_phase' = 'true') IS TRUE \
 FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name::text = $1";
+
+/// The query for the end of the server's log.
+pub(super) const LOG_END: &str =
+    "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
+
+/// Advice for a slot that is created on a standby.
+const STANDBY_HELP: &str =
+    "a new slot on a standby waits for activity on the primary: run SELECT pg_log_standby_snapshot() there";
 
 /// The time for which a slot that is in use is waited for: the server notices a little late that a reader has gone.
 const FREE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,6 +54,11 @@ impl Slot<'_> {
                 self.name
             );
             return Err(self.error("is not a pgoutput slot of this database").help(help));
+        }
+        if row.get::<_, bool>(5) {
+            return Err(self
+                .error("has the option two_phase, so it sends transactions that may still be rolled back")
+                .help("name a slot without that option in 'slot.name', or leave 'slot.name' out"));
         }
         Ok(Some(State {
             confirmed: row.get::<_, Option<PgLsn>>(0).map_or(0, u64::from),
@@ -147,7 +161,15 @@ pub(super) fn temporary_name() -> String {
 
 /// Creates a slot of this `kind`. Returns its LSN, and the name of the snapshot at that LSN if one is exported.
 pub(super) fn create(wire: &mut Wire, name: &str, kind: &str) -> Result<(u64, String)> {
-    let [_, offset, snapshot] = wire.query(&format!("CREATE_REPLICATION_SLOT \"{name}\" {kind}"))?;
+    let is_standby = wire.is_standby();
+    if is_standby {
+        info!("{STANDBY_HELP}");
+    }
+    let created = wire.query(&format!("CREATE_REPLICATION_SLOT \"{name}\" {kind}"));
+    let [_, offset, snapshot] = created.map_err(|error| match error.kind() {
+        ErrorKind::Unavailable if is_standby => error.help(STANDBY_HELP),
+        _ => error,
+    })?;
     Ok((offset.parse::<PgLsn>().map_err(|_| malformed())?.into(), snapshot))
 }
 
@@ -165,7 +187,5 @@ pub(super) fn warn_of_open_transactions(client: &Client) -> Result<()> {
 
 /// The end of the server's log.
 pub(super) fn log_end(client: &Client) -> Result<u64> {
-    let query =
-        "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
-    Ok(client.query(query, &[])?.first().ok_or_else(malformed)?.get::<_, PgLsn>(0).into())
+    Ok(client.query(LOG_END, &[])?.first().ok_or_else(malformed)?.get::<_, PgLsn>(0).into())
 }

@@ -78,6 +78,7 @@ pub(super) struct Wire {
     timeout: Duration,
     received: BytesMut,
     scratch: Vec<u8>,
+    is_standby: bool,
 }
 
 impl Wire {
@@ -94,8 +95,14 @@ impl Wire {
         let config = &address.config;
         let socket = dial(config, number).map_err(broken)?;
         let (stream, end_point) = encrypt(socket.try_clone().map_err(broken)?, address, &config.get_hosts()[number])?;
-        let mut wire =
-            Wire { stream, socket, timeout: CONNECT_TIMEOUT, received: BytesMut::new(), scratch: vec![0; READ_BYTES] };
+        let mut wire = Wire {
+            stream,
+            socket,
+            timeout: CONNECT_TIMEOUT,
+            received: BytesMut::new(),
+            scratch: vec![0; READ_BYTES],
+            is_standby: false,
+        };
         let parameters = [
             ("user", config.get_user()),
             ("database", config.get_dbname()),
@@ -113,13 +120,20 @@ impl Wire {
             .iter()
             .flat_map(|settings| settings.split("; "))
             .try_for_each(|statement| wire.run(statement))?;
-        let [read_only] = wire.query("SHOW transaction_read_only")?;
+        let [read_only, in_recovery] =
+            wire.query("SELECT current_setting('transaction_read_only'), pg_is_in_recovery()")?;
+        wire.is_standby = in_recovery == "t";
         match (config.get_target_session_attrs(), read_only.as_str()) {
             (TargetSessionAttrs::ReadWrite, "on") | (TargetSessionAttrs::ReadOnly, "off") => {
                 Err(Error::unavailable("no host satisfies target_session_attrs"))
             }
             _ => Ok(wire),
         }
+    }
+
+    /// True if the server was a standby when the connection began.
+    pub(super) fn is_standby(&self) -> bool {
+        self.is_standby
     }
 
     fn authenticate(&mut self, config: &Config, end_point: EndPoint) -> Result<()> {
@@ -203,12 +217,20 @@ impl Wire {
     }
 
     fn await_last_row(&mut self) -> Result<Option<Row>> {
-        let mut row = None;
+        let mut last = None;
+        while let Some(row) = self.await_row()? {
+            last = Some(row);
+        }
+        Ok(last)
+    }
+
+    /// The next row of the statements that were started; none at their end.
+    pub(super) fn await_row(&mut self) -> Result<Option<Row>> {
         loop {
             match self.response()? {
-                (b'Z' | b'W', _) => return Ok(row),
+                (b'Z' | b'W', _) => return Ok(None),
                 (b'D', body) => {
-                    row = Some(Fields(&body).row()?.into_iter().map(|value| value.map(Vec::from)).collect())
+                    return Ok(Some(Fields(&body).row()?.into_iter().map(|value| value.map(Vec::from)).collect()));
                 }
                 _ => {}
             }
@@ -228,7 +250,12 @@ impl Wire {
                 if self.received.len() >= 5 + length {
                     self.received.advance(5);
                     let body = self.received.split_to(length);
-                    return if tag == b'E' { Err(refusal(&body)) } else { Ok(Some((tag, body))) };
+                    match tag {
+                        b'E' => return Err(refusal(&body)),
+                        b'N' => log_notice(&body),
+                        _ => return Ok(Some((tag, body))),
+                    }
+                    continue;
                 }
             }
             if std::mem::replace(&mut self.timeout, timeout) != timeout {
@@ -299,6 +326,18 @@ fn encrypt(mut socket: Socket, address: &Address, host: &Host) -> Result<(Box<dy
         }
         (_, SslMode::Prefer) => Ok((Box::new(buffered(socket)), None)),
         _ => Err(Error::invalid("the server does not support TLS").external().help("look at sslmode in 'url'")),
+    }
+}
+
+/// Logs a NoticeResponse.
+fn log_notice(body: &[u8]) {
+    let text = String::from_utf8_lossy(body);
+    let field = |tag: char| text.split('\0').find_map(|field| field.strip_prefix(tag));
+    let message = field('M').unwrap_or_default();
+    if field('V') == Some("WARNING") {
+        tracing::warn!(detail = field('D'), hint = field('H'), "PostgreSQL warns: {message}");
+    } else {
+        tracing::debug!(detail = field('D'), "PostgreSQL notes: {message}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Metrics, Role, SplitProgress, StepCounters};
 use crate::process::usage;
+use highwater_connector::table_status::TableState;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark};
 use prometheus_client::collector::Collector;
@@ -39,7 +40,7 @@ const WITH_OUTPUT: &[Role] = &[Role::Source, Role::Inner, Role::Lookup];
 
 const WITH_WATERMARK: &[Role] = &[Role::Source, Role::Inner, Role::Lookup, Role::View];
 
-const STEPS: [Series; 23] = [
+const STEPS: [Series; 24] = [
     Series {
         name: "step_rows_in",
         about: "Rows that the step received",
@@ -93,6 +94,12 @@ const STEPS: [Series; 23] = [
         about: "Records that could not be read, in tables that tolerate errors",
         of: &[Role::Source],
         read: Read::Count(|cells| &cells.bad_records),
+    },
+    Series {
+        name: "step_new_field_values",
+        about: "Values that were not read, because their field first appeared after the table's columns were inferred",
+        of: &[Role::Source],
+        read: Read::Count(|cells| &cells.new_field_values),
     },
     Series {
         name: "step_late_rows",
@@ -272,6 +279,18 @@ impl Collector for Pipeline {
                     }
                 }
             }
+        }
+        let about = "1 for a table that is set aside, or is being snapshotted or repaired";
+        let mut family = encoder.encode_descriptor("table_status", about, None, MetricType::Gauge)?;
+        for status in self.0.table_statuses() {
+            let state = match status.state {
+                TableState::SetAside => "set_aside",
+                TableState::Snapshotting => "snapshotting",
+                TableState::Repairing => "repairing",
+            };
+            family
+                .encode_family(&[("table", status.table.as_str()), ("status", state)].as_slice())?
+                .encode_gauge(&1_i64)?;
         }
         // worker 0 opens epochs and learns when they are finished
         if self.0.first == 0 {

@@ -100,6 +100,23 @@ impl StaleKeys {
     }
 }
 
+/// Passes the restored rows in `state` to the source before `site`, if that keeps an [index](highwater_connector::log::RowIndex) of them.
+pub(super) fn restore_row_index(site: &Site, state: &mut OperatorState) -> Result<()> {
+    let steps = &site.local.plan.steps;
+    let Action::Source(step) = &steps[steps[site.id].inputs[0].from].action else { return Ok(()) };
+    let Some(index) = step.source.row_index().filter(|_| !site.local.takes_new_snapshot(&step.table)) else {
+        return Ok(());
+    };
+    let parts = state.parts();
+    for part in 0..parts {
+        for kept in state.part(part, parts)?.into_iter().filter(|table| table.name == ROWS) {
+            index.restore(&added(&kept.rows, &site.input)?)?;
+        }
+    }
+    index.finish_restore(site.local.context.workers);
+    Ok(())
+}
+
 /// The `rows` whose `columns` have none of the `known` hashes.
 fn without(rows: &Batch, columns: &[usize], known: &HashSet<u128>) -> Result<Batch> {
     let is_unknown: BooleanArray = hashes(rows, columns)?.iter().map(|hash| Some(!known.contains(hash))).collect();

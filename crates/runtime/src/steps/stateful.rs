@@ -5,7 +5,7 @@ use super::input_ends::InputEnds;
 use super::kept_rows::KeptRows;
 use super::merged_epochs::MergedEpochs;
 use super::poller::Poller;
-use super::stale_keys::StaleKeys;
+use super::stale_keys::{StaleKeys, restore_row_index};
 use super::{RowOutput, Rows, Site, epoch_of, least, send};
 use crate::checkpointing::step_checkpoint::{StepCheckpointer, StepDelta};
 use crate::dataflow::exchange::Packet;
@@ -199,6 +199,9 @@ pub fn stateful<'scope>(
                         ends.announce(is_drained, watermarks.end_with(&stashed.reports), operator, &site)?;
                     }
                     if let Some(stale_keys) = stale_keys.as_mut().filter(|_| complete && !has_more) {
+                        if epoch == first {
+                            restore_row_index(&site, &mut state)?;
+                        }
                         stale_keys.on_epoch(&stashed.reports, &mut state)?;
                     }
                     let before = mark;

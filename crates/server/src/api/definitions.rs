@@ -7,6 +7,7 @@ use crate::cluster::request::{CheckRequest, Checked, Submission};
 use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
+use crate::definition::reconciliation::{ReconcileRequest, Reconciliation};
 use crate::definition::upgrade::DryRun;
 use crate::model::vocabulary::{LazyVocabulary, Vocabulary};
 use crate::node::Server;
@@ -30,6 +31,9 @@ static PLANNERS: Semaphore = Semaphore::const_new(4);
 const PREVIEWS_MAX: usize = 2;
 static PREVIEWS: Semaphore = Semaphore::const_new(PREVIEWS_MAX);
 
+/// Limits concurrent comparisons of copies, which may take hours; further requests wait.
+static RECONCILIATIONS: Semaphore = Semaphore::const_new(4);
+
 /// The routes, and their description.
 pub fn routes() -> OpenApiRouter<Arc<Server>> {
     OpenApiRouter::new()
@@ -38,6 +42,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
         .routes(routes!(dry_run))
         .routes(routes!(preview))
         .routes(routes!(diff))
+        .routes(routes!(reconcile))
         .routes(routes!(definition))
         .routes(routes!(plan))
 }
@@ -127,6 +132,27 @@ async fn diff(
     let work = move || {
         let _permit = permit;
         server.diff(&name, &request.body, &query)
+    };
+    blocking(work).await.map(Json)
+}
+
+/// Compare the copies of a pipeline's mirrors with their source, and optionally repair them
+///
+/// The response comes when all tables have been read.
+#[utoipa::path(post, path = "/pipelines/{name}/reconcile",
+    params(("name" = String, Path, description = "Name of the pipeline")), request_body = ReconcileRequest, responses(
+    (status = 200, description = "The keys that differ", body = Reconciliation),
+    (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
+    (status = 422, description = "The pipeline has no copies that can be compared", body = Problem, content_type = "application/problem+json")))]
+async fn reconcile(
+    State(server): Shared,
+    Named(name): Named,
+    request: JsonRequest<ReconcileRequest>,
+) -> Result<Json<Reconciliation>, Failure> {
+    let permit = RECONCILIATIONS.acquire().await.ok();
+    let work = move || {
+        let _permit = permit;
+        server.reconcile(&name, &request.body)
     };
     blocking(work).await.map(Json)
 }

@@ -85,8 +85,12 @@ fn gauge(name: &str, help: &str, samples: impl IntoIterator<Item = String>) -> S
 fn verdict(live: &Live) -> String {
     let mut causes: BTreeMap<String, Health> = BTreeMap::new();
     for cause in &live.why {
-        // alert rules page on these gauges, which a trickle of dropped rows does not justify
-        let health = if cause.detail == Some(Detail::SomeRows) { Health::Healthy } else { cause.health };
+        // alert rules page on these gauges, which a trickle of dropped rows does not justify; a table that is set aside has its own rule
+        let health = if matches!(cause.detail, Some(Detail::SomeRows | Detail::SetAside)) {
+            Health::Healthy
+        } else {
+            cause.health
+        };
         let known = causes.entry(cause.cause.name()).or_insert(health);
         *known = health.max(*known);
     }

@@ -50,6 +50,12 @@ pub enum Detail {
     MemoryPressure,
     /// Some rows are dropped, but most are not
     SomeRows,
+    /// A table cannot be copied, and the others go on
+    SetAside,
+    /// The snapshot of a table is being read
+    Snapshotting,
+    /// The copy of a table is being compared with it and repaired
+    Repairing,
     /// A kind that a later version has added
     #[serde(other)]
     Other,

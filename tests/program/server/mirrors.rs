@@ -1,0 +1,40 @@
+//! A mirror on a server: its tables that are set aside, and the comparison of its copies.
+
+use super::{Machine, wait_for};
+use crate::support::postgres::Server;
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
+    let database = Server::start();
+    database.sql("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a'), (2, 'b')");
+    let side = format!("'connector' = 'postgres', 'url' = '{}'", database.url);
+    let mirror = |into: &str| {
+        format!(
+            "SET 'checkpoint_interval' = '200 ms'; CREATE MIRROR m FROM ({side}, 'table-name' = 'public.*', 'heartbeat.interval' = '200 ms') INTO ({into})"
+        )
+    };
+    let machine = Machine::new(&[
+        ("shop.sql", &mirror(&format!("{side}, 'table-name' = 'copies.{{table}}'"))),
+        ("files.sql", &mirror("'connector' = 'file', 'path' = '{table}/', 'format' = 'debezium-json'")),
+    ]);
+    machine.ask(&["submit", "shop.sql"]);
+    wait_for("the copy is created", || (database.sql("SELECT to_regclass('copies.t')") != "NULL").then_some(()));
+    assert_eq!(machine.ask(&["reconcile", "shop"]).trim_end(), "public.t: 2 rows, equal");
+    database.sql("CREATE TABLE keyless (v text)");
+    for command in [&["why", "shop"][..], &["ls"]] {
+        wait_for("the table is named", || machine.ask(command).contains("keyless is set aside").then_some(()));
+    }
+    let metrics = machine.http("GET /metrics", &[], "").body;
+    assert!(metrics.contains(r#"keyless",status="set_aside"} 1"#), "{metrics}");
+
+    let (code, printed, _) = machine.run(&["reconcile", "shop"]);
+    assert!(code == 4 && printed.contains("public.t: 2 rows, equal") && printed.contains("set aside"), "{printed}");
+    database.sql("UPDATE copies.t SET v = 'x' WHERE id = 2");
+    let printed = machine.ask(&["reconcile", "shop", "--table", "t", "--repair"]);
+    assert_eq!(printed.trim_end(), "public.t: 2 rows, 1 changed, repaired\n  changed  id = 2");
+    assert_eq!(database.sql("TABLE copies.t ORDER BY id"), "1|a\n2|b");
+
+    let (code, _, said) = machine.run(&["reconcile", "files.sql"]);
+    assert!(code == 2 && said.contains("connector 'file' cannot be compared"), "{said}");
+}
