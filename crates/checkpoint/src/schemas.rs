@@ -28,6 +28,8 @@ pub struct StoredCopy {
     pub table: (String, String),
     /// The name of the sink's target.
     pub target: String,
+    /// The sink's option `table-name`, by which schema changes name the copy.
+    pub table_name: String,
     /// The table's definition.
     pub schema: TableSchema,
     /// Whether the copy is still written.

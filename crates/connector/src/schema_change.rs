@@ -48,7 +48,7 @@ pub struct ColumnSchema {
     /// True if the rows that existed when it was added got NULL, unless the table was rewritten.
     pub began_as_null: bool,
     /// A text that changes when the column is altered.
-    pub revision: String,
+    pub altered_by: String,
 }
 
 /// A partition of a [`TableSchema`].
@@ -142,7 +142,7 @@ impl Difference {
             let old = before.columns.iter().find(|old| is_same_column(old, new));
             match old {
                 Some(old) if old.name == *name => {
-                    if is_rewritten && old.revision != new.revision {
+                    if is_rewritten && old.altered_by != new.altered_by {
                         difference.note_gap(format!("column \"{name}\" was altered and the table rewritten"));
                     }
                     difference.compare_column(old, new, now);

@@ -253,3 +253,23 @@ fn only_migrations_that_change_rows_outside_the_log_take_a_snapshot() {
         run.stop();
     }
 }
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_copy_that_cannot_be_altered_stops_no_other_and_catches_up_later() {
+    let from =
+        database("unaltered", "CREATE TABLE t (id int PRIMARY KEY, due date); CREATE TABLE u (id int PRIMARY KEY)");
+    let into = database("unaltered_copy", "SELECT");
+    let folder = folder_with(&documented(&from, &into));
+    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress --log info", None);
+    sql(&from, "INSERT INTO t VALUES (1, '2024-01-01')");
+    run.until(|_| is_mirrored(&from, &into));
+    sql(&into, "CREATE VIEW report AS TABLE shop.t");
+    sql(
+        &from,
+        "ALTER TABLE t ALTER due TYPE timestamp; UPDATE t SET due = '2024-03-03 17:45'; INSERT INTO u VALUES (1)",
+    );
+    run.until(|run| run.log().contains("is tried again") && sql(&into, "TABLE shop.u") == "1");
+    sql(&into, "DROP VIEW report");
+    run.until(|_| is_mirrored(&from, &into));
+}

@@ -153,7 +153,7 @@ impl MysqlCatalog {
                 source_type: format!("{}{charset}", column.type_name),
                 is_nullable: !column.is_not_null,
                 began_as_null: self.notices_defaults && !column.is_not_null && !column.has_default,
-                revision: String::new(),
+                altered_by: String::new(),
             })
         };
         let schema = TableSchema {

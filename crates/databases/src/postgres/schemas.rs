@@ -162,7 +162,7 @@ impl PostgresCatalog {
                 data_type: column.data_type.clone(),
                 source_type: row.get(2),
                 is_nullable: row.get(3),
-                revision: row.get(4),
+                altered_by: row.get(4),
                 began_as_null: row.get(5),
             })
         };

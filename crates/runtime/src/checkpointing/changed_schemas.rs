@@ -7,22 +7,28 @@
 
 use super::changed_sinks::drop_outputs;
 use crate::backfill::Resyncs;
+use crate::dataflow::local::Local;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
 use highwater_checkpoint::store::Store;
-use highwater_connector::SplitStart;
 use highwater_connector::catalog::Rename;
 use highwater_connector::schema_change::{Difference, Resync, SchemaChange, TableSchema};
+use highwater_connector::{Sink, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_plan::mirrors::Mirror;
 use highwater_plan::{Plan, SinkStep, SourceStep};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 use tracing::{info, warn};
 
 /// Limit for the copies that are remembered although they are no longer written.
 const FORMER_COPIES_MAX: usize = 10_000;
+
+/// Interval at which changes that a target has refused are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A mirrored table in the plan.
 struct Planned<'a> {
@@ -33,6 +39,7 @@ struct Planned<'a> {
     sink: &'a SinkStep,
     /// The name of the sink's step.
     step: &'a String,
+    table_name: &'a str,
     /// True if the copy can be compared with the table and repaired.
     is_comparable: bool,
 }
@@ -50,6 +57,7 @@ impl<'a> Planned<'a> {
                 source: sources.get(&copy.source).copied()?,
                 sink,
                 step: &plan.steps[id].name,
+                table_name: copy.into.get("table-name").map_or("", |option| &option.text),
                 is_comparable: copy.comparison_obstacle().is_none(),
             })
         });
@@ -143,6 +151,7 @@ impl ChangedSchemas {
             source: table.source.table.clone(),
             table: table.table.clone(),
             target: table.sink.target.name.clone(),
+            table_name: table.table_name.to_owned(),
             schema: table.schema.clone(),
             status: CopyStatus::Written,
             ..stored.cloned().unwrap_or_default()
@@ -184,7 +193,7 @@ impl ChangedSchemas {
         copy.former_columns.extend(stored.schema.columns.iter().map(|column| column.name.clone()));
         copy.former_columns.retain(|name| !table.schema.has_column(name));
         if let Some(step) = &former_step {
-            copy.pending.insert(SchemaChange::RenameTable(stored.target.clone()));
+            copy.pending.insert(SchemaChange::RenameTable(stored.table_name.clone()));
             self.now.copies.entry(step.clone()).and_modify(|former| former.status = CopyStatus::Gone);
         }
         let is_altered = table.sink.sink.evolution().is_some();
@@ -218,7 +227,7 @@ impl ChangedSchemas {
             let is_dropped = (mirror.is_wanted)(schema, name, true) && !mirror.versions.contains_key(&copy.table);
             let is_free = || tables.iter().all(|table| !table.sink.target.has_name(&copy.target));
             if mirror.drops && is_dropped && copy.status == CopyStatus::Abandoned && !tables.is_empty() && is_free() {
-                drops.push(SchemaChange::DropTable(copy.target.clone()));
+                drops.push(SchemaChange::DropTable(copy.table_name.clone()));
                 copy.status = CopyStatus::Gone;
             }
         }
@@ -236,7 +245,8 @@ impl ChangedSchemas {
     }
 
     /// Stores the schemas, and alters the copies.
-    pub fn apply(mut self, plan: &Plan, store: &Store) -> Result<()> {
+    pub fn apply(mut self, local: &Local, store: &Store) -> Result<()> {
+        let plan = local.plan.as_ref();
         if self.now != self.before {
             self.now.write(store, self.generation, false)?;
         }
@@ -248,23 +258,59 @@ impl ChangedSchemas {
             )?;
         }
         let mut has_applied = false;
+        let mut refused = Vec::new();
         for (id, sink) in plan.sinks() {
             let copy = self.now.copies.get_mut(&plan.steps[id].name);
             let Some(copy) = copy.filter(|copy| !copy.pending.is_empty()) else { continue };
             let changes = Vec::from_iter(copy.pending.iter().cloned());
             fail::point("schemas.stored")?;
+            let is_comparable =
+                plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());
+            let is_late = self.before.copies.get(&plan.steps[id].name).is_some_and(|before| !before.pending.is_empty());
+            let is_harmless = changes.iter().all(can_wait);
             match sink.sink.evolution().map_or(Ok(()), |evolution| evolution.apply(&changes)) {
-                Ok(()) => copy.pending.clear(),
-                Err(error) if error.kind() != ErrorKind::Unavailable && changes.iter().all(can_wait) => {
-                    warn!("{error}; the next start tries again, and until then values that do not fit are refused");
+                Ok(()) => {
+                    if is_late && is_comparable && !is_harmless {
+                        Repair::request(store, vec![sink.table.clone()], "it has followed a migration late")?;
+                    }
+                    copy.pending.clear();
+                }
+                // The publisher sets the copy aside if rows do not fit it.
+                Err(error) if error.kind() != ErrorKind::Unavailable && (is_comparable || is_harmless) => {
+                    warn!("{error}; this is tried again while the other tables continue");
+                    refused.push((Arc::clone(&sink.sink), changes));
                 }
                 Err(error) => return Err(error.external()),
             }
             fail::point("schemas.altered")?;
             has_applied = true;
         }
+        retry_in_background(refused, local)?;
         if has_applied { self.now.write(store, self.generation, true) } else { Ok(()) }
     }
+}
+
+/// Tries the `refused` changes until one sink takes them, and then restarts the run, which repairs that copy.
+fn retry_in_background(refused: Vec<(Arc<dyn Sink>, Vec<SchemaChange>)>, local: &Local) -> Result<()> {
+    if refused.is_empty() {
+        return Ok(());
+    }
+    let control = Arc::clone(&local.control);
+    let clock = Arc::clone(&local.context.clock);
+    let retry = move || {
+        clock.sleep(RETRY_INTERVAL);
+        while !control.stopping() && !control.is_ending() {
+            if refused
+                .iter()
+                .any(|(sink, changes)| sink.evolution().is_some_and(|target| target.apply(changes).is_ok()))
+            {
+                control.stop_to_replan(Error::replan("a copy has taken the changes that it refused before"));
+            }
+            clock.sleep(RETRY_INTERVAL);
+        }
+    };
+    let thread = std::thread::Builder::new().name("alter".into()).spawn(retry);
+    thread.map(drop).map_err(|error| Error::unavailable("no thread is left").caused_by(error))
 }
 
 /// True if a copy that lacks `change` gets no wrong values.

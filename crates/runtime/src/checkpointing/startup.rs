@@ -254,7 +254,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let schemas = ChangedSchemas::find(plan, store, generation, Some(&mut found), start_options.accept_gap)?;
         let decision = decide(&found, false, &schemas.resyncs)?;
         decision.expect_possible()?;
-        schemas.apply(plan, store)?;
+        schemas.apply(local, store)?;
         decision.report(plan, &found);
         decision.comparison.sinks.apply(&mut found, plan);
         targets.clone_from(&found.targets);
@@ -286,7 +286,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         info!(generation, epoch = found.epoch, "resuming from a checkpoint");
         manifest = Some(found);
     } else {
-        ChangedSchemas::find(plan, store, generation, None, start_options.accept_gap)?.apply(plan, store)?;
+        ChangedSchemas::find(plan, store, generation, None, start_options.accept_gap)?.apply(local, store)?;
     }
     let absent = resumption.choose_absent(plan, store, manifest.as_ref(), &backfill)?;
     targets.pins.extend(pins);

@@ -64,6 +64,10 @@ impl EndedAttempt {
             // neither a new plan nor a signal from outside, such as a service manager's, changes the desired state
             End::Success if !wanted && !log_summary.requested => {
                 ended.restart = true;
+                if notes.replan.is_some() {
+                    ended.restarts = restarts_of(pipeline, last.map(|last| last.spec));
+                    ended.pause_ms = ended.restarts.after_replan(log_summary.checkpoint > before).as_millis() as u64;
+                }
                 return ended;
             }
             End::Success => return self.saved(store.as_ref(), ended),

@@ -28,6 +28,9 @@ const SAME_REFUSAL: Duration = Duration::from_secs(20);
 /// Crashes in a row, without a checkpoint between them, after which a restart would be useless.
 const CRASHES_MAX: u32 = 3;
 
+/// A burst of migrations may end this many runs in a row before their first checkpoints. After that each adds a second to the pause.
+const IMMEDIATE_REPLANS: u32 = 5;
+
 /// Exit code for a bug in Highwater.
 const INTERNAL: i32 = 1;
 
@@ -128,6 +131,9 @@ pub struct Restarts {
     pause_s: u64,
     /// The rows after which processes have died. If known, the next one reads row by row.
     suspect: Option<Suspect>,
+    /// Runs since the last checkpoint that have ended to be planned again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replans: Option<u32>,
 }
 
 impl Restarts {
@@ -139,6 +145,19 @@ impl Restarts {
     /// True if the last termination was a crash of the program.
     pub fn has_crashed(&self) -> bool {
         self.crashes > 0 || self.suspect.is_some()
+    }
+
+    /// Records that a run has ended to be [planned again](Error::replan), and returns the pause before the next one.
+    pub fn after_replan(&mut self, has_advanced: bool) -> Duration {
+        let replans = if has_advanced { 0 } else { self.replans.unwrap_or(0) + 1 };
+        *self = Restarts { replans: Some(replans), ..Restarts::default() };
+        let pause = Duration::from_secs(replans.saturating_sub(IMMEDIATE_REPLANS).into()).min(BACKOFF.longest);
+        if !pause.is_zero() {
+            tracing::warn!(
+                "the pipeline was planned again {replans} times without a checkpoint; it waits for {pause:?}"
+            );
+        }
+        pause
     }
 
     /// Records a termination. `tolerates` tells whether a table's bad rows may be left out.

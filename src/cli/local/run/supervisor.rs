@@ -62,8 +62,9 @@ pub fn supervise(
             if supervised.stop_requested() || is_asked_to_stop(&store) {
                 break;
             }
-            before = newest(&store);
-            restarts = Restarts::default();
+            let now = newest(&store);
+            thread::sleep(restarts.after_replan(now > before));
+            before = now;
             continue;
         }
         let uptime = clock.monotonic().saturating_sub(since);
