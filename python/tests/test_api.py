@@ -314,3 +314,17 @@ def test_the_client_submits_with_the_code_queries_and_subscribes(project, monkey
     client.stop("p")
     client.remove("p")
     assert client.pipelines() == []
+
+
+def test_fields_keep_their_spelling_and_are_found_in_lower_case():
+    people = [{"homes": [{"zipCode": "01"}]}]
+    function = """CREATE FUNCTION seen(home ROW<zipCode STRING>) RETURNS ROW<allKeys STRING> LANGUAGE python AS $$
+        def seen(home):
+            home["zipcode"] += home.get("zipCode")
+            return {"allKeys": repr(home)}
+    $$;"""
+    result = hw.sql(function + "SELECT homes, seen(homes[1]) AS seen FROM people", people=people)
+    [row] = result
+    assert (list(row["homes"][0]), row["homes"][0]["zipcode"]) == (["zipCode"], "01")
+    assert dict(row["seen"]) == {"allKeys": "{'zipCode': '0101'}"}
+    assert result == [{"homes": [{"zipcode": "01"}], "seen": {"allkeys": "{'zipCode': '0101'}"}}]

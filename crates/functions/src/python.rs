@@ -16,6 +16,7 @@ mod scalar;
 pub use pool::Pool;
 
 use arrow::datatypes::{DataType, Field, Fields};
+use highwater_format::declared::DeclaredField;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -30,6 +31,10 @@ pub struct PythonFunction {
     pub returns: DataType,
     /// The columns of the state of an aggregate or a keyed function.
     pub state: Fields,
+    /// The declaration of each argument, which has the names of the fields of ROWs as Python gets them.
+    pub declared_arguments: Vec<DeclaredField>,
+    /// The same for each column of the state.
+    pub declared_state: Vec<DeclaredField>,
     /// True if it is not called for a row with a NULL argument.
     pub strict: bool,
     /// The name of the file, as tracebacks show it.

@@ -22,6 +22,8 @@ mod negation;
 mod over;
 mod parentheses;
 #[doc(hidden)]
+pub mod row_query;
+#[doc(hidden)]
 pub mod tree;
 mod wide_sums;
 
@@ -476,6 +478,14 @@ impl AggregateCall {
     /// Sets whether a sum is NULL while it is out of range, rather than an error. Its state then has more digits than its result.
     pub fn with_null_for_overflow(&self, is_null: bool) -> Self {
         AggregateCall { overflow_is_null: is_null && wide_sums::can_overflow(&self.function), ..self.clone() }
+    }
+
+    /// The call with [NULL for each operation that fails](Expr::with_null_for_failures) in its arguments and its filter.
+    pub fn with_null_for_failures(mut self) -> Result<Self> {
+        for expr in self.expressions_mut() {
+            *expr = expr.with_null_for_failures()?;
+        }
+        Ok(self)
     }
 
     /// Changes how the call is shown: each column `n` is replaced by the expression `value(n, name)`. The call still computes the same.

@@ -11,6 +11,7 @@ pub(crate) mod from;
 pub(crate) mod nodes;
 pub(crate) mod probes;
 pub(crate) mod rephrase;
+pub(crate) mod spelling;
 pub(crate) mod tables;
 pub(crate) mod time;
 pub(crate) mod values;

@@ -14,6 +14,7 @@ pub(crate) mod dialect;
 mod function_body;
 pub(crate) mod include;
 pub(crate) mod json_syntax;
+pub(crate) mod lambdas;
 pub(crate) mod namespace;
 pub(crate) mod nesting;
 pub(crate) mod option_hints;

@@ -328,13 +328,18 @@ impl Session<'_> {
         // a sink's columns need distinct names
         let numbered = columns_of(&plan).enumerate().map(|(n, column)| Expr::Column(column).alias(format!("c{n}")));
         let numbered = numbered.collect();
+        let written = plan.clone();
         let plan = project(plan, numbered)
             .and_then(|plan| self.queries().optimize_for(plan, true))
             .and_then(with_empty_values)
             .map_err(locate)?;
         let is_small = constant_bytes(&plan).is_ok_and(|bytes| bytes <= CONSTANT_BYTES_MAX);
         let table = printed(&plan, 0, &NameCasing::default());
-        let plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
+        let mut plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
+        let sink = plan.sinks().map(|(id, _)| id).next();
+        if let Some(sink) = sink {
+            plan.steps[sink].schema = self.with_spellings(&plan.steps[sink].schema, query, &written);
+        }
         let SortAndLimit { sorted, skip, limit } = arrangement;
         let sorted = sorted.iter().enumerate().map(|(n, sort)| SortColumn {
             column: width + n,

@@ -5,6 +5,7 @@ mod golden_plans;
 mod graph;
 mod lowering;
 mod mistakes;
+mod own_arrays;
 mod plans;
 mod properties;
 mod relations;

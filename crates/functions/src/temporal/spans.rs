@@ -40,6 +40,17 @@ pub(crate) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
             returns: |unit, _| unit.length().map(|_| DataType::Int32),
             values: |unit, columns, given| counted(unit, columns, given),
         })),
+        "date_diff" => Arc::new(ScalarUDF::from(ByUnit {
+            name: "date_diff",
+            unit_at: 0,
+            arguments: 3,
+            types: |arguments| match (moment(&arguments[1]), moment(&arguments[2])) {
+                (Some(from), Some(to)) => Ok(vec![DataType::Utf8, from, to]),
+                _ => type_mismatch("date_diff", arguments),
+            },
+            returns: |unit, _| unit.length().map(|_| DataType::Int64),
+            values: |unit, columns, given| counted(unit, columns, given),
+        })),
         "overlaps" => Rowwise::new("overlaps", periods, |columns, _| overlaps(columns)).partial().planned(),
         _ => return None,
     })

@@ -3,6 +3,7 @@
 use super::decimal::Division;
 use super::deep::{self, Deep};
 use super::negation::Negation;
+use super::row_query::RowQuery;
 use super::{
     AggregateCall, AggregateFunction, COALESCE, Expr, OverCall, SINGLE_VALUE, ScalarFunction, UNSHOWN, failures,
 };
@@ -13,10 +14,10 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion_common::ScalarValue;
 use datafusion_expr::{Operator, WindowFrameBound, WindowFrameUnits};
 use datafusion_physical_expr::expressions::{
-    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LambdaExpr, LambdaVariable,
-    LikeExpr, Literal, NegativeExpr, NotExpr, TryCastExpr,
+    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, Literal, NegativeExpr,
+    NotExpr, TryCastExpr,
 };
-use datafusion_physical_expr::{HigherOrderFunctionExpr, PhysicalExpr, ScalarFunctionExpr};
+use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use std::sync::Arc;
 
 type Physical = Arc<dyn PhysicalExpr>;
@@ -167,6 +168,9 @@ impl Encoder {
         if let ("nullif", [value, excluded]) = (call.name(), arguments.as_slice()) {
             return self.guard("nullif", value.clone(), excluded);
         }
+        if let Some(query) = call.fun().inner().downcast_ref::<RowQuery>() {
+            return node(&query.encode(self), arguments);
+        }
         let code = call.fun().inner().downcast_ref::<ScalarFunction>().and_then(ScalarFunction::digest);
         let function = node(call.name(), code.filter(|_| self.includes_code));
         let signature = self.signature(call.name(), call.args(), call.return_type(), scope);
@@ -247,12 +251,6 @@ fn tag_of(part: &Physical) -> String {
         format!("case {} {}", case.expr().is_some(), case.else_expr().is_some())
     } else if let Some(like) = part.downcast_ref::<LikeExpr>() {
         format!("like {} {}", like.negated(), like.case_insensitive())
-    } else if let Some(call) = part.downcast_ref::<HigherOrderFunctionExpr>() {
-        node("higher-order call", [call.name()])
-    } else if let Some(lambda) = part.downcast_ref::<LambdaExpr>() {
-        node("lambda", lambda.params())
-    } else if let Some(variable) = part.downcast_ref::<LambdaVariable>() {
-        node("variable", [variable.name()])
     } else if part.is::<NotExpr>() {
         "not".to_owned()
     } else if part.is::<IsNullExpr>() {

@@ -9,6 +9,7 @@ mod matched_queries;
 mod named_windows;
 mod ordinals;
 mod outer_using;
+mod parameters;
 mod paths;
 mod postgres;
 pub(crate) mod refuse;
@@ -32,6 +33,8 @@ use sqlparser::ast::{Expr, Query};
 pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) -> NestedNames {
     // The query before a MATCH_RECOGNIZE becomes a query in FROM. First: the other passes do not know its marker.
     matched_queries::unwrap_matched_queries(query);
+    // The parameters of lambdas get names of their own. Before the passes that look for columns by name.
+    parameters::mark_parameters(query);
     // NOW(), PROCTIME() and the like become hidden calls. Early: windows and temporal joins then take each for processing time.
     clock::replace_clock_calls(query, catalog.rules);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
@@ -81,7 +84,9 @@ pub(super) fn rewrite_query_with_hints(
 
 /// The passes that apply to an expression outside of a query.
 pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
+    parameters::mark_parameters(value);
     let precisions = expressions::precisions_in(value, catalog);
+    unnest::wrap_unnest_joins(value, catalog);
     expressions::rewrite_expressions(value, catalog, precisions);
     deep_calls::shorten_names(value);
 }

@@ -1,12 +1,13 @@
 //! Column names with the capitals of the text, for results. Plans have them in lower case.
+//! The names within a ROW come from [`spelling`](crate::names::spelling).
 
 use crate::text::calls::HIDDEN;
 use crate::text::create_table::ColumnText;
 use crate::text::dialect::normal;
 use crate::text::types::declared;
 use crate::text::walk::walk;
-use arrow::datatypes::{Field, FieldRef};
-use highwater_format::declared::{DeclaredField, same_name};
+use arrow::datatypes::{DataType, FieldRef};
+use highwater_format::declared::{DeclaredField, parts, same_name};
 use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, Visitor};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NameCasing {
     columns: BTreeMap<String, DeclaredField>,
-    /// The names of the fields of all ROW types, for rows that have lost their column's declaration.
+    /// The names of the fields of all ROW types, for columns that select such a field.
     fields: BTreeMap<String, String>,
 }
 
@@ -34,23 +35,10 @@ impl NameCasing {
         }
     }
 
-    /// `field` under its typed name, and with those of its nested fields.
-    pub fn as_typed(&self, field: &FieldRef) -> Field {
-        let known = self.columns.get(field.name());
-        let mut declared = DeclaredField::of(field);
-        self.restore_case(&mut declared, known);
-        declared.rename(field)
-    }
-
-    /// Takes the names in `plain` from the declaration `known`, and else from any field that has them.
-    fn restore_case(&self, plain: &mut DeclaredField, known: Option<&DeclaredField>) {
-        let known = known.filter(|known| same_name(&known.name, &plain.name));
-        if let Some(typed) = known.map(|known| &known.name).or(self.fields.get(&plain.name)) {
-            plain.name.clone_from(typed);
-        }
-        for (index, part) in plain.parts.iter_mut().enumerate() {
-            self.restore_case(part, known.and_then(|known| known.parts.get(index)));
-        }
+    /// The typed name of the column `name`, which may be named after the field of a ROW.
+    pub fn typed_name<'a>(&'a self, name: &'a String) -> &'a String {
+        let known = self.columns.get(name).map(|known| &known.name).filter(|typed| same_name(typed, name));
+        known.or(self.fields.get(name)).unwrap_or(name)
     }
 
     /// Records a name that a query or a view gives to a column.
@@ -81,6 +69,21 @@ impl NameCasing {
         }
         Arc::new(declared.on(field.as_ref().clone()))
     }
+}
+
+/// `field` with the nested names of the `spelled` type in its [`DeclaredField`] metadata.
+pub(crate) fn with_spelling(field: &FieldRef, spelled: &DataType) -> FieldRef {
+    fn rename(declared: &mut DeclaredField, spelled: &DataType) {
+        for (part, field) in declared.parts.iter_mut().zip(parts(spelled)) {
+            if matches!(spelled, DataType::Struct(_)) {
+                part.name.clone_from(field.name());
+            }
+            rename(part, field.data_type());
+        }
+    }
+    let mut declared = DeclaredField::of(field);
+    rename(&mut declared, spelled);
+    Arc::new(declared.on(field.as_ref().clone()))
 }
 
 impl Visitor for NameCasing {

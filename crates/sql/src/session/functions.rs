@@ -3,6 +3,7 @@
 //! Every process reads and checks the file itself when it plans the definition. The plan's fingerprint contains the file's digest.
 
 use super::{Session, python_functions};
+use crate::names::spelling::spelled_type;
 use crate::queries::refuse;
 use crate::text::create_function::{Body, CreateFunction, Language};
 use crate::text::dialect::normal;
@@ -111,6 +112,12 @@ impl Session<'_> {
         let arguments = function.arguments.iter().map(|(name, data_type)| format!("{name} {}", type_name(data_type)));
         let signature =
             format!("{name}({}) {}", arguments.collect::<Vec<_>>().join(", "), type_name(&function.returns));
+        if let Some(returns) = &function.declared.returns {
+            let arguments = function.arguments.iter().zip(&function.declared.arguments);
+            let arguments =
+                arguments.map(|((name, of), declared)| (name.clone(), spelled_type(declared, of))).collect();
+            self.catalog.spellings.note_function(name.clone(), arguments, spelled_type(returns, &function.returns));
+        }
         let (aggregate, keyed) = (function.aggregate, function.is_keyed());
         let about = match (&function.body.0, function.language) {
             (Body::Expression(body), _) => self.add_sql_function(&function, body).map_err(located)?,

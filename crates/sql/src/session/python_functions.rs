@@ -64,6 +64,8 @@ impl Session<'_> {
             arguments: fields(&function.arguments),
             returns: if kind == Kind::Keyed { DataType::Struct(table.clone()) } else { function.returns.clone() },
             state: fields(&function.states),
+            declared_arguments: function.declared.arguments.clone(),
+            declared_state: function.declared.states.clone(),
             strict: function.strict,
             code: self.python_code(&function, &file, connectors)?,
             entry: function.entry().to_owned(),

@@ -39,6 +39,7 @@ impl Session<'_> {
         }
         let (plan, schema) = self.plan_view(&view, start)?;
         self.casing.note_query(&view.query);
+        self.catalog.spellings.note_casts(&view.query);
         view.columns.iter().for_each(|name| self.casing.note(name));
         let name = normal(&view.name);
         self.add_temporal_version(&view, start);

@@ -4,9 +4,11 @@ use super::dialect::normal;
 use super::function_body::{parse_expression, parse_quoted};
 use super::parts::{Failure, parse_name, parse_options, parse_type};
 use super::place::Text;
+use super::types;
 use arrow::datatypes::{DataType, Field};
 use highwater_connector::OptionText;
 use highwater_core::error::{Error, Result, nearest};
+use highwater_format::declared::DeclaredField;
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
@@ -22,6 +24,8 @@ pub(crate) struct CreateFunction {
     pub arguments: Vec<(String, DataType)>,
     pub states: Vec<(String, DataType)>,
     pub returns: DataType,
+    /// The names within these types as they are written.
+    pub declared: Declarations,
     /// The columns of RETURNS TABLE; empty for other results.
     pub table: Vec<(String, DataType)>,
     pub strict: bool,
@@ -30,6 +34,14 @@ pub(crate) struct CreateFunction {
     pub body: (Body, Location),
     pub options: BTreeMap<String, OptionText>,
     pub wrong: Vec<Error>,
+}
+
+/// The declarations of a function's types.
+#[derive(Debug, Default)]
+pub(crate) struct Declarations {
+    pub arguments: Vec<DeclaredField>,
+    pub states: Vec<DeclaredField>,
+    pub returns: Option<DeclaredField>,
 }
 
 impl CreateFunction {
@@ -103,8 +115,10 @@ pub(super) fn parse_create_function(
         let error = Error::invalid("expected the function's arguments, in parentheses, after its name");
         return wrong_at(error.help(format!("write {form}")), at);
     }
-    let arguments = parse_typed(text, parser, &mut wrong)?;
-    let Clauses { returns, table, states, body, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
+    let mut declared = Declarations::default();
+    let arguments = parse_typed(text, parser, &mut declared.arguments, &mut wrong)?;
+    let Clauses { returns, table, states, body, language, strict, options } =
+        parse_clauses(text, parser, &mut declared, &mut wrong)?;
     let absent = |what: &str| {
         Failure::Located(
             text.error_at(Error::invalid(format!("this function has no {what}")).help(format!("write {form}")), at),
@@ -158,6 +172,7 @@ pub(super) fn parse_create_function(
         arguments,
         states,
         returns,
+        declared,
         table,
         strict,
         language,
@@ -181,7 +196,12 @@ struct Clauses {
 }
 
 /// Parses the clauses after the arguments, up to the first word that starts none.
-fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Clauses, Failure> {
+fn parse_clauses(
+    text: Text,
+    parser: &mut Parser,
+    declared: &mut Declarations,
+    wrong: &mut Vec<Error>,
+) -> Result<Clauses, Failure> {
     let mut clauses = Clauses::default();
     let mut quoted_body = None;
     loop {
@@ -194,7 +214,10 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                     clauses.strict = true;
                     true
                 } else if parser.parse_keyword(Keyword::TABLE) {
-                    clauses.table = parse_typed(text, parser, wrong)?;
+                    let mut columns = Vec::new();
+                    clauses.table = parse_typed(text, parser, &mut columns, wrong)?;
+                    let around = |parts| DeclaredField { name: String::new(), precision: None, parts };
+                    declared.returns = Some(around(if columns.len() == 1 { columns } else { vec![around(columns)] }));
                     let row = match clauses.table.as_slice() {
                         [(_, only)] => only.clone(),
                         all => {
@@ -203,7 +226,9 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                     };
                     clauses.returns.replace(DataType::new_list(row, true)).is_none()
                 } else {
-                    clauses.returns.replace(parse_type(text, parser, wrong)?.1).is_none()
+                    let (written, returns) = parse_type(text, parser, wrong)?;
+                    declared.returns = Some(types::declared("", &written));
+                    clauses.returns.replace(returns).is_none()
                 }
             }
             Keyword::RETURN => {
@@ -258,7 +283,10 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
             }
             _ if word.value.eq_ignore_ascii_case("STATE") => {
                 parser.next_token();
-                clauses.states.replace((parse_typed(text, parser, wrong)?, clause.span.start)).is_none()
+                clauses
+                    .states
+                    .replace((parse_typed(text, parser, &mut declared.states, wrong)?, clause.span.start))
+                    .is_none()
             }
             _ => break,
         };
@@ -288,8 +316,13 @@ fn language_named(text: Text, name: &Ident) -> Result<Language, Failure> {
     Err(Failure::Located(text.error_at(error.help(help), name.span.start)))
 }
 
-/// Parses `(name TYPE, …)`, which may be empty.
-fn parse_typed(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Vec<(String, DataType)>, Failure> {
+/// Parses `(name TYPE, …)`, which may be empty, and adds the declarations to `declared`.
+fn parse_typed(
+    text: Text,
+    parser: &mut Parser,
+    declared: &mut Vec<DeclaredField>,
+    wrong: &mut Vec<Error>,
+) -> Result<Vec<(String, DataType)>, Failure> {
     parser.expect_token(&Token::LParen)?;
     let mut columns: Vec<(String, DataType)> = Vec::new();
     while parser.peek_token().token != Token::RParen {
@@ -303,7 +336,9 @@ fn parse_typed(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Resul
         if columns.iter().any(|(other, _)| *other == key) {
             wrong.push(text.error_at(Error::invalid(format!("'{key}' is there twice")), at));
         }
-        columns.push((key, parse_type(text, parser, wrong)?.1));
+        let (written, data_type) = parse_type(text, parser, wrong)?;
+        declared.push(types::declared(&name.value, &written));
+        columns.push((key, data_type));
         if !parser.consume_token(&Token::Comma) {
             break;
         }

@@ -1,6 +1,7 @@
 //! `CREATE TABLE`: columns, computed columns, a watermark, a primary key, options.
 
 pub(super) mod like;
+pub(crate) mod typed;
 
 use super::TrailingClauses;
 use super::dialect::normal;
@@ -47,6 +48,26 @@ pub(crate) struct CreateTable {
 }
 
 impl CreateTable {
+    /// A table without columns and options.
+    pub fn new(name: Ident) -> Self {
+        CreateTable {
+            name,
+            if_not_exists: false,
+            columns: Vec::new(),
+            watermark: None,
+            primary_key: Vec::new(),
+            key_trusted: false,
+            options: BTreeMap::new(),
+            query: None,
+            ending: TrailingClauses::default(),
+            columns_inferred: false,
+            like: None,
+            inherits_from: None,
+            hinted: None,
+            wrong: Vec::new(),
+        }
+    }
+
     /// The name by which the user knows the table.
     pub fn users_name(&self) -> String {
         self.hinted.clone().unwrap_or_else(|| normal(&self.name))
@@ -87,22 +108,7 @@ pub(crate) struct WatermarkText {
 pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<CreateTable, Failure> {
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parse_name(text, parser)?;
-    let mut table = CreateTable {
-        name,
-        if_not_exists,
-        columns: Vec::new(),
-        watermark: None,
-        primary_key: Vec::new(),
-        key_trusted: false,
-        options: BTreeMap::new(),
-        query: None,
-        ending: TrailingClauses::default(),
-        columns_inferred: false,
-        like: None,
-        inherits_from: None,
-        hinted: None,
-        wrong: Vec::new(),
-    };
+    let mut table = CreateTable { if_not_exists, ..CreateTable::new(name) };
     // a table may have the columns of another, or those that its records have
     let without_columns = [Keyword::WITH, Keyword::LIKE, Keyword::COMMENT, Keyword::PARTITIONED];
     if !matches!(&parser.peek_token_ref().token, Token::Word(word) if without_columns.contains(&word.keyword)) {

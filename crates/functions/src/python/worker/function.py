@@ -15,6 +15,7 @@ from typing import Any
 import pyarrow as pa
 
 from .link import BAD_ROW, INVALID, Failure, described
+from .spelling import spelled
 from .values import array_of, changed_containers, copier, first_misfit, values_of
 
 MISFIT_HELP = "convert it in the function, or declare another type"
@@ -51,7 +52,7 @@ class Function:
         self.declared = declared
         self.name: str = declared["name"]
         self.type = columns.field(0).type
-        self.states = States(self.name, list(columns)[1:], declared["state"])
+        self.states = States(self.name, list(columns)[1:], declared["state"], declared["declared_state"])
         # Grows while calls return, which is reported as progress.
         self.calls = 0
         # pyarrow imports pandas for its first array, which must not count against the timeout of a call
@@ -102,7 +103,9 @@ class Function:
 
     def values(self, table: pa.RecordBatch, advice: str) -> list[list[Any]]:
         try:
-            columns = [values_of(column) for column in table.columns]
+            columns = [
+                spelled(values_of(column), column.type, names) for column, names in zip(table.columns, self.declared["declared_arguments"])
+            ]
             return [list(map(build, column)) if build else column for column, build in zip_longest(columns, self.builders)]
         except Exception as error:
             raise Failure(BAD_ROW, f"an argument of {self.name}() is no value of Python: {error}", advice) from None
@@ -111,7 +114,8 @@ class Function:
 class States:
     """Makes objects with an attribute for each column of STATE, and takes them apart again."""
 
-    def __init__(self, function: str, columns: Sequence[pa.Field], type_names: Sequence[str]) -> None:
+    def __init__(self, function: str, columns: Sequence[pa.Field], type_names: Sequence[str], declared: Sequence[dict[str, Any]]) -> None:
+        self.declared = declared
         self.function, self.columns, self.type_names = function, columns, type_names
         self.names = names = [column.name for column in columns]
 
@@ -140,8 +144,8 @@ class States:
     def read(self, column: pa.StructArray) -> list[Any]:
         """An object for each row of `column`, also where that is NULL."""
         states = [self.kind() for _ in range(len(column))]
-        for name, values in zip(self.names, column.flatten()):
-            for state, value in zip(states, self.values(values, "a state")):
+        for name, declared, values in zip(self.names, self.declared, column.flatten()):
+            for state, value in zip(states, spelled(self.values(values, "a state"), values.type, declared)):
                 setattr(state, name, value)
         return states
 

@@ -269,6 +269,62 @@ pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
         "The count of the numbers that are in an odd number of bitmaps",
         "bitmap_xor_cardinality_agg(visitors)",
     ),
+    (
+        Aggregate,
+        "count_if",
+        "count_if(condition)",
+        "The number of rows for which the condition is true",
+        "count_if(price > 100)",
+    ),
+    (
+        Scalar,
+        "date_diff",
+        "date_diff(unit, from, to)",
+        "The number of boundaries of a unit between two times",
+        "date_diff('day', ordered, shipped)",
+    ),
+    (
+        Scalar,
+        "transform",
+        "transform(array, x -> value)",
+        "An array with the value for each element",
+        "transform(ARRAY[1, 2], x -> x * 10)",
+    ),
+    (
+        Scalar,
+        "filter",
+        "filter(array, x -> condition)",
+        "The elements for which the condition is true",
+        "filter(ARRAY[1, 2], x -> x > 1)",
+    ),
+    (
+        Scalar,
+        "reduce",
+        "reduce(array, initial, (result, x) -> next)",
+        "Combines the elements, from first to last, into one value",
+        "reduce(ARRAY[1, 2], 0, (total, x) -> total + x)",
+    ),
+    (
+        Scalar,
+        "any_match",
+        "any_match(array, x -> condition)",
+        "True if the condition is true for an element",
+        "any_match(ARRAY[1, 2], x -> x > 1)",
+    ),
+    (
+        Scalar,
+        "all_match",
+        "all_match(array, x -> condition)",
+        "True if the condition is true for all elements",
+        "all_match(ARRAY[1, 2], x -> x > 0)",
+    ),
+    (
+        Scalar,
+        "array_first",
+        "array_first(array, x -> condition)",
+        "The first element for which the condition is true",
+        "array_first(ARRAY[1, 2], x -> x > 1)",
+    ),
 ];
 
 /// Functions that only DataFusion's own scans of files can evaluate. They are not listed.

@@ -169,6 +169,8 @@ impl Conversions<'_> {
                 from_local(over_local_times(), self.zone, lit(false))
             }
             "timestampdiff" if instants == 1 => over_local_times(),
+            // days begin at local midnight, but an hour that the clocks skip is not counted
+            "date_diff" if instants == 1 || !is_unit_of_clock(&args[0]) => over_local_times(),
             name if CALENDAR.contains(&name) => over_local_times(),
             _ => func.call(args),
         }
@@ -221,4 +223,10 @@ fn contains_instants(data_type: &DataType) -> bool {
         DataType::Struct(fields) => fields.iter().any(|field| contains_instants(field.data_type())),
         other => is_instant(other),
     }
+}
+
+/// True for the name of a unit that is shorter than a day.
+fn is_unit_of_clock(unit: &Expr) -> bool {
+    let name = unit.as_literal().map(ToString::to_string).unwrap_or_default();
+    ["HOUR", "MINUTE", "SECOND"].iter().any(|end| name.ends_with(end))
 }

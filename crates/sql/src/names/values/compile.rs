@@ -1,11 +1,12 @@
 //! Compiles expressions of a logical plan.
 
+use crate::names::nodes::subquery_of;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::execution_props::ExecutionProps;
 use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion_expr::{Expr as Logical, LogicalPlan, ident};
+use datafusion_expr::{Expr as Logical, ident};
 use datafusion_functions::core::expr_fn::get_field;
 use datafusion_physical_expr::aggregate::LoweredAggregateBuilder;
 use datafusion_physical_expr::{create_physical_expr, expressions as physical};
@@ -23,15 +24,6 @@ pub(crate) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Resul
     compile_with_random(expr, schema, rows)
 }
 
-fn subquery_of(expr: &Logical) -> Option<&LogicalPlan> {
-    match expr {
-        Logical::ScalarSubquery(query) => Some(&query.subquery),
-        Logical::InSubquery(search) => Some(&search.subquery.subquery),
-        Logical::Exists(exists) => Some(&exists.subquery.subquery),
-        _ => None,
-    }
-}
-
 /// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
 pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
     if has_part(expr, |part| matches!(part, Logical::ScalarFunction(call) if call.func.name() == TIME_BOUND)) {
@@ -42,7 +34,10 @@ pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Sche
     if reads_watermark(expr) {
         return Err(unsupported_context("current_watermark"));
     }
-    if expr.exists(|part| Ok(subquery_of(part).is_some_and(calls_external))).map_err(from_datafusion)? {
+    if expr
+        .exists(|part| Ok(subquery_of(part).is_some_and(|query| calls_external(&query.subquery))))
+        .map_err(from_datafusion)?
+    {
         return Err(Error::invalid("a function in Python cannot be called here, in a correlated subquery")
             .help("call it in a subquery in FROM or in a view, and use that column here"));
     }

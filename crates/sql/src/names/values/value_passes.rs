@@ -2,6 +2,7 @@
 //!
 //! They are passes of `queries/plan_passes.rs`, which says what each does, in the same order.
 
+use super::row_queries::RowQueries;
 use super::{by_type, doubles, flink_casts, operands, simplifier};
 use crate::names::time::time_zone;
 use crate::text::settings::Dialect;
@@ -14,10 +15,26 @@ use std::sync::Arc;
 
 /// Coerces types in `value`, an expression over `schema` from DataFusion's planner, and simplifies it.
 pub(crate) fn rewrite_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
+    let queries = RowQueries {
+        coerce: &|value, schema| coerce_value(value, schema, catalog),
+        finish: &|value, schema| finish_value(value, schema, catalog),
+        failures_are_null: false,
+        takes_subqueries: true,
+    };
+    let value = queries.compile_in(value, schema)?.data;
+    finish_value(coerce_value(value, schema, catalog)?, schema, catalog)
+}
+
+/// The passes of [`rewrite_value`] that give `value` its final type.
+pub(crate) fn coerce_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
     let value = by_type::rewrite_value_by_type(value, schema)?.data;
     let value = if flink_casts::apply_in(catalog) { flink_casts::rewrite_casts(value, schema)?.data } else { value };
     let value = doubles::cast_decimals_in_value(value, schema)?.data;
-    let value = simplifier_over(schema).coerce(value, schema)?;
+    simplifier_over(schema).coerce(value, schema)
+}
+
+/// The passes after [`coerce_value`].
+pub(crate) fn finish_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
     let value = time_zone::localize_value(value, schema, catalog.options())?;
     simplify_value(value, schema, catalog)
 }

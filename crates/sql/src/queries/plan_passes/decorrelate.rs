@@ -40,7 +40,7 @@ use std::sync::Arc;
 pub(super) use barrier::remove_barriers;
 pub(super) use forms::conditions_in;
 pub(super) use outer_columns::outer_columns;
-pub(crate) use outer_columns::sees_left_side;
+pub(crate) use outer_columns::{sees_left_side, substitute};
 pub(super) use outer_types::retype_outer_references;
 pub(super) use refusals::{refuse_lost_columns, refuse_unsupported, skip_row_count_check};
 pub(super) use sort_keys::select_columns_of_sort_keys;

@@ -357,9 +357,7 @@ pub(super) fn is_deferred(value: &Expr, schema: &DFSchema) -> bool {
         };
         Ok(decisive.any_column_refs() && operation_can_fail(part, schema)?)
     };
-    let is_bound = |part: &Expr| Ok(matches!(part, Expr::HigherOrderFunction(_)));
-    value.exists(fails_for_some).unwrap_or_default()
-        && !(value.is_volatile() || reads_other_query(value) || value.exists(is_bound).unwrap_or(true))
+    value.exists(fails_for_some).unwrap_or_default() && !(value.is_volatile() || reads_other_query(value))
 }
 
 /// True if `value` is known to be NULL where its columns are, as in the rows that an outer join makes up.

@@ -41,7 +41,7 @@ pub(super) fn localize_value(expr: Expr, schema: &DFSchema, zone: Zone) -> Resul
 type Change<'a> = &'a mut dyn FnMut(Expr, &DFSchema) -> Result<Transformed<Expr>>;
 
 /// Applies `change` to the expressions of `node`, and to each key in those that [have some](has_keys). They keep their names.
-fn map_roots(node: LogicalPlan, change: Change) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn map_roots(node: LogicalPlan, change: Change) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let schema = merge_schema(&node.inputs());
     let mut root = |expr: Expr| -> Result<Transformed<Expr>> {

@@ -23,6 +23,7 @@ use datafusion_functions_aggregate::expr_fn::{count, min};
 use highwater_core::error::Error;
 use highwater_functions::Rowwise;
 use highwater_functions::cast::narrowing::always_fits;
+use highwater_plan::expr::row_query::too_many_rows;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use highwater_plan::expr::{IS_ONLY_ROW, SINGLE_VALUE, ScalarFunction};
 use std::sync::{Arc, LazyLock};
@@ -159,9 +160,4 @@ fn expect_single(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
         return Err(to_datafusion(too_many_rows()));
     }
     Ok(Arc::clone(&columns[0]))
-}
-
-fn too_many_rows() -> Error {
-    Error::data("a scalar subquery returned more than one row")
-        .help("aggregate it, as in (SELECT max(x) FROM …), or take its first row: ORDER BY … LIMIT 1")
 }

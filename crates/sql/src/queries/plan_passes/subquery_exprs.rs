@@ -5,19 +5,11 @@ use datafusion_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion_expr::logical_plan::Subquery;
 use highwater_functions::volatile::has_part;
 
+pub(super) use crate::names::nodes::subquery_of;
+
 /// The subquery whose rows `expr` tests.
 pub(super) fn rows_of(expr: &Expr) -> Option<&Subquery> {
-    match expr {
-        Expr::Exists(Exists { subquery, .. })
-        | Expr::InSubquery(InSubquery { subquery, .. })
-        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
-        _ => None,
-    }
-}
-
-/// The subquery of `expr`, of whichever kind.
-pub(super) fn subquery_of(expr: &Expr) -> Option<&Subquery> {
-    if let Expr::ScalarSubquery(subquery) = expr { Some(subquery) } else { rows_of(expr) }
+    subquery_of(expr).filter(|_| !matches!(expr, Expr::ScalarSubquery(_)))
 }
 
 /// As [`subquery_of`].

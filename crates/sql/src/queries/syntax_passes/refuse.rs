@@ -99,7 +99,7 @@ impl Visitor for SupportCheck<'_> {
             .iter()
             .flat_map(|table| std::iter::once(&table.relation).chain(table.joins.iter().map(|join| &join.relation)));
         if let Some(list) = tables.clone().skip(1).find(|table| matches!(table, TableFactor::UNNEST { .. })) {
-            let help = "lists are joined by CROSS JOIN UNNEST(t.list) AS u (element), or by LEFT JOIN … ON TRUE";
+            let help = "lists are joined by CROSS JOIN UNNEST(t.list) AS u (element), or by LEFT JOIN … ON condition";
             return unsupported(list, "this form of UNNEST is", help);
         }
         if let Some(view) = select.lateral_views.first() {
@@ -174,6 +174,11 @@ impl Visitor for SupportCheck<'_> {
         }
         match expr {
             Expr::Function(function) => self.function(function),
+            Expr::Subquery(query) | Expr::InSubquery { subquery: query, .. }
+                if query.body.as_select().is_some_and(|select| select.projection.is_empty()) =>
+            {
+                ControlFlow::Break((Error::invalid("this subquery has no column").help("select one"), expr.span()))
+            }
             Expr::Interval(interval) if interval.leading_field.is_none() && has_no_unit(&interval.value) => {
                 let error = Error::invalid("this interval has no unit").help("write one such as INTERVAL '5' SECOND");
                 ControlFlow::Break((error, expr.span()))

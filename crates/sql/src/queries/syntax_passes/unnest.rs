@@ -29,8 +29,8 @@ use highwater_core::batch::variant::is_variant;
 use highwater_core::error::Error;
 use highwater_plan::type_name;
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArguments, Ident, JoinConstraint, JoinOperator, ObjectName, Query, Select,
-    SetExpr, Spanned, TableAlias, TableFactor, TableWithJoins, Value, VisitorMut,
+    Expr, Function, FunctionArg, FunctionArguments, Ident, JoinConstraint, JoinOperator, ObjectName, Select, SetExpr,
+    Spanned, TableAlias, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut,
 };
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use std::sync::Arc;
 const FUNCTION: &str = "\0UNNEST";
 
 /// Rewrites every such relation in `query`. Forms that are not supported are left, to be refused.
-pub(super) fn wrap_unnest_joins(query: &mut Query, catalog: &Catalog) {
+pub(super) fn wrap_unnest_joins(query: &mut impl VisitMut, catalog: &Catalog) {
     let _ = walk_mut(query, &mut Relations { catalog });
 }
 
@@ -163,11 +163,16 @@ impl Relations<'_> {
             }
         };
         let flag = |set: bool| Expr::Value(Value::Boolean(set).into());
+        // NULL stands for no condition
+        let condition = match joined.condition.filter(|condition| !is_true(condition)) {
+            Some(condition) if condition == null() => flag(false),
+            condition => condition.unwrap_or_else(null),
+        };
         let mut arguments = vec![
             flag(lists.numbered),
             flag(joined.outer),
             flag(self.catalog.dialect() == Dialect::Flink),
-            joined.condition.unwrap_or_else(|| flag(true)),
+            condition,
             rows,
         ];
         arguments.extend(lists.values);
@@ -230,7 +235,7 @@ impl RelationPlanner for UnnestFunction {
                     named(unnest(rows.clone(), elements.list.clone(), outer)?, &elements.parts, fields, alias.clone())
                 };
                 let mut plan = join(&elements)?;
-                if !is_true(&condition) {
+                if !matches!(&condition, Expr::Value(value) if value.value == Value::Null) {
                     let condition = context.sql_to_expr(condition, plan.schema())?;
                     plan = if outer {
                         elements.keep_matches(normalize_col(condition, &plan)?, &plan)?;

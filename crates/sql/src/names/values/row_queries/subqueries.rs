@@ -7,9 +7,10 @@ use crate::names::values::compile::compile_call;
 use crate::names::values::lambdas::element_type;
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, NullHandling, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::expr::{SetQuantifier, Sort};
-use datafusion_expr::logical_plan::{Distinct, LogicalPlan};
+use datafusion_expr::logical_plan::{Distinct, Filter, LogicalPlan};
 use datafusion_expr::{Expr, ExprSchemable, Operator, binary_expr, lit};
 use highwater_core::error::Error;
 use highwater_functions::numeric::floats::{compares_values, needs_normalizing, normalized};
@@ -105,6 +106,10 @@ impl Builder<'_> {
     }
 
     fn add_stages(&mut self, query: &LogicalPlan) -> Result<()> {
+        if let Some(filtered) = with_filter_first(query)? {
+            self.add_stages(&filtered)?;
+            return self.set_columns(query.schema().columns(), self.types());
+        }
         query.inputs().into_iter().try_for_each(|input| self.add_stages(input))?;
         let mut types = self.types();
         match query {
@@ -190,6 +195,26 @@ impl Builder<'_> {
         }
         Ok(Bound { data_type: value.field().data_type().clone(), value, inputs, schema: schema.inner().clone() })
     }
+}
+
+/// If `query` filters a query in FROM: that query with the filter before its columns, so that these cannot fail for the other rows.
+fn with_filter_first(query: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let LogicalPlan::Filter(filter) = query else { return Ok(None) };
+    let rows = if let LogicalPlan::SubqueryAlias(named) = filter.input.as_ref() { &named.input } else { &filter.input };
+    let LogicalPlan::Projection(projection) = rows.as_ref() else { return Ok(None) };
+    // the projection after an UNNEST only names the elements
+    if matches!(*projection.input, LogicalPlan::Unnest(_))
+        || has_part(&filter.predicate, |part| subquery_of(part).is_some())
+    {
+        return Ok(None);
+    }
+    let condition = filter.predicate.clone().transform_up(|part| {
+        let Expr::Column(column) = &part else { return Ok(Transformed::no(part)) };
+        Ok(Transformed::yes(projection.expr[filter.input.schema().index_of_column(column)?].clone()))
+    })?;
+    let mut projection = projection.clone();
+    projection.input = LogicalPlan::Filter(Filter::try_new(condition.data, projection.input.clone())?).into();
+    Ok(Some(LogicalPlan::Projection(projection)))
 }
 
 /// `value` in a form whose bytes compare as SQL compares the values.

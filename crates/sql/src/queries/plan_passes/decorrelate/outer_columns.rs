@@ -116,3 +116,16 @@ pub(super) fn rebind_plan(plan: &LogicalPlan, bindings: &Bindings) -> Result<Log
     });
     Ok(rebound?.data)
 }
+
+/// Replaces columns that `expr` reads, itself or in its subqueries, by values.
+pub(crate) fn substitute(expr: Expr, values: &[(Column, Expr)]) -> Result<Expr> {
+    let replaced = expr.transform_up(|mut part| {
+        if let Some(query) = subquery_mut(&mut part) {
+            *query = rebind_subquery(query, values)?;
+        } else if let Some((_, value)) = values.iter().find(|(column, _)| part.try_as_col() == Some(column)) {
+            part = value.clone();
+        }
+        Ok(Transformed::yes(part))
+    });
+    Ok(replaced?.data)
+}

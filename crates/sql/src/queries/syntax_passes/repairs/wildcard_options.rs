@@ -5,7 +5,7 @@
 //! the columns that a probe in the select list reports.
 
 use crate::names::errors::{to_datafusion, with_span};
-use crate::names::probes::{ProbedScope, scope_probe};
+use crate::names::probes::{FIRST_PATH_PROBE, ProbedScope, scope_probe};
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
 use datafusion_common::{Column, DataFusionError, Result, SchemaError};
@@ -34,7 +34,11 @@ pub(crate) fn plan_with_wildcard_options(
     // Each attempt ends at one probe. The planner gets to a SELECT after those that it reads, so their columns are final by then.
     for _ in 0..probes {
         let planned = plan(query.clone());
-        let Some(scope) = planned.as_ref().err().and_then(ProbedScope::of) else { return planned };
+        let Some(scope) =
+            planned.as_ref().err().and_then(ProbedScope::of).filter(|scope| scope.number < FIRST_PATH_PROBE)
+        else {
+            return planned;
+        };
         for_each_select(&mut query, &mut |number, select| {
             if number != scope.number {
                 return Ok(());

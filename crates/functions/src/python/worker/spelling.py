@@ -1,0 +1,1 @@
+../../../../../python/highwater_sql/_spelling.py
