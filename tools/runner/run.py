@@ -28,6 +28,7 @@ SCRIPTS = [
     ("benches/everyday/check.sh", "needs Python"),
     ("benches/topics/check.sh", "slow, needs Kafka"),
     ("benches/tpch/check.sh", "slow, needs Python"),
+    ("benches/mirror/check.sh", "slow, needs PostgreSQL"),
     ("benches/views/check.sh", "slow, needs PostgreSQL"),
     ("tools/docs/build.sh", "needs Python"),
     ("tools/manifests.sh schemas", "needs Python"),

@@ -1,7 +1,7 @@
 //! Durable markers for tables whose change stream has a gap. After a restart these tables take a new snapshot.
 //!
-//! A gap is often found in the middle of a database's log, where the next generation would find it only by running into it again. No
-//! checkpoint is taken during a new snapshot, so a record is settled by the first checkpoint of a later generation.
+//! A gap is often found in the middle of a database's log, where the next generation would find it only by running into it again. A record is
+//! settled by the first checkpoint of a later generation, which has the new snapshot or says that it is awaited.
 
 use crate::seal::checksum;
 use crate::store::Store;
@@ -9,6 +9,9 @@ use highwater_core::error::Result;
 use std::collections::BTreeSet;
 
 const FOLDER: &str = "gaps";
+
+/// Follows the name in the record of a table that could not be read.
+const UNREADABLE: &str = "\0unreadable";
 
 /// The tables with unsettled gaps.
 #[derive(Default)]
@@ -20,6 +23,16 @@ impl Gaps {
     /// Records that `generation` has found a gap in `table`.
     pub fn record(store: &Store, generation: u64, table: &str) -> Result<()> {
         store.create(&format!("{FOLDER}/{generation}-{}", digest(table)), table.to_owned().into()).map(drop)
+    }
+
+    /// Records that `generation` could not read `table`, so that its snapshot may fail as well.
+    pub fn record_unreadable(store: &Store, generation: u64, table: &str) -> Result<()> {
+        Gaps::record(store, generation, &format!("{table}{UNREADABLE}"))
+    }
+
+    /// True if `table` could not be read.
+    pub fn is_unreadable(&self, table: &str) -> bool {
+        !self.digests.is_empty() && self.contains(&format!("{table}{UNREADABLE}"))
     }
 
     /// The gaps behind a checkpoint of `generation`. The records of earlier generations are deleted.

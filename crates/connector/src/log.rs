@@ -4,6 +4,8 @@
 
 use crate::{Owner, Source, SplitStart};
 use arrow::datatypes::Fields;
+use highwater_core::batch::Batch;
+use highwater_core::error::Result;
 use std::any::Any;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -28,12 +30,27 @@ pub struct LogTable<'a> {
     pub splits: Option<Vec<SplitStart>>,
 }
 
+impl LogTable<'_> {
+    /// A copy of the restored splits.
+    pub fn starts(&self) -> Vec<SplitStart> {
+        self.splits.clone().unwrap_or_default()
+    }
+}
+
 /// A table with a [`Log`] whose current rows are read once: see [`Source::scan_together`].
 pub struct TableScan<'a> {
     /// Its source.
     pub source: &'a dyn Source,
     /// The columns to read in addition to those of [`Source::schema`].
     pub extra_columns: Fields,
+}
+
+/// An index by which a source finds the rows whose changes its log lacks. It is not stored, but rebuilt from the kept rows.
+pub trait RowIndex {
+    /// Adds rows that the table has at the restored position. Columns are identified by name.
+    fn restore(&self, rows: &Batch) -> Result<()>;
+    /// Records that one of all `workers` has passed its rows on.
+    fn finish_restore(&self, workers: usize);
 }
 
 /// An offset that several threads share.

@@ -4,6 +4,7 @@
 //! reads more than the worker's budget of bytes in epochs that the sinks have not finished: that is what bounds the memory of
 //! the whole engine.
 
+pub(crate) mod absent;
 pub(crate) mod acknowledgements;
 pub(crate) mod alignment;
 pub(crate) mod bootstrap;
@@ -13,6 +14,7 @@ pub(crate) mod discovery;
 pub(crate) mod file_scans;
 pub(crate) mod follow;
 pub(crate) mod footprint;
+pub(crate) mod inboxes;
 pub(crate) mod leftovers;
 pub(crate) mod logs;
 pub(crate) mod omitted_values;
@@ -28,16 +30,18 @@ pub(crate) mod resumption;
 pub(crate) mod row_builder;
 mod sampler;
 pub(crate) mod snapshots;
+mod spool;
 pub(crate) mod start_positions;
 pub(crate) mod suspect;
 mod waking;
 
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
-use crate::epochs::metronome::{AssignedSplit, Order, Orders};
+use crate::epochs::metronome::{AssignedSplit, Order};
 use crate::metrics::StepCounters;
 use crate::steps::async_lookup::pacing::lookups_of;
 use crate::steps::poller::Poller;
+use absent::AWAITED_SNAPSHOT;
 use alignment::Alignment;
 use bootstrap::{Backlog, awaited_tables, is_lookup_table, log_wait};
 use footprint::Footprint;
@@ -46,14 +50,16 @@ use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, Report, Reset, Watermark};
 use highwater_plan::{ExpressionErrors, Interval, SourceStep, StepId, Tick};
+use inboxes::Inboxes;
 use omitted_values::{HeldEpochs, Holder, Omissions};
 use pacing::Pacer;
 use preview::Previews;
 use recorded::ReplayCursor;
 use rehearsal::{Emitted, Rehearsal};
-use resumption::restart_after_gap;
+use resumption::{restart_after_gap, restart_without_table};
 use row_builder::{BadRecordCounter, RowBuilder};
 use sampler::Sampler;
+use spool::Spool;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -62,7 +68,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 use timely::container::{CapacityContainerBuilder, NoopBuilder};
-use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -97,14 +102,12 @@ pub fn source<'scope>(
     scope: Scope<'scope, Epoch>,
     id: StepId,
     step: &SourceStep,
-    orders: Stream<'scope, Epoch, Orders>,
+    inboxes: Rc<Inboxes>,
     receivers: Range<usize>,
     local: &Local,
 ) -> Streams<'scope> {
     let name = local.plan.steps[id].name.clone();
     let mut builder = OperatorBuilder::new(name.clone(), scope);
-    // the outputs' progress follows this operator's own capabilities, not the orders
-    let mut orders = builder.new_input_connection(orders, Pipeline, []);
     let (rows, row_stream) = builder.new_output_connection::<Packet, _>([]);
     let (reports, report_stream) = builder.new_output_connection::<Reports, _>([]);
     let (dead_letters, dead_letter_stream) = builder.new_output_connection::<Packet, _>([]);
@@ -127,6 +130,7 @@ pub fn source<'scope>(
     let counters = local.counters(id);
     counters.set_next_epoch(Some(local.first_epoch()), clock.monotonic());
     let activator = scope.activator_for(builder.operator_info().address);
+    inboxes.open(id, activator.clone());
     let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), activator, index, peers)));
     let held_epochs = held_epochs.map(|epochs| HeldEpochs { epochs, reader: Rc::clone(&reader) });
     let known = Rc::downgrade(&reader);
@@ -138,7 +142,7 @@ pub fn source<'scope>(
         let mut capabilities: Option<Vec<Capability<Epoch>>> = Some(capabilities);
         let mut inbox: VecDeque<Order> = VecDeque::new();
         move |_| {
-            orders.for_each(|_, batch| inbox.extend(batch.drain(..).map(|(_, order)| order)));
+            inboxes.take(id, &mut inbox);
             let Some(held) = capabilities.as_mut() else { return };
             let mut reader = reader.borrow_mut();
             if *held[0].time() < reader.local.first_epoch() {
@@ -197,6 +201,7 @@ pub fn source<'scope>(
                             reader.alignment.publish(Watermark::END);
                             reader.set_behind(false);
                             reader.local.file_scans.end_source(id);
+                            inboxes.close(id);
                             reader.footprint = None;
                             capabilities = None;
                         }
@@ -204,7 +209,10 @@ pub fn source<'scope>(
                 }
                 Err(error) => {
                     counters.failed();
-                    let error = restart_after_gap(error, &reader.step, &reader.local);
+                    let mut error = restart_after_gap(error, &reader.step, &reader.local);
+                    if reader.splits.iter().flatten().any(|open| open.split.has_failed_alone()) {
+                        error = restart_without_table(error, id, &reader.step, &reader.local);
+                    }
                     reader.local.control.fail(error.within(name.clone()));
                     capabilities = None;
                 }
@@ -427,27 +435,28 @@ impl Reader {
         }
         while let Some(order) = inbox.pop_front() {
             match order {
-                Order::Read { source, splits, wall } if source as usize == self.id => {
+                Order::Read { splits, wall, .. } => {
                     if self.splits.is_none() {
                         self.wall = wall;
                     }
                     self.open(splits)?;
-                    let progress = self.splits.iter().flatten().find_map(|open| open.split.log_progress());
+                    self.load_snapshot()?;
+                    let progress =
+                        self.splits.iter().flatten().find_map(|open| logs::Progress::of(open.split.as_ref()));
                     self.local.logs.opened(self.id, self.activator.clone(), progress);
                 }
-                Order::SnapshotRead { source, watermark } if source as usize == self.id => {
+                Order::SnapshotRead { watermark, .. } => {
                     self.snapshot_read = true;
                     self.reset = self.local.takes_new_snapshot(&self.step.table).then_some(Reset::Snapshot);
                     for open in self.splits.iter_mut().flatten().filter(|open| open.phase == Phase::AfterSnapshot) {
                         open.watermark = open.watermark.max(watermark);
                     }
                 }
-                Order::Forget { source, splits } if source as usize == self.id => {
+                Order::Forget { splits, .. } => {
                     let own = self.splits.iter_mut().flatten();
                     own.for_each(|open| open.is_obsolete |= splits.binary_search(&open.number).is_ok());
                 }
-                Order::Release { source, ceiling } if source as usize == self.id => self.ceiling = Some(ceiling),
-                Order::Read { .. } | Order::Release { .. } | Order::Forget { .. } | Order::SnapshotRead { .. } => {}
+                Order::Release { ceiling, .. } => self.ceiling = Some(ceiling),
                 Order::Close { epoch, checkpoint, wall } => {
                     debug_assert_eq!(epoch, self.epoch, "the metronome and a source disagree about the open epoch");
                     let ended = self.ended();
@@ -529,8 +538,14 @@ impl Reader {
         let (ended, assigned): (Vec<AssignedSplit>, Vec<AssignedSplit>) =
             assigned.into_iter().partition(|split| split.watermark == Watermark::END);
         let starts: Vec<SplitStart> = assigned.iter().map(|split| split.start.clone()).collect();
-        let splits =
-            if starts.is_empty() { Vec::new() } else { self.step.source.open(&starts, &self.local.context)? };
+        let is_absent = starts.first().is_some_and(|start| start.name == AWAITED_SNAPSHOT);
+        let splits: Vec<Box<dyn Split>> = if starts.is_empty() {
+            Vec::new()
+        } else if is_absent {
+            vec![Box::new(Spool::default())]
+        } else {
+            self.step.source.open(&starts, &self.local.context)?
+        };
         if let Some(previews) = &mut self.previews {
             let unread = assigned.iter().filter(|split| split.watermark.is_none());
             unread.for_each(|split| previews.push(split.number, split.start.clone()));
@@ -541,7 +556,7 @@ impl Reader {
             number: assigned.number,
             name: assigned.start.id().into(),
             description: self.step.source.describe(assigned.start.id()).map(Arc::from),
-            phase: self.step.source.phase(assigned.start.id()),
+            phase: if is_absent { Phase::Snapshot } else { self.step.source.phase(assigned.start.id()) },
             last_row,
             has_read_rows: false,
             split,
@@ -562,6 +577,20 @@ impl Reader {
             (assigned, over)
         });
         self.splits.get_or_insert_default().extend(assigned.into_iter().zip(splits).chain(over).map(opened));
+        Ok(())
+    }
+
+    /// Begins to read the snapshot of a table that was absent, if its split of changes has just been opened.
+    fn load_snapshot(&mut self) -> Result<()> {
+        let Some(taken) = self.local.absent.take_snapshot(self.id) else { return Ok(()) };
+        let Some([awaited, changes]) = self.splits.as_deref_mut() else {
+            return Err(Error::internal("an absent table has other splits than its snapshot and its changes"));
+        };
+        changes.split.log_progress().iter().for_each(|progress| progress.begun.raise(taken.end));
+        // the table joins the connection while `taken` still holds the log
+        changes.split.poll(0)?;
+        awaited.split = Box::new(taken.rows);
+        self.counters.set_table_status(None);
         Ok(())
     }
 

@@ -3,10 +3,11 @@
 use super::{Cursor, Gtid, GtidSet, Layout, facts_text};
 use arrow::array::BinaryArray;
 use arrow::buffer::OffsetBuffer;
-use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use highwater_connector::Context;
 use highwater_connector::log::{LogProgress, Offset};
 use highwater_core::batch::BATCH_ROWS;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use highwater_format::RECORD_BYTES_MAX;
@@ -14,7 +15,8 @@ use serde::Serialize;
 use std::mem::{replace, take};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
 /// Size and age at which a chunk is handed over, and the number of chunks that may wait.
@@ -43,6 +45,8 @@ pub(super) struct Chunk {
     pub facts: Option<String>,
     /// For the offsets of `cursors` and `end`, ascending, as far as GTIDs are known.
     pub passed: Vec<(u64, Passed)>,
+    /// True if it has one of the [places](Shared::places).
+    pub has_place: bool,
 }
 
 /// The GTIDs at an offset.
@@ -65,7 +69,7 @@ impl Chunk {
 }
 
 /// None is the end of the split.
-pub(super) type Message = Result<Option<Chunk>>;
+pub(super) type Message = Result<Option<Box<Chunk>>>;
 
 /// What the two sides of a feed know of each other.
 pub(super) struct Shared {
@@ -76,7 +80,15 @@ pub(super) struct Shared {
     pub acknowledged: AtomicU64,
     pub lag_bytes: AtomicU64,
     pub progress: Arc<LogProgress>,
+    /// The number of messages that are not completely polled.
+    pub unpolled: Arc<AtomicUsize>,
     pub thread: OnceLock<Arc<Thread>>,
+    /// Has an item for each queued chunk with records, and so limits their number.
+    pub places: Receiver<()>,
+    /// Called with the next message.
+    pub waker: Mutex<Option<Waker>>,
+    /// True after an error that concerns no other table.
+    pub has_failed_alone: AtomicBool,
 }
 
 /// A thread that fills feeds.
@@ -85,6 +97,10 @@ pub(super) struct Thread {
     pub open_splits: AtomicUsize,
     /// Disconnects when it ends.
     pub alive: Receiver<()>,
+    /// True while further tables wait to be read by it.
+    pub has_newcomers: AtomicBool,
+    /// True if tables may still join it.
+    pub admits: Mutex<bool>,
 }
 
 /// The thread's side of a [`FeedSplit`](super::FeedSplit).
@@ -92,6 +108,7 @@ pub struct Feed {
     pub clock: Arc<dyn Clock>,
     place: String,
     sender: Sender<Message>,
+    places: Sender<()>,
     pub(super) shared: Arc<Shared>,
     heartbeat: Duration,
     /// The records of the next chunk.
@@ -124,19 +141,26 @@ impl Feed {
         layout: &Layout,
         context: &Context,
     ) -> (Feed, Receiver<Message>) {
-        let (sender, receiver) = bounded(CHUNKS_MAX);
+        #[expect(clippy::disallowed_methods, reason = "`places` bounds the chunks with records")]
+        let (sender, receiver) = unbounded();
+        let (places, taken_places) = bounded(CHUNKS_MAX);
         let shared = Shared {
             closed: false.into(),
             caught_up: false.into(),
             acknowledged: 0.into(),
             lag_bytes: UNKNOWN.into(),
             progress: Arc::new(progress),
+            unpolled: Arc::default(),
             thread: OnceLock::new(),
+            places: taken_places,
+            waker: Mutex::default(),
+            has_failed_alone: false.into(),
         };
         let feed = Feed {
             clock: Arc::clone(&context.clock),
             place: place.to_owned(),
             sender,
+            places,
             shared: Arc::new(shared),
             heartbeat: layout.heartbeat,
             bytes: Vec::new(),
@@ -299,6 +323,7 @@ impl Feed {
 
     /// Hands the records over. While the queue is full, `waiting` is called periodically.
     pub fn flush(&mut self, waiting: impl FnMut()) -> Result<()> {
+        let has_place = self.has_records() && self.take_place(waiting);
         let offsets = OffsetBuffer::from_lengths(self.lengths.drain(..));
         let records = BinaryArray::new(offsets, take(&mut self.bytes).into(), None);
         let facts = (!replace(&mut self.are_facts_sent, true)).then(|| self.facts.clone());
@@ -310,17 +335,18 @@ impl Feed {
             end: self.cursor,
             facts,
             passed: take(&mut self.passed),
+            has_place,
         };
-        self.send(Ok(Some(chunk)), waiting)?;
+        self.send(Ok(Some(Box::new(chunk))))?;
         self.shared.progress.fetched.raise(self.cursor.offset);
         self.sent = (self.cursor, self.clock.monotonic());
         Ok(())
     }
 
     /// Hands the last records over, and ends the split.
-    pub fn end(&mut self, mut waiting: impl FnMut()) -> Result<()> {
-        self.flush(&mut waiting)?;
-        self.send(Ok(None), waiting)?;
+    pub fn end(&mut self, waiting: impl FnMut()) -> Result<()> {
+        self.flush(waiting)?;
+        self.send(Ok(None))?;
         self.has_ended = true;
         self.shared.progress.fetched.raise(Offset::END);
         Ok(())
@@ -330,26 +356,35 @@ impl Feed {
     pub(super) fn fail(&mut self, error: Error) {
         let error = if error.place() == Some(&self.place) { error } else { error.within(&self.place) };
         // this fails only if the split was dropped
-        let _ = self.flush(|| ()).and_then(|()| self.send(Err(error), || ()));
+        let _ = self.flush(|| ()).and_then(|()| self.send(Err(error)));
         // the open transaction will not be completed
         self.shared.progress.is_backed_up.store(true, SeqCst);
     }
 
-    fn send(&self, mut message: Message, mut waiting: impl FnMut()) -> Result<()> {
+    /// Waits for a place in the queue. False if the chunk goes without one: the split may be waiting for a table that wants to join the thread.
+    fn take_place(&self, mut waiting: impl FnMut()) -> bool {
         let is_backed_up = &self.shared.progress.is_backed_up;
-        while !self.is_closed() {
-            is_backed_up.store(self.sender.is_full(), SeqCst);
-            match self.sender.send_timeout(message, POLL_INTERVAL) {
-                Ok(()) => {
-                    is_backed_up.store(false, SeqCst);
-                    return Ok(());
-                }
-                Err(SendTimeoutError::Timeout(unsent)) => message = unsent,
-                Err(SendTimeoutError::Disconnected(_)) => break,
+        let has_newcomers = || self.shared.thread.get().is_some_and(|thread| thread.has_newcomers.load(SeqCst));
+        let mut has_place = false;
+        while !self.is_closed() && !has_newcomers() {
+            is_backed_up.store(self.places.is_full(), SeqCst);
+            has_place = self.places.send_timeout((), POLL_INTERVAL).is_ok();
+            if has_place {
+                break;
             }
             waiting();
         }
-        Err(Error::unavailable("the run has ended"))
+        is_backed_up.store(false, SeqCst);
+        has_place
+    }
+
+    fn send(&self, message: Message) -> Result<()> {
+        self.shared.unpolled.fetch_add(1, SeqCst);
+        if self.is_closed() || self.sender.send(message).is_err() {
+            return Err(Error::unavailable("the run has ended"));
+        }
+        lock(&self.shared.waker).take().into_iter().for_each(Waker::wake);
+        Ok(())
     }
 
     /// True once the split is dropped.

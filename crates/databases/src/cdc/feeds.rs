@@ -2,51 +2,122 @@
 
 use super::feed::{Feed, POLL_INTERVAL, Shared, Thread};
 use crossbeam_channel::bounded;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Backoff, Clock};
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tracing::warn;
 
 /// Pauses between attempts to reconnect.
 const BACKOFF: Backoff = Backoff { first: POLL_INTERVAL, longest: Duration::from_secs(5) };
 
-/// Collects the tables of one connection as their splits are first polled. The last one starts the thread.
+/// The feeds are looked over after this time, or after so many bytes of the log, and not after each message: there may be thousands.
+const REVIEW_EVERY: Duration = Duration::from_millis(5);
+const REVIEW_BYTES: usize = 64 << 10;
+
+/// Reads the changes of tables, which are in the order of their feeds, until the splits are dropped or [more tables wait](Splits::has_newcomers).
+type Read<T> = fn(&mut [T], &mut Feeds) -> Result<()>;
+
+/// Collects the tables of one connection as their splits are first polled. The last expected one starts the thread, and later ones join it.
 pub struct Gathering<T> {
     expected: usize,
     joined: Mutex<(Vec<T>, Vec<Feed>)>,
+    thread: OnceLock<Arc<Thread>>,
 }
 
 impl<T: Send + 'static> Gathering<T> {
     pub fn of(expected: usize) -> Arc<Self> {
-        Arc::new(Gathering { expected, joined: Mutex::default() })
+        Arc::new(Gathering { expected, joined: Mutex::default(), thread: OnceLock::new() })
     }
 
-    /// Adds `table`. `read` gets all tables, in the order of their feeds.
-    pub fn join(&self, table: T, feed: Feed, read: fn(&mut [T], &mut Feeds) -> Result<()>) -> Result<()> {
-        let mut joined = self.joined.lock().unwrap_or_else(PoisonError::into_inner);
+    fn join(self: &Arc<Self>, table: T, feed: Feed, read: Read<T>) -> Result<()> {
+        let mut joined = lock(&self.joined);
         joined.0.push(table);
         joined.1.push(feed);
-        if joined.0.len() < self.expected {
-            return Ok(());
+        if let Some(thread) = self.thread.get() {
+            joined.1.last().iter().for_each(|feed| attach(feed, thread));
+            thread.has_newcomers.store(true, SeqCst);
+        } else if joined.0.len() == self.expected {
+            let (tables, feeds) = std::mem::take(&mut *joined);
+            let gathering = Arc::clone(self);
+            let thread = Feeds::spawn(feeds, move |feeds| gathering.run(tables, feeds, read))?;
+            self.thread.get_or_init(|| thread);
         }
-        let (mut tables, feeds) = std::mem::take(&mut *joined);
-        Feeds::spawn(feeds, move |feeds| read(&mut tables, feeds))
+        Ok(())
+    }
+
+    fn run(&self, mut tables: Vec<T>, feeds: &mut Feeds, read: Read<T>) -> Result<()> {
+        loop {
+            read(&mut tables, feeds)?;
+            let mut joined = lock(&self.joined);
+            if joined.0.is_empty() || feeds.splits.are_closed() {
+                return Ok(());
+            }
+            tables.append(&mut joined.0);
+            feeds.all.append(&mut joined.1);
+            feeds.splits.shared = feeds.all.iter().map(|feed| Arc::clone(&feed.shared)).collect();
+            feeds.splits.thread.has_newcomers.store(false, SeqCst);
+        }
+    }
+}
+
+/// Lets `thread` live as long as the split of `feed`.
+fn attach(feed: &Feed, thread: &Arc<Thread>) {
+    thread.open_splits.fetch_add(1, SeqCst);
+    feed.shared.thread.get_or_init(|| Arc::clone(thread));
+}
+
+/// The connection over which the changes of a table are read.
+pub struct Membership<T> {
+    /// The one that its next split of changes joins; none if that gets its own.
+    next: Mutex<Option<Arc<Gathering<T>>>>,
+    current: Mutex<Weak<Gathering<T>>>,
+}
+
+impl<T> Default for Membership<T> {
+    fn default() -> Self {
+        Membership { next: Mutex::default(), current: Mutex::default() }
+    }
+}
+
+impl<T: Send + 'static> Membership<T> {
+    pub fn assign(&self, gathering: Option<&Arc<Gathering<T>>>) {
+        *lock(&self.next) = gathering.cloned();
+    }
+
+    /// Adds `table` to its connection.
+    pub fn join(&self, table: T, feed: Feed, read: Read<T>) -> Result<()> {
+        let gathering = lock(&self.next).take().unwrap_or_else(|| Gathering::of(1));
+        *lock(&self.current) = Arc::downgrade(&gathering);
+        gathering.join(table, feed, read)
+    }
+
+    /// Assigns `other` to the running connection of this table.
+    pub fn admit(&self, other: &Self) -> Result<()> {
+        let gathering = lock(&self.current).upgrade();
+        let thread = gathering.as_ref().and_then(|gathering| gathering.thread.get());
+        *lock(&thread.ok_or_else(|| Error::unavailable("the other tables are not being read yet"))?.admits) = true;
+        other.assign(gathering.as_ref());
+        Ok(())
     }
 }
 
 /// Starts a thread that fills `feed` alone.
 pub fn fill(feed: Feed, fetch: impl FnOnce(&mut Feed) -> Result<()> + Send + 'static) -> Result<()> {
-    Feeds::spawn(vec![feed], |feeds| fetch(&mut feeds[0]))
+    Feeds::spawn(vec![feed], |feeds| fetch(&mut feeds[0])).map(drop)
 }
 
 /// The feeds of one thread.
 pub struct Feeds {
     all: Vec<Feed>,
     pub splits: Splits,
+    /// The time of the last review, and the bytes of the log since then.
+    reviewed_at: Duration,
+    unreviewed: usize,
 }
 
 /// The state of the splits of [`Feeds`], which can be used while a feed waits.
@@ -55,6 +126,7 @@ pub struct Splits {
     pub clock: Arc<dyn Clock>,
     shared: Arc<[Arc<Shared>]>,
     must_restart: Arc<AtomicBool>,
+    thread: Arc<Thread>,
 }
 
 impl Splits {
@@ -69,9 +141,21 @@ impl Splits {
         self.shared.iter().all(|split| split.closed.load(SeqCst))
     }
 
+    /// True if further tables wait for the connection. It has to flush the feeds and end; the next one begins at the least cursor.
+    pub fn has_newcomers(&self) -> bool {
+        self.thread.has_newcomers.load(SeqCst)
+    }
+
+    /// Runs `work` with a flag that is true if further tables are on their way. None is admitted meanwhile.
+    pub fn with_admissions(&self, work: impl FnOnce(bool)) {
+        let admits = lock(&self.thread.admits);
+        work(*admits);
+    }
+
     /// The offset before which none needs the log any more; 0 until each has acknowledged.
     pub fn acknowledged(&self) -> u64 {
-        self.shared.iter().map(|split| split.acknowledged.load(SeqCst)).min().unwrap_or(0)
+        let least = self.shared.iter().map(|split| split.acknowledged.load(SeqCst)).min();
+        least.filter(|_| !self.has_newcomers()).unwrap_or(0)
     }
 
     pub fn set_caught_up(&self, caught_up: bool) {
@@ -85,20 +169,27 @@ impl Splits {
 }
 
 impl Feeds {
-    fn spawn(all: Vec<Feed>, fetch: impl FnOnce(&mut Feeds) -> Result<()> + Send + 'static) -> Result<()> {
+    fn spawn(all: Vec<Feed>, fetch: impl FnOnce(&mut Feeds) -> Result<()> + Send + 'static) -> Result<Arc<Thread>> {
         let (is_alive, alive) = bounded::<()>(0);
-        let thread = Arc::new(Thread { open_splits: all.len().into(), alive });
-        let shared: Arc<[Arc<Shared>]> = all.iter().map(|feed| Arc::clone(&feed.shared)).collect();
-        shared.iter().for_each(|split| drop(split.thread.set(Arc::clone(&thread))));
-        let mut feeds =
-            Feeds { splits: Splits { clock: Arc::clone(&all[0].clock), shared, must_restart: Arc::default() }, all };
+        let thread =
+            Arc::new(Thread { open_splits: 0.into(), alive, has_newcomers: false.into(), admits: false.into() });
+        all.iter().for_each(|feed| attach(feed, &thread));
+        let splits = Splits {
+            clock: Arc::clone(&all[0].clock),
+            shared: all.iter().map(|feed| Arc::clone(&feed.shared)).collect(),
+            must_restart: Arc::default(),
+            thread: Arc::clone(&thread),
+        };
+        let mut feeds = Feeds { all, splits, reviewed_at: Duration::ZERO, unreviewed: 0 };
         let spawned = std::thread::Builder::new().name("database".into()).spawn(move || {
             let _is_alive = is_alive;
             if let Err(error) = fetch(&mut feeds) {
                 feeds.fail(error);
             }
         });
-        spawned.map(drop).map_err(|error| Error::unavailable("no thread is left to read the table").caused_by(error))
+        spawned
+            .map(|_| thread)
+            .map_err(|error| Error::unavailable("no thread is left to read the table").caused_by(error))
     }
 
     /// Passes `error` to the table that it names, or else to the first one.
@@ -106,6 +197,7 @@ impl Feeds {
         self.flush(|| ());
         let named = self.all.iter().position(|feed| error.place() == Some(feed.place()) && feed.is_read());
         let Some(failed) = named.or_else(|| self.all.iter().position(Feed::is_read)) else { return };
+        self.all[failed].shared.has_failed_alone.fetch_or(named.is_some(), SeqCst);
         self.all[failed].fail(error);
         // the other splits would report the end of the thread first
         while self.all.len() > 1 && !self.all[failed].is_closed() {
@@ -120,8 +212,22 @@ impl Feeds {
         read.or_else(|| self.all.iter().map(offset).max()).unwrap_or_default()
     }
 
-    /// The time after which [`Feeds::is_due`] should be asked again.
+    /// Counts `bytes` of the log, which are 0 after a wait. True if it is time for the work that concerns all feeds, such as [`Feeds::is_due`].
+    pub fn needs_review(&mut self, bytes: usize) -> bool {
+        let now = self.splits.clock.monotonic();
+        self.unreviewed += bytes;
+        let is_needed = bytes == 0 || self.unreviewed >= REVIEW_BYTES || now >= self.reviewed_at + REVIEW_EVERY;
+        if is_needed {
+            (self.reviewed_at, self.unreviewed) = (now, 0);
+        }
+        is_needed
+    }
+
+    /// The time after which [`Feeds::needs_review`] should be asked again.
     pub fn poll_timeout(&self) -> Duration {
+        if self.unreviewed > 0 {
+            return REVIEW_EVERY;
+        }
         self.all.iter().map(Feed::poll_timeout).min().unwrap_or(POLL_INTERVAL)
     }
 
@@ -135,7 +241,10 @@ impl Feeds {
     /// `waiting` is called periodically.
     pub fn flush(&mut self, mut waiting: impl FnMut()) {
         let now = self.splits.clock.monotonic();
-        for feed in self.all.iter_mut().filter(|feed| feed.has_records() || feed.is_due(now)) {
+        let mut due = Vec::from_iter(self.all.iter_mut().filter(|feed| feed.has_records() || feed.is_due(now)));
+        // the queue of a table that is ahead stays full until those behind it have caught up
+        due.sort_by_key(|feed| feed.shared.progress.fetched.get());
+        for feed in due {
             // a flush fails only if the split was dropped
             if !feed.is_read() || feed.flush(&mut waiting).is_err() {
                 feed.clear();
@@ -151,7 +260,7 @@ impl Feeds {
             let result = session(self);
             let goes_on = !self.splits.are_closed() && !self.splits.must_restart.load(SeqCst);
             let error = match result {
-                Err(error) if error.kind() == ErrorKind::Unavailable && goes_on => error,
+                Err(error) if error.kind() == ErrorKind::Unavailable && !error.is_replan() && goes_on => error,
                 other => return other,
             };
             self.splits.set_caught_up(false);

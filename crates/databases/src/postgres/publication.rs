@@ -46,18 +46,20 @@ fn first_name(client: &Client, query: &str, parameter: &str) -> Result<Option<St
 }
 
 pub(super) fn exists(client: &Client, name: &str) -> Result<bool> {
-    Ok(first_name(client, "SELECT pubname::text FROM pg_publication WHERE pubname::text = $1", name)?.is_some())
+    Ok(first_name(client, "SELECT pubname::text FROM pg_publication WHERE pubname = $1::text::name", name)?.is_some())
 }
 
 /// The publication that Highwater has made for `slot`.
 pub(super) fn find_for_slot(client: &Client, slot: &str) -> Result<Option<String>> {
-    let query = format!("SELECT p.pubname::text FROM pg_publication p WHERE {COMMENT} = $1");
-    first_name(client, &query, &format!("{MADE_FOR}{slot}"))
+    let query = "SELECT p.pubname::text FROM pg_description d JOIN pg_publication p ON p.oid = d.objoid \
+        WHERE d.classoid = 'pg_publication'::regclass AND d.description = $1";
+    first_name(client, query, &format!("{MADE_FOR}{slot}"))
 }
 
 /// True if publication `name` exists and has no comment, as after somebody has dropped it and created it again.
 fn is_made_by_hand(client: &Client, name: &str) -> Result<bool> {
-    let query = format!("SELECT p.pubname::text FROM pg_publication p WHERE p.pubname::text = $1 AND {COMMENT} = ''");
+    let query =
+        format!("SELECT p.pubname::text FROM pg_publication p WHERE p.pubname = $1::text::name AND {COMMENT} = ''");
     Ok(first_name(client, &query, name)?.is_some())
 }
 
@@ -112,7 +114,7 @@ pub(super) fn ensure_for_slot(
     let mut statements = Vec::new();
     if let Some(earlier) = find_for_slot(client, slot)? {
         let suitable = "SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid \
-            WHERE p.pubname::text = $1 AND r.prrelid = $2 AND p.pubinsert AND $3 = ALL (ARRAY[p.pubupdate, p.pubdelete, p.pubtruncate])";
+            WHERE p.pubname = $1::text::name AND r.prrelid = $2 AND p.pubinsert AND $3 = ALL (ARRAY[p.pubupdate, p.pubdelete, p.pubtruncate])";
         if !client.query(suitable, &[&earlier, &relation.oid, &retracts])?.is_empty() {
             relation.publication = earlier;
             return Ok(true);

@@ -211,18 +211,21 @@ fn find_unused_shared(client: &Client, oid: u32, others: &[Stream]) -> Result<Ve
 
 /// Drops what the `streams` of a shared slot need no longer once a checkpoint has them: their own slots, and the publication of the table
 /// whose slot it is if that has left. A failure is a warning, and the next connection tries again.
-pub(super) fn drop_replaced(client: &Client, streams: &[&Stream], clock: &dyn Clock) {
+/// While the connection `admits` further tables, the one that the slot is named after may be among them.
+pub(super) fn drop_replaced(client: &Client, streams: &[&Stream], admits: bool, clock: &dyn Clock) {
     let Some(shared) = &streams[0].shared else { return };
     let drop_all = || -> Result<()> {
+        let slots = client
+            .query("SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()", &[])?;
         for stream in streams.iter().filter(|stream| stream.slot != *shared) {
             let slot = Slot { client, name: &stream.slot };
-            if slot.exists()? {
+            if slots.iter().any(|row| row.get::<_, &str>(0) == slot.name) {
                 slot.await_free(Some(&stream.reader), clock)?;
                 slot.remove()?;
                 info!(slot = stream.slot, shared, "dropped: its table now shares a slot");
             }
         }
-        let has_left = streams.iter().all(|stream| stream.slot != *shared);
+        let has_left = !admits && streams.iter().all(|stream| stream.slot != *shared);
         if let Some(publication) = publication::find_for_slot(client, shared)?.filter(|_| has_left) {
             client.run(&drop_statement(&publication))?;
             info!(publication, "dropped: its table has left the pipeline");

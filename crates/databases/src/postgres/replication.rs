@@ -3,9 +3,8 @@
 //! Each table has a cursor of its own. A connection begins at the least of them, and tables ignore the transactions that they have had.
 
 use super::catalog::{Relation, SourceTable};
-use super::ddl;
 use super::facts::Facts;
-use super::nesting::check_not_nested;
+use super::monitor::{Monitor, Watched, check_tables, read_stamps};
 use super::overlap::Overlap;
 use super::pgoutput::{Decoder, EPOCH_MICROS};
 use super::publication::TemporaryPublication;
@@ -14,26 +13,21 @@ use super::server::Client;
 use super::slot::{Slot, log_end};
 use super::stream::Stream;
 use super::target::quoted;
-use super::timeline;
+use super::timeline::{self, Forks};
 use super::wire::{Fields, Wire, timeout_error};
 use super::writers::WriterGuard;
 use crate::cdc::{Feed, Feeds, Splits};
 use highwater_core::access;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
 use tracing::warn;
 
 /// Interval between status updates, without which the server ends the connection.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
-
-/// Interval at which the slot's lag is looked up, and the catalog is compared with the facts.
-const MONITOR_EVERY: Duration = Duration::from_secs(5);
-
-/// Interval at which the table is checked for alterations that make the server refuse writes to it.
-const GUARD_EVERY: Duration = Duration::from_secs(1);
 
 /// Maximum time without a message, though each status update asks for one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -60,7 +54,7 @@ enum Leave {
     ToSubscribe,
 }
 
-/// Reads until the splits are dropped.
+/// Reads until the splits are dropped, or further tables want to join.
 pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     let exporter = members.iter_mut().filter_map(|member| member.exporter.take()).last();
     if let Some(wire) = exporter.filter(|_| members[0].stream.is_temporary()) {
@@ -85,10 +79,16 @@ pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
 /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
 fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, feeds: &mut Feeds) -> Result<Leave> {
     let client = members[0].table.server.connect(&members[0].table.name.display())?;
-    let described = members.iter_mut().zip(feeds.iter());
-    let described =
-        described.map(|(member, feed)| member.describe(&client).map_err(|error| error.within(feed.place())));
-    let (mut relations, guards): (Vec<Relation>, Vec<Option<WriterGuard>>) = described.collect::<Result<_>>()?;
+    let places = Vec::from_iter(feeds.iter().map(|feed| feed.place().to_owned()));
+    let relations = client.map(Vec::from_iter(members.iter_mut().zip(&places)), |(member, place)| {
+        member.stream.describe(&client, &member.table).map_err(|error| error.within(place))
+    });
+    let mut relations: Vec<Relation> = relations.into_iter().collect::<Result<_>>()?;
+    let stamps = read_stamps(&client, &Vec::from_iter(&relations))?;
+    let guards = client.map(Vec::from_iter(members.iter_mut().enumerate()), |(index, member)| {
+        member.check(&client, &relations[index]).map_err(|error| error.within(&places[index]))
+    });
+    let guards: Vec<Option<WriterGuard>> = guards.into_iter().collect::<Result<_>>()?;
     let first = &members[0].stream;
     let (name, application) = (first.read_slot().to_owned(), first.application().to_owned());
     let (slot, offset) = (Slot { client: &client, name: &name }, feeds.offset());
@@ -102,18 +102,29 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let mut wire = wire.map_or_else(|| relations[0].connect_replication(&application), Ok)?;
     let timeline = timeline::of_primary(&mut wire)?;
     let mut tables = Vec::new();
-    for (((member, relation), guard), feed) in members.iter_mut().zip(&relations).zip(guards).zip(feeds.iter_mut()) {
+    let mut watched = Vec::new();
+    let mut forks = Forks::default();
+    let checks = guards.into_iter().zip(stamps);
+    for (((member, relation), (guard, stamp)), feed) in
+        members.iter_mut().zip(&relations).zip(checks).zip(feeds.iter_mut())
+    {
         let Member { table, stream, facts, overlap, .. } = member;
         let facts = facts.as_mut().expect("a table that was described has facts");
-        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, feed.cursor().offset)? {
-            return Err(timeline::forked(fork));
-        }
+        forks.check(|| Ok(&mut wire), facts.timeline, feed.cursor().offset)?;
         facts.timeline = timeline;
         feed.set_facts(facts);
         // the server cannot decode the log from a time without the publication
         let is_subscribed = stream.from <= offset;
-        let (decoder, place) = (Decoder::new(&client, relation, &table.layout, overlap), feed.place().to_owned());
-        tables.push(Table { definition: table, stream, relation, decoder, facts, guard, place, is_subscribed });
+        let decoder = Decoder::new(&client, relation, &table.layout, overlap);
+        tables.push(Table { stream, relation, decoder, is_subscribed, has_begun: false });
+        watched.push(Watched {
+            definition: table,
+            relation,
+            place: feed.place().to_owned(),
+            // the monitor's first turn looks for columns that were added meanwhile
+            guard: Mutex::new((guard, stamp.clone().filter(|_| !table.layout.follows_columns()))),
+            facts: Mutex::new((facts, stamp)),
+        });
     }
     // earlier versions have created slots without it
     if *takes_over && is_owned && !is_named {
@@ -133,7 +144,11 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let mut session = Session {
         slot: &slot,
         wire,
+        routes: Routes::new(&tables),
         tables,
+        watched: &watched,
+        begin: Vec::new(),
+        begun: Vec::new(),
         splits: feeds.splits.clone(),
         is_owned,
         is_confirmed,
@@ -141,17 +156,24 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         in_transaction: false,
         confirmed: 0,
         status_due: Duration::ZERO,
-        monitor_due: Duration::ZERO,
-        monitored_at: LogEnds::default(),
-        guarded_at: LogEnds::default(),
-        guard_due: feeds.splits.clock.monotonic() + GUARD_EVERY,
     };
-    let result = session.read(feeds).map_err(|error| session.explained(error));
+    let monitor = Monitor { slot: &slot, splits: feeds.splits.clone(), error: Mutex::default() };
+    let (running, ended) = crossbeam_channel::bounded::<()>(0);
+    let result = std::thread::scope(|scope| {
+        let _running = running;
+        let spawned =
+            std::thread::Builder::new().name("catalog".into()).spawn_scoped(scope, || monitor.run(&watched, &ended));
+        spawned.map_err(|error| Error::unavailable("no thread is left to watch the catalog").caused_by(error))?;
+        session.read(feeds, &monitor)
+    });
+    // the monitor may have caused the reader's error, by dropping a publication
+    let cause = lock(&monitor.error).take().filter(|cause| cause.kind() == ErrorKind::Invalid);
+    let result = result.map_err(|error| cause.unwrap_or_else(|| session.explained(error)));
     if feeds.splits.are_closed() {
         return session.send_status().map(|()| Leave::Done);
     }
-    for (table, feed) in session.tables.iter_mut().zip(feeds.iter_mut()).filter(|_| result.is_err()) {
-        if table.check_records(&client, feed).is_err() {
+    for (index, feed) in feeds.iter_mut().enumerate().filter(|_| result.is_err()) {
+        if session.needs_check(index, feed) && check_tables(&client, &[&watched[index]]).is_err() {
             feed.discard();
         }
     }
@@ -177,58 +199,74 @@ fn warn_if_synchronous(client: &Client) -> Result<()> {
 }
 
 impl Member {
-    /// The table on the server, unless the facts no longer hold, and its guard. A preview has none, since it changes nothing.
-    fn describe(&mut self, client: &Client) -> Result<(Relation, Option<WriterGuard>)> {
-        let relation = self.stream.describe(client, &self.table)?;
+    /// The table's guard, unless the facts no longer hold. A preview has none, since it changes nothing.
+    fn check(&mut self, client: &Client, relation: &Relation) -> Result<Option<WriterGuard>> {
         let mut guard = (!access::is_read_only()).then(WriterGuard::new);
         if let Some(guard) = &mut guard {
-            guard.check(client, &relation, &self.table)?.map_or(Ok(()), Err)?;
+            guard.check(client, relation, &self.table)?.map_or(Ok(()), Err)?;
         }
         self.facts = Some(match &self.facts {
-            Some(facts) => facts.check(client, &relation, &self.table.layout)?,
-            None => Facts::adopt(client, &relation, &self.table.layout)?,
+            Some(facts) => facts.check(client, relation, &self.table.layout)?,
+            None => Facts::adopt(client, relation, &self.table.layout)?,
         });
-        Ok((relation, guard))
+        Ok(guard)
     }
 }
 
 /// A [`Member`] during one connection.
 struct Table<'a> {
-    definition: &'a SourceTable,
     stream: &'a Stream,
     relation: &'a Relation,
     decoder: Decoder<'a>,
-    facts: &'a mut Facts,
-    guard: Option<WriterGuard>,
-    /// Table and server, for messages.
-    place: String,
     /// True if the connection has asked for its publication.
     is_subscribed: bool,
+    /// True if its decoder has got the beginning of the open transaction.
+    has_begun: bool,
 }
 
-impl Table<'_> {
-    /// Fails if the table's definition has changed in a way that makes the records wrong which are about to be handed over.
-    fn check_records(&mut self, client: &Client, feed: &mut Feed) -> Result<()> {
-        let (layout, within) = (&self.definition.layout, |error: Error| error.within(&self.place));
-        if self.decoder.is_altered {
-            *self.facts = self.facts.check(client, self.relation, layout).map_err(within)?;
-            self.decoder.is_altered = false;
-        } else if layout.retracts && self.facts.has_enums() && feed.has_records() {
-            // the stream does not show that a value was renamed
-            *self.facts = self.facts.check_columns(client, self.relation, layout).map_err(within)?;
+/// The indexes of the subscribed tables that messages concern. The other tables do not see a transaction at all.
+#[derive(Default)]
+struct Routes {
+    by_oid: HashMap<u32, Vec<usize>>,
+    /// They get every message, since they tell the descriptions of their partitions by what follows.
+    partitioned: Vec<usize>,
+}
+
+impl Routes {
+    fn new(tables: &[Table]) -> Self {
+        let mut routes = Routes::default();
+        for (index, table) in tables.iter().enumerate().filter(|(_, table)| table.is_subscribed) {
+            if table.relation.kind == "p" {
+                routes.partitioned.push(index);
+            } else {
+                routes.by_oid.entry(table.relation.oid).or_default().push(index);
+            }
         }
-        feed.set_facts(self.facts);
-        Ok(())
+        routes
+    }
+
+    /// The receivers of a `message` inside a transaction.
+    fn of(&self, message: &[u8]) -> Result<impl Iterator<Item = usize>> {
+        let mut fields = Fields(message);
+        let kind = fields.u8()?;
+        let named = if matches!(kind, b'R' | b'I' | b'U' | b'D') { self.by_oid.get(&fields.u32()?) } else { None };
+        let all = (kind == b'T').then(|| self.by_oid.values());
+        Ok(all.into_iter().flatten().chain(named).flatten().chain(&self.partitioned).copied())
     }
 }
 
 /// A connection on which replication has started.
-struct Session<'a> {
+struct Session<'a, 'facts> {
     /// With an ordinary connection.
     slot: &'a Slot<'a>,
     wire: Wire,
-    /// In the order of their feeds.
+    /// Both in the order of their feeds.
     tables: Vec<Table<'a>>,
+    watched: &'a [Watched<'facts>],
+    routes: Routes,
+    /// The message that has begun the open transaction, and the tables that have got it.
+    begin: Vec<u8>,
+    begun: Vec<usize>,
     splits: Splits,
     /// See [`Stream::owned`].
     is_owned: bool,
@@ -240,32 +278,18 @@ struct Session<'a> {
     /// The last acknowledgement that this connection has passed on.
     confirmed: u64,
     status_due: Duration,
-    monitor_due: Duration,
-    guard_due: Duration,
-    monitored_at: LogEnds,
-    guarded_at: LogEnds,
 }
 
-/// The ends of the server's log at the last two turns of a periodic check. The catalog of an idle server need not be read.
-#[derive(Default)]
-struct LogEnds([u64; 2]);
-
-impl LogEnds {
-    /// True if the log has grown since the turn before the last one. A commit is logged a moment before it is visible.
-    fn has_moved(&mut self, end: u64) -> bool {
-        let [older, newer] = self.0;
-        self.0 = [newer, end];
-        end != older
-    }
-}
-
-impl Session<'_> {
-    fn read(&mut self, feeds: &mut Feeds) -> Result<Leave> {
+impl Session<'_, '_> {
+    fn read(&mut self, feeds: &mut Feeds, monitor: &Monitor) -> Result<Leave> {
         let (backlog_end, mut idle) = (log_end(self.slot.client)?, Duration::ZERO);
         let waiting = self.tables.iter().filter(|table| !table.is_subscribed);
         let next_subscription = waiting.map(|table| table.stream.from).min();
         let is_bounded = self.tables.iter().any(|table| table.stream.until.is_some());
         while !self.splits.are_closed() {
+            if self.splits.has_newcomers() {
+                return self.flush(feeds).map(|()| Leave::Done);
+            }
             if next_subscription.is_some_and(|from| self.received >= from) {
                 return self.flush(feeds).map(|()| Leave::ToSubscribe);
             }
@@ -274,55 +298,73 @@ impl Session<'_> {
                 break;
             }
             let timeout = feeds.poll_timeout();
-            match self.wire.next(timeout)? {
+            let message = self.wire.next(timeout)?;
+            match &message {
                 Some((b'd', body)) => {
                     idle = Duration::ZERO;
-                    self.on_data(Fields(&body), feeds)?;
+                    self.on_data(Fields(body), feeds)?;
                 }
                 Some((b'c' | b'C', _)) => return Err(Error::unavailable("the server is shutting down")),
                 Some(_) => {}
                 None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
                 None => idle += timeout,
             }
-            self.splits.set_caught_up(!self.in_transaction && self.received >= backlog_end);
-            if feeds.is_due() {
-                self.flush(feeds)?;
+            if feeds.needs_review(message.map_or(0, |(_, body)| body.len())) {
+                self.advance(feeds);
+                self.splits.set_caught_up(!self.in_transaction && self.received >= backlog_end);
+                if feeds.is_due() {
+                    self.flush(feeds)?;
+                }
+                self.keep_alive()?;
+                lock(&monitor.error).clone().map_or(Ok(()), Err)?;
             }
-            self.keep_alive()?;
         }
         Ok(Leave::Done)
     }
 
-    fn flush(&mut self, feeds: &mut Feeds) -> Result<()> {
-        let now = self.splits.clock.monotonic();
+    /// Moves the cursors past the transactions that have not concerned their tables.
+    fn advance(&mut self, feeds: &mut Feeds) {
         for (table, feed) in self.tables.iter_mut().zip(feeds.iter_mut()) {
-            if feed.has_records() || feed.is_due(now) {
-                table.check_records(self.slot.client, feed)?;
+            table.decoder.end_overlap(self.received);
+            if table.is_subscribed && feed.is_read() {
+                feed.advance(self.received);
             }
         }
-        // an error while a queue is full comes again in the caller's next line
+    }
+
+    /// True if the catalog has to confirm the records of table `index`. The stream does not show that a value of an enum was renamed.
+    fn needs_check(&self, index: usize, feed: &Feed) -> bool {
+        let table = &self.watched[index];
+        self.tables[index].decoder.is_altered
+            || (feed.has_records() && table.definition.layout.retracts && lock(&table.facts).0.has_enums())
+    }
+
+    fn flush(&mut self, feeds: &mut Feeds) -> Result<()> {
+        self.advance(feeds);
+        let now = self.splits.clock.monotonic();
+        let due =
+            Vec::from_iter((0..feeds.len()).filter(|index| feeds[*index].has_records() || feeds[*index].is_due(now)));
+        let unconfirmed = due.iter().copied().filter(|index| self.needs_check(*index, &feeds[*index]));
+        check_tables(self.slot.client, &Vec::from_iter(unconfirmed.map(|index| &self.watched[index])))?;
+        for index in due {
+            self.tables[index].decoder.is_altered = false;
+            feeds[index].set_facts(&*lock(&self.watched[index].facts).0);
+        }
+        // an error while a queue is full comes again with the next message
         feeds.flush(|| drop(self.keep_alive()));
         Ok(())
     }
 
     fn on_data(&mut self, mut fields: Fields, feeds: &mut Feeds) -> Result<()> {
-        let subscribed = self.tables.iter_mut().zip(feeds.iter_mut());
-        let mut subscribed = subscribed.filter(|(table, feed)| table.is_subscribed && feed.is_read());
         match fields.u8()? {
             b'w' => {
                 let (_start, _end, _time) = (fields.u64()?, fields.u64()?, fields.u64()?);
-                if let Some((offset, begins)) = Decoder::boundary(Fields(fields.0))? {
-                    (self.received, self.in_transaction) = (offset.max(self.received), begins);
-                }
-                subscribed.try_for_each(|(table, feed)| {
-                    table.decoder.on_message(Fields(fields.0), feed).map_err(|error| error.within(&table.place))
-                })
+                self.on_message(fields.0, feeds)
             }
             b'k' => {
                 let (decoded, _time, wants_reply) = (fields.u64()?, fields.u64()?, fields.u8()? == 1);
                 if !self.in_transaction {
                     self.received = decoded.max(self.received);
-                    subscribed.for_each(|(_, feed)| feed.advance(decoded));
                 }
                 if wants_reply { self.send_status() } else { Ok(()) }
             }
@@ -330,12 +372,40 @@ impl Session<'_> {
         }
     }
 
+    fn on_message(&mut self, message: &[u8], feeds: &mut Feeds) -> Result<()> {
+        if let Some((offset, begins)) = Decoder::boundary(Fields(message))? {
+            (self.received, self.in_transaction) = (offset.max(self.received), begins);
+            if begins {
+                message.clone_into(&mut self.begin);
+            }
+            for index in self.begun.drain(..) {
+                self.tables[index].has_begun = false;
+                self.tables[index].decoder.on_message(Fields(message), &mut feeds[index])?;
+            }
+            return Ok(());
+        }
+        for index in self.routes.of(message)? {
+            let (table, feed) = (&mut self.tables[index], &mut feeds[index]);
+            if !feed.is_read() {
+                continue;
+            }
+            if !std::mem::replace(&mut table.has_begun, true) {
+                self.begun.push(index);
+                table.decoder.end_overlap(self.received);
+                table.decoder.on_message(Fields(&self.begin), feed)?;
+            }
+            table.decoder.on_message(Fields(message), feed).map_err(|error| error.within(feed.place()))?;
+        }
+        Ok(())
+    }
+
     /// Ends the bounded splits that have come to their ends. True if no split wants more.
     fn end_bounded(&mut self, feeds: &mut Feeds) -> Result<bool> {
+        self.advance(feeds);
         for index in 0..feeds.len() {
             let until = self.tables[index].stream.until;
             if feeds[index].is_read() && until.is_some_and(|until| feeds[index].cursor().offset >= until) {
-                self.tables[index].check_records(self.slot.client, &mut feeds[index])?;
+                feeds[index].make_due();
                 self.flush(feeds)?;
                 feeds[index].end(|| drop(self.keep_alive()))?;
             }
@@ -343,57 +413,20 @@ impl Session<'_> {
         Ok(!feeds.iter().any(Feed::is_read))
     }
 
-    /// Does the periodic work that is due.
+    /// Sends a status update if one is due.
     fn keep_alive(&mut self) -> Result<()> {
-        let (now, client) = (self.splits.clock.monotonic(), self.slot.client);
+        let now = self.splits.clock.monotonic();
         if now >= self.status_due || self.splits.acknowledged() > self.confirmed {
             self.send_status()?;
             self.status_due = now + STATUS_EVERY;
         }
-        self.tables.iter_mut().for_each(|table| table.decoder.end_overlap(self.received));
-        if now >= self.guard_due {
-            self.guard_due = now + GUARD_EVERY;
-            let may_have_changed = self.guarded_at.has_moved(log_end(client)?);
-            for table in self.tables.iter_mut().filter(|_| may_have_changed) {
-                let Some(guard) = &mut table.guard else { continue };
-                if let Some(dropped) = guard.check(client, table.relation, table.definition)? {
-                    // a caller that ignores this error finds the publication missing in its next call
-                    (self.monitor_due, self.monitored_at) = Default::default();
-                    return Err(dropped.within(&table.place));
-                }
-            }
-        }
-        if now >= self.monitor_due {
-            let end = log_end(client)?;
-            if let Some(confirmed) = self.slot.confirmed()? {
-                self.splits.set_lag_bytes(end.saturating_sub(confirmed));
-            }
-            if self.monitored_at.has_moved(end) {
-                self.check_catalog().inspect_err(|_| self.monitored_at = LogEnds::default())?;
-            }
-            self.monitor_due = self.splits.clock.monotonic() + MONITOR_EVERY;
-        }
         Ok(())
     }
 
-    /// Compares the catalog with the facts of all tables.
-    fn check_catalog(&mut self) -> Result<()> {
-        let client = self.slot.client;
-        for table in &mut self.tables {
-            let layout = &table.definition.layout;
-            *table.facts =
-                table.facts.check(client, table.relation, layout).map_err(|error| error.within(&table.place))?;
-            if let Some(error) = layout.added_column(|| ddl::column_names(client, &table.relation.name))? {
-                return Err(self.splits.restart(error.within(&table.place)));
-            }
-        }
-        check_not_nested(client, &Vec::from_iter(self.tables.iter().map(|table| table.relation)))
-    }
-
     /// The change of the catalog that is behind `error`, if that is a bare refusal of the server, as for a dropped publication.
-    fn explained(&mut self, error: Error) -> Error {
+    fn explained(&self, error: Error) -> Error {
         let is_bare = error.kind() == ErrorKind::Invalid && error.advice().is_none() && error.place().is_none();
-        let cause = is_bare.then(|| self.check_catalog().err()).flatten();
+        let cause = is_bare.then(|| check_tables(self.slot.client, &Vec::from_iter(self.watched)).err()).flatten();
         cause.filter(|cause| cause.kind() == ErrorKind::Invalid).unwrap_or(error)
     }
 
@@ -410,7 +443,9 @@ impl Session<'_> {
         self.wire.send_data(&status)?;
         if std::mem::replace(&mut self.confirmed, acknowledged) == 0 && acknowledged > 0 && self.is_owned {
             let streams = Vec::from_iter(self.tables.iter().map(|table| table.stream));
-            drop_replaced(self.slot.client, &streams, self.splits.clock.as_ref());
+            self.splits.with_admissions(|admits| {
+                drop_replaced(self.slot.client, &streams, admits, self.splits.clock.as_ref())
+            });
         }
         Ok(())
     }

@@ -3,15 +3,18 @@
 //! A resumable split notes the page that it has come to. A row leaves its page only by an update, which the log has, or when the whole table is
 //! rewritten, which gives it other files.
 
-use super::catalog::Relation;
-use super::server::Client;
+use super::catalog::{Relation, SourceTable};
+use super::schemas::VERSION;
+use super::server::{Client, Server};
 use super::target::quoted;
 use super::wire::{Fields, Wire, malformed, timeout_error};
 use crate::cdc::{self, Feed, Layout, RESUMABLE, SNAPSHOT, field};
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
+use highwater_format::change::event::Operation;
 use postgres_protocol::escape::escape_literal;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Each split has a connection, so there are few, and none for a handful of pages.
@@ -23,6 +26,15 @@ const MARK_EVERY: usize = 256;
 
 /// Maximum time between two rows. A view may take long for its first one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// Interval at which a scan looks for sessions that wait for its lock.
+const WAITERS_EVERY: Duration = Duration::from_millis(250);
+
+/// Ends process `$1` if at least `$2` sessions wait for a table that it has locked, one of them because of that lock.
+const GIVE_WAY: &str = "\
+SELECT pg_terminate_backend($1) FROM pg_locks own JOIN pg_locks other USING (database, relation) \
+WHERE own.pid = $1 AND own.granted AND NOT other.granted AND other.locktype = 'relation' \
+HAVING count(*) >= $2 AND bool_or(other.mode = 'AccessExclusiveLock')";
 
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
 
@@ -70,58 +82,145 @@ pub(super) fn select(relation: &Relation, follow: bool) -> String {
 /// Fails if `relation` looks empty in the snapshot of `wire`. That has to have read it, which takes the lock that prevents later rewrites.
 pub(super) fn check_not_rewritten(wire: &mut Wire, relation: &Relation) -> Result<()> {
     if wire.query(&relation.rewritten_query())? == ["t"] {
-        return Err(Error::unavailable("the table was rewritten while its snapshot was taken"));
+        return Err(rewritten());
     }
     Ok(())
 }
 
+fn rewritten() -> Error {
+    Error::unavailable("the table was rewritten while its snapshot was taken")
+}
+
+/// The connections that a scan leaves to the next one.
+#[derive(Default)]
+pub(super) struct Connections {
+    wire: Option<Wire>,
+    client: Option<Arc<Client>>,
+}
+
+impl Connections {
+    /// The connection for queries outside the snapshot.
+    pub(super) fn client(&mut self, server: &Server) -> Result<&Client> {
+        let client = self.client.take().map_or_else(|| server.shared_client(), Ok)?;
+        Ok(Arc::as_ref(self.client.insert(client)))
+    }
+}
+
 /// A transaction in which a split is read.
-pub(super) struct Scan {
+pub(super) struct Scan<'a> {
     wire: Wire,
-    relation: Relation,
+    /// The server's process for `wire`.
+    pid: i32,
+    connections: Connections,
+    table: &'a SourceTable,
+    relation: &'a Relation,
     select: String,
     /// The first page, those at which progress is noted, and the page after the last one. None is the table's beginning or end.
     bounds: Vec<Option<u64>>,
     /// The time of its rows.
     time: Micros,
+    waiters_due: Duration,
+    has_given_way: bool,
 }
 
-impl Scan {
+impl<'a> Scan<'a> {
     /// Enters the snapshot of `split`, or the present if it is not to be `imported`. If changes `follow`, the scan has
-    /// the same rows as the log, which ignores inheritance and row security. The table has `pages`.
+    /// the same rows as the log, which ignores inheritance and row security.
     pub(super) fn open(
-        relation: Relation,
-        pages: u64,
+        table: &'a SourceTable,
+        relation: &'a Relation,
+        mut connections: Connections,
         split: &SplitStart,
         imported: bool,
         follow: bool,
     ) -> Result<Self> {
-        let mut wire = relation.connect()?;
+        let mut wire = connections.wire.take().map_or_else(|| relation.connect(), Ok)?;
         // rows come in the same order each time
-        wire.run("SET synchronize_seqscans TO off; SET max_parallel_workers_per_gather TO 0")?;
+        let mut begin =
+            format!("{BEGIN}; SET LOCAL synchronize_seqscans TO off; SET LOCAL max_parallel_workers_per_gather TO 0");
         if follow {
-            wire.run("SET row_security TO off")?;
+            begin.push_str("; SET LOCAL row_security TO off");
         }
-        wire.run(BEGIN)?;
         if imported {
-            let import = format!("SET TRANSACTION SNAPSHOT {}", escape_literal(&field::<String>(split, "id")?));
-            wire.run(&import).map_err(|error| Error::unavailable(format!("the snapshot is gone: {error}")))?;
+            begin.push_str(&format!("; SET TRANSACTION SNAPSHOT {}", escape_literal(&field::<String>(split, "id")?)));
         }
-        let select = select(&relation, follow);
-        wire.run(&format!("{select} LIMIT 0"))?;
-        check_not_rewritten(&mut wire, &relation)?;
+        wire.run(&begin).map_err(|error| Error::unavailable(format!("the snapshot is gone: {error}")))?;
+        let select = select(relation, follow);
+        let version = if table.layout.version.is_some() { VERSION } else { "''" };
+        // the first statement takes the lock that prevents later alterations
+        let [pid, is_rewritten, version] = wire.query(&format!(
+            "{select} LIMIT 0; SELECT pg_backend_pid(), ({}), (SELECT {version} FROM pg_class c WHERE c.oid = to_regclass({}))",
+            relation.rewritten_query(),
+            escape_literal(&relation.name),
+        ))?;
+        table.layout.check_version(|| Ok(Some(version)))?;
+        if is_rewritten == "t" {
+            return Err(rewritten());
+        }
         let (from, to) = (cdc::facts(split).or(field(split, "from").ok()), field(split, "to").ok());
         let mut bounds = vec![from];
         if cdc::phase(split.id()) == Phase::ResumableSnapshot {
+            let pages = relation.pages(connections.client(&table.server)?)?;
             bounds.extend((from.unwrap_or(0)..to.unwrap_or(pages)).step_by(MARK_EVERY).skip(1).map(Some));
         }
         bounds.push(to);
-        Ok(Scan { wire, relation, select, bounds, time: field(split, "time").unwrap_or(0) })
+        let pid = pid.parse().map_err(|_| malformed())?;
+        let time = field(split, "time").unwrap_or(0);
+        Ok(Scan {
+            wire,
+            pid,
+            connections,
+            table,
+            relation,
+            select,
+            bounds,
+            time,
+            waiters_due: Duration::ZERO,
+            has_given_way: false,
+        })
     }
 
-    pub(super) fn read(mut self, layout: &Layout, feed: &mut Feed) -> Result<()> {
+    pub(super) fn read(mut self, feed: &mut Feed) -> Result<Connections> {
+        self.waiters_due = feed.clock.monotonic() + WAITERS_EVERY;
+        let read = self.read_ranges(feed);
+        if self.has_given_way {
+            return Err(Error::unavailable(
+                "the snapshot has given way to a statement that waited for its lock on the table",
+            )
+            .help("it is taken again"));
+        }
+        read?;
+        self.wire.run("ROLLBACK")?;
+        feed.end(|| ())?;
+        Ok(Connections { wire: Some(self.wire), ..self.connections })
+    }
+
+    /// Ends the transaction if it holds up the application: an ALTER TABLE waits for the scan, and all later queries of the table wait for that.
+    /// Unless snapshots are taken again automatically, the ALTER TABLE alone has to wait.
+    fn give_way_if_due(&mut self, now: Duration) {
+        if now < self.waiters_due || self.has_given_way {
+            return;
+        }
+        self.waiters_due = now + WAITERS_EVERY;
+        let waiters: i64 = if self.table.layout.snapshots_after_gap { 1 } else { 2 };
+        // a server that has no further connection for this is no reason to give up the scan
+        let ended = self
+            .connections
+            .client(&self.table.server)
+            .and_then(|client| client.query(GIVE_WAY, &[&self.pid, &waiters]));
+        self.has_given_way = ended.is_ok_and(|rows| !rows.is_empty());
+    }
+
+    fn flush(&mut self, feed: &mut Feed) -> Result<()> {
+        let clock = Arc::clone(&feed.clock);
+        feed.flush(|| self.give_way_if_due(clock.monotonic()))
+    }
+
+    fn read_ranges(&mut self, feed: &mut Feed) -> Result<()> {
+        let layout = &self.table.layout;
         for (number, range) in std::mem::take(&mut self.bounds).windows(2).enumerate() {
             if number > 0 {
+                self.flush(feed)?;
                 feed.mark(&range[0])?;
             }
             let mut query = self.select.clone();
@@ -130,10 +229,10 @@ impl Scan {
             }
             self.read_query(&query, layout, feed)?;
         }
-        feed.end(|| ())
+        Ok(())
     }
 
-    /// Reads the rows of `query`, or until the split is dropped. Then the next flush fails.
+    /// Reads the rows of `query`. Fails if the split is dropped.
     fn read_query(&mut self, query: &str, layout: &Layout, feed: &mut Feed) -> Result<()> {
         self.wire.start(query)?;
         let mut idle = Duration::ZERO;
@@ -143,19 +242,28 @@ impl Scan {
                     idle = Duration::ZERO;
                     let row = Fields(&body).row()?;
                     feed.push(|out| {
-                        layout.write(out, (&self.relation.names, self.time), (None, Some(&row)), |out, row, column| {
-                            self.relation.columns[column].1.write(out, *row.get(column).ok_or_else(malformed)?);
-                            Ok(())
-                        })
+                        layout.write(
+                            out,
+                            (&self.relation.names, self.time, Operation::Read),
+                            (None, Some(&row)),
+                            |out, row, column| {
+                                self.relation.columns[column].1.write(out, *row.get(column).ok_or_else(malformed)?);
+                                Ok(())
+                            },
+                        )
                     })?;
                 }
-                Some((b'Z', _)) => break,
+                Some((b'Z', _)) => return Ok(()),
                 Some(_) => {}
                 None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
                 None => idle += feed.poll_timeout(),
             }
-            feed.flush_if_due()?;
+            let now = feed.clock.monotonic();
+            self.give_way_if_due(now);
+            if feed.is_due(now) {
+                self.flush(feed)?;
+            }
         }
-        Ok(())
+        Err(Error::unavailable("the run has ended"))
     }
 }

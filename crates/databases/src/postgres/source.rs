@@ -21,17 +21,18 @@ use super::release::{Details, SlotReleaser, drop_unused_shared, reservation, res
 use super::replication::{self, Member};
 use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
-use super::snapshot::{self, Scan};
+use super::snapshot::{self, Connections, Scan};
 use super::stream::Stream;
 use super::target::TableName;
 use super::wire::Wire;
 use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
-use crate::cdc::{self, CHANGES, END, FeedSplit, Gathering, Layout, SNAPSHOT, fill, scan_in_turn};
+use crate::cdc::{self, END, FeedSplit, Layout, Membership, SNAPSHOT, fill, scan_in_turn};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::log::{Log, LogTable, TableScan};
 use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
 use highwater_core::access;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,6 +56,11 @@ pub(super) struct PostgresSource {
     slot: Option<String>,
     /// On its way to the first split. Worker 0 both lists the splits and opens that one.
     handover: Mutex<Handover>,
+    membership: Arc<Membership<Member>>,
+    /// The slot from which its changes are being read.
+    running_slot: Mutex<Option<String>>,
+    /// The table as it was when its snapshot began, for the scans of this process.
+    listed: Mutex<Option<Arc<Relation>>>,
     /// True in a replay, whose snapshot is gone. It reads the table as it is now.
     replays: AtomicBool,
 }
@@ -69,8 +75,6 @@ struct Handover {
     overlap: Option<Arc<Overlap>>,
     /// The facts from before the snapshot.
     facts: Option<Facts>,
-    /// The tables of the same slot; none if there are no others.
-    gathering: Option<Arc<Gathering<Member>>>,
 }
 
 /// A table that was not read before, with its owner if the run will be resumed.
@@ -78,6 +82,23 @@ struct NewTable<'a> {
     source: &'a PostgresSource,
     owner: Option<&'a Owner>,
     relation: Relation,
+}
+
+/// Whether new tables join the slot of others, and its name.
+#[derive(Clone, Copy)]
+enum Joining<'a> {
+    No,
+    AtStart(&'a str),
+    /// The slot is being read. An error of one table does not keep the others from joining.
+    Later(&'a str),
+}
+
+/// The sources of `tables`.
+fn sources_of<'a>(tables: &[LogTable<'a>]) -> Result<Vec<&'a PostgresSource>> {
+    let sources = tables.iter().map(|table| table.source.log()?.source.downcast_ref::<PostgresSource>());
+    sources
+        .collect::<Option<_>>()
+        .ok_or_else(|| Error::internal("PostgreSQL's connector was asked to start a table of another connector"))
 }
 
 impl PostgresSource {
@@ -116,7 +137,17 @@ impl PostgresSource {
             return Err(error.help("leave 'scan.snapshot.resumable' out"));
         }
         let bounded = bounded || startup == Startup::Snapshot;
-        Ok(PostgresSource { table, startup, bounded, slot, handover: Mutex::default(), replays: false.into() })
+        Ok(PostgresSource {
+            table,
+            startup,
+            bounded,
+            slot,
+            handover: Mutex::default(),
+            membership: Arc::default(),
+            running_slot: Mutex::default(),
+            listed: Mutex::default(),
+            replays: false.into(),
+        })
     }
 
     /// Runs `work` on a new connection, and adds table and server to its error.
@@ -129,14 +160,11 @@ impl PostgresSource {
         self.handover.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes this table share one replication connection with the other tables of `gathering`.
-    fn share_connection(&self, gathering: &Arc<Gathering<Member>>) {
-        self.handover().gathering = Some(Arc::clone(gathering));
-    }
-
     /// Drops what a failed start has left for the splits.
     fn forget_start(&self) {
         *self.handover() = Handover::default();
+        *lock(&self.listed) = None;
+        self.membership.assign(None);
     }
 
     /// Table and server, for messages.
@@ -155,9 +183,8 @@ impl PostgresSource {
             && self.startup == Startup::Initial
             && !publication::exists(client, &relation.publication)?;
         if self.startup != Startup::Snapshot && !previews {
-            return Ok(
-                begin_streams(client, &mut [NewTable { source: self, owner, relation }], None, context)?.concat()
-            );
+            let table = NewTable { source: self, owner, relation };
+            return begin_streams(client, vec![table], Joining::No, context)?.remove(0);
         }
         let mut wire = relation.connect()?;
         let [id] = wire.query(&format!("{}; SELECT pg_export_snapshot()", snapshot::BEGIN))?;
@@ -189,7 +216,6 @@ impl PostgresSource {
         if !access::is_read_only() {
             // before the table may be refused: an earlier run may have published it
             WriterGuard::new().check(client, relation, &self.table)?;
-            publication::drop_abandoned(client)?;
         }
         relation.check_logged(client, layout)?;
         if access::is_read_only() || self.startup == Startup::Committed {
@@ -229,9 +255,21 @@ impl PostgresSource {
     }
 
     /// Publishes a new table, and adopts its facts.
-    fn prepare(&self, client: &Client, relation: &mut Relation, stream: &mut Stream, context: &Context) -> Result<()> {
+    fn prepare(
+        &self,
+        client: &Client,
+        relation: &mut Relation,
+        stream: &mut Stream,
+        joining: Joining,
+        context: &Context,
+    ) -> Result<()> {
         let slot = Slot { client, name: &stream.slot };
-        if stream.owned && self.startup != Startup::Committed {
+        if let Joining::Later(running) = joining {
+            // an earlier run may have created the table's own slot, which would keep the server's log while the table is set aside
+            if running != slot.name {
+                slot.remove()?;
+            }
+        } else if stream.owned && self.startup != Startup::Committed {
             slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
         }
         let read_shared = stream.owned && slot.exists()? && publication::find_for_slot(client, &stream.slot)?.is_none();
@@ -253,16 +291,22 @@ impl PostgresSource {
         if split.name.starts_with(SNAPSHOT) {
             let (imported, follow) = (!self.replays.load(Relaxed), self.startup != Startup::Snapshot);
             let start = split.clone();
-            let scan = move |feed: &mut cdc::Feed| {
-                let client = table.server.connect_at_start(&table.name.display(), feed.clock.as_ref())?;
-                let relation = Relation::describe(&client, &table)?;
-                let pages = relation.pages(&client)?;
-                drop(client);
-                Scan::open(relation, pages, &start, imported, follow)?.read(&table.layout, feed)
+            let listed = lock(&self.listed).clone();
+            let server = table.server.clone();
+            let workers = context.workers;
+            let scan = move |feed: &mut cdc::Feed, connections: Option<Connections>| -> Result<Connections> {
+                let mut connections = connections.unwrap_or_default();
+                let relation = match listed {
+                    Some(relation) => relation,
+                    None => Arc::new(Relation::describe(connections.client(&table.server)?, &table)?),
+                };
+                Scan::open(&table, &relation, connections, &start, imported, follow)?.read(feed)
             };
-            return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
+            return FeedSplit::open(split, &place, layout, context, move |feed| {
+                scan_in_turn(feed, workers, server, scan)
+            });
         }
-        let Handover { exporter, publication, overlap, facts, gathering } = std::mem::take(&mut *self.handover());
+        let Handover { exporter, publication, overlap, facts } = std::mem::take(&mut *self.handover());
         if split.name == END {
             // the snapshot lives until this split is polled, which is after its end
             let end = move |feed| fill(feed, move |feed| feed.end(|| ()).map(|()| drop(exporter)));
@@ -278,18 +322,23 @@ impl PostgresSource {
             overlap,
             _publication: publication,
         };
-        let gathering = gathering.unwrap_or_else(|| Gathering::of(1));
-        FeedSplit::open(&split, &place, layout, context, move |feed| gathering.join(member, feed, replication::read))
+        *lock(&self.running_slot) = Some(member.stream.read_slot().to_owned());
+        let membership = Arc::clone(&self.membership);
+        FeedSplit::open(&split, &place, layout, context, move |feed| membership.join(member, feed, replication::read))
     }
 }
 
-/// Creates the publications of `tables`, their slot unless they join the `running` one, and one snapshot. Returns the splits of each table.
+/// Creates the publications of `tables`, their slot unless they are `joining` one, and one snapshot. Returns the splits of each table.
 fn begin_streams(
     client: &Client,
-    tables: &mut [NewTable],
-    running: Option<&str>,
+    mut tables: Vec<NewTable>,
+    joining: Joining,
     context: &Context,
-) -> Result<Vec<Vec<String>>> {
+) -> Result<Vec<Result<Vec<String>>>> {
+    let running = match joining {
+        Joining::No => None,
+        Joining::AtStart(slot) | Joining::Later(slot) => Some(slot),
+    };
     let temporary = slot::temporary_name();
     let new_stream = |(number, table): (usize, &NewTable)| {
         let name = if number == 0 { temporary.clone() } else { format!("{temporary}_{number}") };
@@ -307,15 +356,24 @@ fn begin_streams(
     let creates_slots = first.startup != Startup::Committed;
     let wire = creates_slots.then(|| tables[0].relation.connect_replication(streams[0].application())).transpose()?;
     if tables.len() > 1 {
-        create_named_publication(client, tables)?;
+        create_named_publication(client, &tables)?;
     }
-    let mut errors = Vec::new();
-    for (table, stream) in tables.iter_mut().zip(&mut streams) {
+    if !access::is_read_only() {
+        publication::drop_abandoned(client)?;
+    }
+    let prepared = client.map(Vec::from_iter(tables.iter_mut().zip(&mut streams)), |(table, stream)| -> Result<()> {
         let place = table.source.place()?;
-        let error = table.source.prepare(client, &mut table.relation, stream, context).err();
-        errors.extend(error.map(|error| if shared.is_some() { error.within(place) } else { error }));
+        let prepared = table.source.prepare(client, &mut table.relation, stream, joining, context);
+        prepared.map_err(|error| if shared.is_some() { error.within(place) } else { error })
+    });
+    let errors = Vec::from_iter(prepared.iter().filter_map(|prepared| prepared.clone().err()));
+    if !matches!(joining, Joining::Later(_)) {
+        publication::with_all_statements(errors.clone()).map_or(Ok(()), Err)?;
     }
-    publication::with_all_statements(errors).map_or(Ok(()), Err)?;
+    // the snapshot lives as long as the splits of this table
+    let Some(first_ready) = prepared.iter().position(Result::is_ok) else {
+        return Ok(errors.into_iter().map(Err).collect());
+    };
     let now = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
     let now: i64 = client.query(now, &[])?.first().map_or(0, |row| row.get(0));
     let slot = Slot { client, name: streams[0].read_slot() };
@@ -325,7 +383,7 @@ fn begin_streams(
             slot.ensure(&mut wire)?;
         }
         let created = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
-        first.handover().exporter = Some(wire);
+        tables[first_ready].source.handover().exporter = Some(wire);
         created
     } else {
         let missing = Error::invalid(format!("replication slot \"{}\" is missing or invalidated", slot.name))
@@ -333,7 +391,8 @@ fn begin_streams(
         (slot.confirmed()?.ok_or(missing)?, String::new())
     };
     let until = first.bounded.then(|| log_end(client)).transpose()?;
-    let splits_of = |(table, stream): (&NewTable, Stream)| {
+    let splits_of = |((table, stream), prepared): ((NewTable, Stream), Result<()>)| -> Result<Vec<String>> {
+        prepared?;
         let mut names = vec![Stream { from, until, ..stream }.name()];
         if table.source.startup == Startup::Initial {
             let (layout, relation) = (&table.source.table.layout, &table.relation);
@@ -341,11 +400,13 @@ fn begin_streams(
             if layout.is_resumable {
                 fields += &snapshot::resumable_fields(client, relation)?;
             }
-            names.extend(snapshot::splits(&id, relation.pages(client)?, context.workers).map(|name| name + &fields));
+            let pages = if context.workers > 1 { relation.pages(client)? } else { 0 };
+            names.extend(snapshot::splits(&id, pages, context.workers).map(|name| name + &fields));
+            *lock(&table.source.listed) = Some(Arc::new(table.relation));
         }
         Ok(names)
     };
-    tables.iter().zip(streams).map(splits_of).collect()
+    Ok(client.map(Vec::from_iter(tables.into_iter().zip(streams).zip(prepared)), splits_of))
 }
 
 /// Creates the publication that all `tables` name, if they do and it is missing.
@@ -355,11 +416,12 @@ fn create_named_publication(client: &Client, tables: &[NewTable]) -> Result<()> 
         return Ok(());
     }
     let retracts = tables.iter().any(|table| table.source.table.layout.retracts);
-    for NewTable { source, relation, .. } in tables {
+    let checked = client.map(Vec::from_iter(tables), |NewTable { source, relation, .. }| {
         let checked = relation.check_logged(client, &source.table.layout);
         let checked = checked.and_then(|()| if retracts { check_publishable(client, relation) } else { Ok(()) });
-        checked.map_err(|error| error.within(source.place().unwrap_or_default()))?;
-    }
+        checked.map_err(|error| error.within(source.place().unwrap_or_default()))
+    });
+    checked.into_iter().collect::<Result<()>>()?;
     publication::ensure_named(client, &Vec::from_iter(tables.iter().map(|table| &table.relation)), retracts)
 }
 
@@ -495,18 +557,52 @@ impl Source for PostgresSource {
         self.table.layout.snapshot.keeps_only_keys
     }
 
-    fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
-        for split in &mut splits {
-            if split.name.starts_with(CHANGES) {
-                // the cursor after a gap counts only with a position, which a stored start lacks
-                split.position.get_or_insert(0);
-                self.table.layout.resume_keeping(split)?;
-                self.connected(context, |client| self.resume_stream(client, split, accept_gap, context))?;
-            }
-            // a run that is no replay gives an unfinished snapshot a new one
-            self.replays.fetch_or(split.name.starts_with(SNAPSHOT), Relaxed);
+    fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
+        if splits.is_empty() {
+            return Ok(splits);
         }
-        Ok(splits)
+        let client = self.table.server.connect_at_start(&self.table.name.display(), context.clock.as_ref())?;
+        self.resume_splits(&client, &Mutex::default(), splits, accept_gap, context)
+    }
+
+    fn resume_together(
+        &self,
+        tables: &[LogTable],
+        accept_gap: bool,
+        context: &Context,
+    ) -> Result<Vec<Result<Vec<SplitStart>>>> {
+        let tables = Vec::from_iter(sources_of(tables)?.into_iter().zip(tables));
+        let mut results = Vec::new();
+        for group in tables.chunk_by(|(one, _), (other, _)| one.table.server == other.table.server) {
+            let first = &group[0].0.table;
+            let client = first.server.connect_at_start(&first.name.display(), context.clock.as_ref())?;
+            let forks = Mutex::default();
+            let resume = |(source, table): (&PostgresSource, &LogTable)| {
+                source.resume_splits(&client, &forks, table.starts(), accept_gap, context)
+            };
+            if accept_gap {
+                // each table may find the shared slot missing, and create it
+                results.extend(group.iter().copied().map(resume));
+            } else {
+                results.extend(client.map(group.to_vec(), resume));
+            }
+        }
+        Ok(results)
+    }
+
+    fn can_join(&self, host: &dyn Source) -> bool {
+        let host = host.log().and_then(|log| log.source.downcast_ref::<PostgresSource>());
+        host.is_some_and(|host| {
+            [self, host].iter().all(|source| source.slot.is_none() && !source.bounded)
+                && self.table.server == host.table.server
+                && self.table.publication == host.table.publication
+                && self.table.layout.may_be_absent()
+                && !access::is_read_only()
+        })
+    }
+
+    fn admit(&self, tables: &[LogTable], context: &Context) -> Result<Vec<Result<Vec<String>>>> {
+        shared_slot::admit(self, tables, context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {

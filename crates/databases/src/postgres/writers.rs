@@ -130,6 +130,11 @@ impl WriterGuard {
         WriterGuard { armed: true, reported: BTreeSet::new() }
     }
 
+    /// True if the last check has found an obstacle, so that another one has to follow.
+    pub(super) fn is_armed(&self) -> bool {
+        self.armed
+    }
+
     /// Mends or drops Highwater's publications that restrict writes to `relation`, also those of other pipelines, and warns
     /// if the user's does. Returns the reason if the publication that `relation` uses was dropped.
     pub(super) fn check(&mut self, client: &Client, relation: &Relation, table: &SourceTable) -> Result<Option<Error>> {

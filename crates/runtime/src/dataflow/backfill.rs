@@ -66,7 +66,7 @@ impl<'scope> Dataflow<'scope, '_> {
             checkpoints: Some(Arc::new(Checkpoints::for_reading(checkpoints.store.clone(), beginning))),
             ..self.local.clone()
         };
-        let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;
+        let mut former = Dataflow::new(self.scope, &local)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         // the steps of the run take no rows before these times
         former.replay_rounds = times.start..times.end.min(times.start + former.replay_rounds.end);
@@ -159,7 +159,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), migrations, ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
         let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
-        let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;
+        let mut former = Dataflow::new(self.scope, &local)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         for id in (0..self.plan.steps.len()).filter(|id| local.backfill().emits(*id)) {
             former.outputs[id] = match local.backfill().from_state.contains(&id) {

@@ -5,6 +5,7 @@ use crate::checkpointing::restore_point::Checkpoints;
 use crate::metrics::{Metrics, StepCounters};
 use crate::process::control::RunControl;
 use crate::replay::Replay;
+use crate::source::absent::AbsentTables;
 use crate::source::acknowledgements::Acknowledgements;
 use crate::source::alignment::Backlogs;
 use crate::source::bootstrap::Bootstrap;
@@ -79,6 +80,8 @@ pub struct Local {
     pub acknowledgements: Rc<Acknowledgements>,
     /// The snapshots that sources are reading; on worker 0 only.
     pub snapshots: Rc<Snapshots>,
+    /// The tables whose snapshots are taken while the others go on; on worker 0 only.
+    pub absent: Rc<AbsentTables>,
     /// The progress of each source through its initial backlog.
     pub bootstrap: Rc<Bootstrap>,
     /// The order in which bounded files are read, and the rows that they may skip.
@@ -159,6 +162,11 @@ impl Local {
     /// True if this run reads a snapshot of `table`, which an earlier run has read.
     pub fn takes_new_snapshot(&self, table: &str) -> bool {
         self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.beginning.new_snapshots.contains(table))
+    }
+
+    /// If `source` is absent at the start of the run, the source whose connection it will join.
+    pub fn host_of(&self, source: StepId) -> Option<StepId> {
+        self.checkpoints.as_ref()?.beginning.absent.get(&source).copied()
     }
 
     /// True if checkpoints are taken.

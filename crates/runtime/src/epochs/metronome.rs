@@ -7,17 +7,19 @@
 use super::assignment::{Assignment, warn_of_idle_workers};
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
+use crate::source::absent::{AWAITED_SNAPSHOT, AbsentTable};
 use crate::source::discovery::{Discovery, Found, added_during_stop};
 use crate::source::logs::Cut;
-use crate::source::reservations::{reserve_splits, start_logs};
+use crate::source::reservations::{owner_in_run, reserve_splits, start_logs};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::manifest::SplitState;
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, Rewind, Watermark};
-use highwater_plan::{Interval, SourceStep, StepId, Tick};
+use highwater_plan::{Action, Interval, SourceStep, StepId, Tick};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
@@ -107,6 +109,12 @@ const TICKS_MAX: u32 = 30;
 /// Interval at which a tick that waits for a commit looks for a stall. The sources wake it when they are there.
 const CUT_POLL: Duration = Duration::from_millis(10);
 
+/// Least length of an epoch for each table that reads a log. Idle tables take part in every epoch, and this bounds their share of the CPU.
+const TICK_PER_TABLE: Duration = Duration::from_micros(250);
+
+/// The number of workers that read the snapshots of more tables than that. Each needs a connection.
+const SNAPSHOT_WORKERS: usize = 4;
+
 /// Least interval between checkpoints that are taken early to free memory.
 const EARLY_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -191,6 +199,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
             }
             let mut until_tick = Duration::MAX;
             if let Tick::Every(every) = local.plan.settings.tick {
+                let every = every.max(TICK_PER_TABLE * local.logs.tables() as u32);
                 let elapsed = local.context.clock.monotonic().saturating_sub(last);
                 let full = local.early_tick.take() && elapsed >= every / EARLY;
                 // each epoch is a pass over the state on disk, so a backlog is best worked off in few, large ones
@@ -219,6 +228,10 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     let close = Order::Close { epoch, checkpoint, wall };
                     send(&mut output, now, (0..peers).map(|worker| (worker, close.clone())).collect());
                     now.downgrade(&(epoch + 1));
+                    let may_load = is_whole && !local.snapshots.pending() && !local.control.stopping();
+                    if let Some((assigner, _)) = assigner.as_ref().filter(|_| may_load) {
+                        send(&mut output, now, assigner.load_snapshots(epoch + 1, &local));
+                    }
                     for (source, watermark) in local.snapshots.take_read() {
                         let read = Order::SnapshotRead { source, watermark };
                         send(&mut output, now, (0..peers).map(|worker| (worker, read.clone())).collect());
@@ -329,6 +342,8 @@ impl CheckpointSchedule {
 struct SplitAssigner {
     peers: u64,
     assignment: Assignment,
+    /// The number of workers that read the snapshots of tables with a log.
+    snapshot_workers: usize,
     /// For the committer, if there is one.
     names: Option<SplitNames>,
     wall: Micros,
@@ -343,6 +358,20 @@ impl SplitAssigner {
         let mut listed: BTreeMap<StepId, Vec<AssignedSplit>> = BTreeMap::new();
         let mut of_logs = start_logs(local)?;
         for (id, source) in local.plan.sources() {
+            if let Some(host_id) = local.host_of(id)
+                && let Action::Source(host) = &local.plan.steps[host_id].action
+            {
+                let table = AbsentTable {
+                    id,
+                    name: source.table.clone(),
+                    source: Arc::clone(&source.source),
+                    owner: owner_in_run(source, local),
+                    counters: local.counters(id),
+                };
+                local.absent.add(table, host_id, &host.source);
+                listed.insert(id, vec![AssignedSplit::whole((0, AWAITED_SNAPSHOT.to_owned()))]);
+                continue;
+            }
             let mut started = of_logs.remove(&id).map(Vec::into_iter);
             let before = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.resumed_splits(&source.table));
             let new = match before {
@@ -374,7 +403,8 @@ impl SplitAssigner {
         }
         warn_of_idle_workers(&local.plan, listed.values().map(Vec::len).sum(), peers as usize);
         let assignment = Assignment::new(&local.plan, peers as usize, |id, _| listed[&id].len());
-        let assigner = SplitAssigner { peers, assignment, names, wall };
+        let snapshot_workers = if local.logs.tables() > SNAPSHOT_WORKERS { SNAPSHOT_WORKERS } else { usize::MAX };
+        let assigner = SplitAssigner { peers, assignment, snapshot_workers, names, wall };
         let sources = local.plan.sources().zip(listed.into_values());
         let orders = sources.flat_map(|((id, source), splits)| assigner.assign(id, source, splits)).collect();
         Ok((assigner, Discovery::start(local, known)?, orders))
@@ -393,14 +423,27 @@ impl SplitAssigner {
         orders
     }
 
+    /// The orders by which absent tables load their complete snapshots from `epoch` on.
+    fn load_snapshots(&self, epoch: Epoch, local: &Local) -> Orders {
+        let load = |(source, start): (StepId, SplitStart)| {
+            let phases = [(0, Phase::Snapshot), (1, Phase::AfterSnapshot)];
+            local.snapshots.watch(source, local.logs.number_of(source), true, phases.into_iter());
+            self.names.iter().for_each(|names| names.note(source, 1, &start.name));
+            let splits = vec![AssignedSplit { number: 1, start, watermark: Watermark::NONE }];
+            (0, Order::Read { source: source as u32, splits, wall: self.wall })
+        };
+        local.absent.poll(epoch, &local.control, &local.context).into_iter().map(load).collect()
+    }
+
     /// Assigns splits: one order for each worker.
     fn assign(&self, source: StepId, step: &SourceStep, splits: Vec<AssignedSplit>) -> Orders {
         let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
         for split in splits {
             self.names.iter().for_each(|names| names.note(source, split.number, &split.start.name));
             let worker = match step.source.phase(split.start.id()) {
-                Phase::AfterSnapshot if step.source.log().is_some() => 0,
-                _ => self.assignment.worker_of(source, split.number),
+                _ if step.source.log().is_none() => self.assignment.worker_of(source, split.number),
+                phase if phase == Phase::AfterSnapshot || split.start.name == AWAITED_SNAPSHOT => 0,
+                _ => self.assignment.worker_of(source, split.number) % self.snapshot_workers,
             };
             shares[worker].push(split);
         }

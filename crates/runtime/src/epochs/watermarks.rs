@@ -77,6 +77,11 @@ impl Watermarks {
         self.shares.values().flatten()
     }
 
+    /// The last report of `source` from each worker.
+    pub fn reports_of(&self, source: u32) -> impl Iterator<Item = &Report> {
+        self.shares.range((source, 0)..=(source, u32::MAX)).filter_map(|(_, report)| report.as_ref())
+    }
+
     /// The processing time of the last complete epoch: the wall time at which it began.
     pub fn processing_time(&self) -> Micros {
         self.reports().map(|report| report.wall).max().unwrap_or(Micros::MIN)

@@ -7,12 +7,14 @@
 //! So a tick waits for the database only in a transaction that is too large for the queue of a split.
 
 use super::snapshots::Snapshots;
+use highwater_connector::Split;
 use highwater_connector::log::{LogProgress, Offset};
 use highwater_core::time::Epoch;
 use highwater_plan::{Plan, StepId};
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use timely::scheduling::Activator;
@@ -61,9 +63,34 @@ struct Table {
     /// The source operator; none until it has opened its splits.
     operator: Option<Activator>,
     /// None if this worker has no split that reads the log.
-    progress: Option<Arc<LogProgress>>,
+    progress: Option<Progress>,
     /// The last epoch in which the source used up its byte budget.
     full_epoch: Option<Epoch>,
+}
+
+/// How far a split has come in its log.
+pub struct Progress {
+    log: Arc<LogProgress>,
+    unpolled_chunks: Option<Arc<AtomicUsize>>,
+}
+
+impl Progress {
+    /// None if `split` reads no log.
+    pub fn of(split: &dyn Split) -> Option<Self> {
+        Some(Progress { log: split.log_progress()?, unpolled_chunks: split.unpolled_chunks() })
+    }
+
+    /// True if a poll would find nothing.
+    fn is_drained(&self) -> bool {
+        self.unpolled_chunks.as_ref().is_some_and(|chunks| chunks.load(SeqCst) == 0)
+    }
+
+    /// The offset before which no record is left to poll. It also moves while an idle split is not polled.
+    fn passed(&self) -> u64 {
+        // read first, because a chunk is counted before this offset passes it
+        let fetched = self.log.fetched.get();
+        self.log.finished.get().max(if self.is_drained() { fetched } else { 0 })
+    }
 }
 
 /// The offset at which the tables of a log stop.
@@ -103,12 +130,17 @@ impl Logs {
         self.index.get(&source).copied()
     }
 
+    /// The number of sources that read a log.
+    pub fn tables(&self) -> usize {
+        self.index.len()
+    }
+
     fn log_of(&self, source: StepId) -> Option<&RefCell<Log>> {
         self.number_of(source).map(|index| &self.logs[index])
     }
 
     /// Records that the `operator` of `source` has opened its splits.
-    pub fn opened(&self, source: StepId, operator: Activator, progress: Option<Arc<LogProgress>>) {
+    pub fn opened(&self, source: StepId, operator: Activator, progress: Option<Progress>) {
         if let Some(log) = self.log_of(source) {
             log.borrow_mut().tables.insert(source, Table { operator: Some(operator), progress, full_epoch: None });
         }
@@ -118,15 +150,20 @@ impl Logs {
     pub fn begin_turn(&self, source: StepId, epoch: Epoch) -> bool {
         let Some(log) = self.log_of(source).map(RefCell::borrow) else { return false };
         let Some(own) = &log.tables[&source].progress else { return false };
+        if own.is_drained() {
+            // the turn of an idle table must not cost a look at all others
+            own.log.limit.set(0);
+            return false;
+        }
         let target = log.target.as_ref().filter(|target| !target.is_reached || epoch <= target.epoch);
-        own.limit.set(match target {
+        own.log.limit.set(match target {
             // the order to end an earlier epoch is on its way
             Some(target) if epoch < target.epoch => 0,
             Some(target) => target.offset,
             None if !log.is_open() => 0,
             None => log
-                .least(|progress| &progress.fetched)
-                .saturating_add(own.is_backed_up.load(SeqCst).into())
+                .least(|progress| progress.log.fetched.get())
+                .saturating_add(own.log.is_backed_up.load(SeqCst).into())
                 .max(log.begun()),
         });
         target.is_some_and(|target| !target.is_reached && epoch == target.epoch)
@@ -162,17 +199,17 @@ impl Log {
         self.tables.values().all(|table| table.operator.is_some())
     }
 
-    fn progress(&self) -> impl Iterator<Item = &LogProgress> {
-        self.tables.values().filter_map(|table| table.progress.as_deref())
+    fn progress(&self) -> impl Iterator<Item = &Progress> {
+        self.tables.values().filter_map(|table| table.progress.as_ref())
     }
 
-    fn least(&self, offset: fn(&LogProgress) -> &Offset) -> u64 {
-        self.progress().map(|progress| offset(progress).get()).min().unwrap_or(Offset::END)
+    fn least(&self, offset: fn(&Progress) -> u64) -> u64 {
+        self.progress().map(offset).min().unwrap_or(Offset::END)
     }
 
     /// The offset after the latest transaction that any table has begun to emit, or has in its snapshot.
     fn begun(&self) -> u64 {
-        self.progress().map(|progress| progress.begun.get()).max().unwrap_or(0)
+        self.progress().map(|progress| progress.log.begun.get()).max().unwrap_or(0)
     }
 
     fn cut(&mut self, epoch: Epoch, now: Duration) -> Cut {
@@ -188,7 +225,8 @@ impl Log {
         }
         let cut = self.state(now);
         if is_first_call && cut != Cut::AtCommit {
-            self.tables.values().flat_map(|table| &table.operator).for_each(Activator::activate);
+            let has_records = |table: &&Table| table.progress.as_ref().is_some_and(|progress| !progress.is_drained());
+            self.tables.values().filter(has_records).flat_map(|table| &table.operator).for_each(Activator::activate);
         }
         self.target.iter_mut().for_each(|target| target.is_reached = cut == Cut::AtCommit);
         cut
@@ -196,14 +234,14 @@ impl Log {
 
     /// Compares the tables with the target.
     fn state(&mut self, now: Duration) -> Cut {
-        let finished = self.least(|progress| &progress.finished);
+        let finished = self.least(Progress::passed);
         let Some(target) = self.target.as_mut().filter(|target| finished < target.offset) else { return Cut::AtCommit };
         if finished > target.finished {
             (target.finished, target.moved_at) = (finished, now);
         }
         let is_stuck = |table: &Table| {
             table.full_epoch == Some(target.epoch)
-                && table.progress.as_ref().is_some_and(|progress| progress.finished.get() < target.offset)
+                && table.progress.as_ref().is_some_and(|progress| progress.passed() < target.offset)
         };
         match self.tables.values().any(is_stuck) || now.saturating_sub(target.moved_at) >= STALL_TIMEOUT {
             true => Cut::InTransaction,

@@ -104,9 +104,12 @@ impl Reader {
             _ => Watermark::NONE,
         };
         let mut cursors = Vec::new();
+        let holds_log = self.local.absent.holds_logs() && self.local.logs.number_of(self.id).is_some();
         for open in self.splits.iter_mut().flatten() {
             cursors.extend(open.split.cursor().map(|cursor| (open.number, cursor)));
-            self.local.acknowledgements.add(self.epoch, open.split.acknowledgement());
+            if !holds_log {
+                self.local.acknowledgements.add(self.epoch, open.split.acknowledgement());
+            }
         }
         self.epoch += 1;
         let mut report = Report {

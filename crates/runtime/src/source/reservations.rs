@@ -34,7 +34,7 @@ pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
 pub fn start_logs(local: &Local) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
     let mut by_connector: BTreeMap<TypeId, (Vec<StepId>, Vec<LogTable>)> = BTreeMap::new();
     for (id, step) in local.plan.sources() {
-        let Some(log) = step.source.log() else { continue };
+        let Some(log) = step.source.log().filter(|_| local.host_of(id).is_none()) else { continue };
         let restored = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.resumed_splits(&step.table));
         let splits = restored.map(|splits| {
             splits.iter().filter(|split| split.watermark != Watermark::END).map(|split| split.start.clone()).collect()
@@ -58,7 +58,7 @@ pub fn start_logs(local: &Local) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
 }
 
 /// The owner of what `step` reserves; none in a run that will not be resumed.
-fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
+pub fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
     let checkpoints = local.checkpoints.as_ref().filter(|checkpoints| checkpoints.maintenance.follow)?;
     Some(owner(&local.plan, &checkpoints.store, step))
 }

@@ -82,12 +82,18 @@ pub(super) fn answer(
     canceled: &AtomicBool,
     check_size: SizeCheck,
 ) -> Result<(Answer, QueryMemory)> {
-    let snapshot = wait(views, |timeout| {
-        let (snapshot, ended) = views.view_store.snapshot(timeout);
-        (snapshot, ended || canceled.load(Ordering::Relaxed))
-    })?;
-    let _running = RunningQuery::begin(&views.budget)?;
+    let snapshot_of = |read: &[usize]| {
+        wait(views, |timeout| {
+            let (snapshot, ended) = views.view_store.snapshot_of(read, timeout);
+            (snapshot, ended || canceled.load(Ordering::Relaxed))
+        })
+    };
+    // the planner needs the sizes of the views
+    snapshot_of(&[])?;
     let (prepared, keys) = prepare(views, sql)?;
+    let read = prepared.query.plan.sources().filter_map(|(_, source)| views.index_of(&source.table).ok());
+    let snapshot = snapshot_of(&Vec::from_iter(read))?;
+    let _running = RunningQuery::begin(&views.budget)?;
     let answer = execute(views, &prepared.query, &keys, snapshot, canceled, check_size);
     if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
         release_freed_memory();

@@ -17,6 +17,7 @@ use highwater_core::batch::Batch;
 use highwater_core::batch::changes::added;
 use highwater_core::batch::with_weight;
 use highwater_core::time::Epoch;
+use highwater_plan::StepId;
 use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
@@ -47,11 +48,15 @@ pub fn serve<'scope>(
     let mut builder = OperatorBuilder::new("serve".into(), scope);
     let mut inputs = Vec::new();
     let mut held = Vec::new();
+    // for each view, the tables that it reads and that are absent at the start
+    let mut awaited: Vec<Vec<StepId>> = Vec::new();
     for ViewInput { rows, router, site, watermarks } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
         if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
             local.partial_epochs.watch();
         }
+        let sources = local.plan.sources_of(site.id).into_iter();
+        awaited.push(Vec::from_iter(sources.filter(|source| local.host_of(*source).is_some())));
         // only worker 0 has views to finish
         if scope.index() == 0 {
             site.finished_until(site.local.first_epoch());
@@ -72,6 +77,7 @@ pub fn serve<'scope>(
     // the time of all rows from state
     let restored = local.backfill().state_times(first).end.saturating_sub(1);
     let partial_epochs = Rc::clone(&local.partial_epochs);
+    let absent = Rc::clone(&local.absent);
     builder.build(move |_| {
         // the last epoch that was given to the writers, if it is not published
         let mut withheld: Option<Epoch> = None;
@@ -104,7 +110,10 @@ pub fn serve<'scope>(
                 return;
             }
             let publish = |epoch: Epoch, held: &mut [(ViewWriter, Watermarks)]| {
-                view_store.publish(epoch, held.iter_mut().map(|(writer, _)| writer.take_update()).collect());
+                let updates = held.iter_mut().zip(&awaited).map(|((writer, _), sources)| {
+                    writer.take_update(sources.iter().any(|source| !absent.has_joined(*source, epoch)))
+                });
+                view_store.publish(epoch, updates.collect());
             };
             let add = |changes: Vec<(usize, Batch)>, held: &mut [(ViewWriter, Watermarks)]| {
                 changes.into_iter().try_for_each(|(view, changes)| {

@@ -57,6 +57,8 @@ struct Held {
     /// The last epoch whose changes were dropped from `recent` to stay within its limits.
     dropped_until: Option<Epoch>,
     subscribers: usize,
+    /// See [`ViewUpdate::lacks_table`].
+    lacks_table: bool,
 }
 
 /// The changes of one epoch.
@@ -100,8 +102,13 @@ pub struct ViewChanges {
 pub struct Lagged(pub Epoch);
 
 impl State {
-    fn snapshot(&self) -> Option<Snapshot> {
-        let epoch = self.epoch?;
+    /// True if an epoch is complete, and the views with the indexes `read` have all their tables in it.
+    fn can_answer(&self, read: &[usize]) -> bool {
+        self.epoch.is_some() && read.iter().all(|view| !self.held[*view].lacks_table)
+    }
+
+    fn snapshot(&self, read: &[usize]) -> Option<Snapshot> {
+        let epoch = self.epoch.filter(|_| self.can_answer(read))?;
         let views = self.held.iter().map(|held| (held.rows.clone(), held.mark)).collect();
         Some(Snapshot { epoch, views })
     }
@@ -117,6 +124,7 @@ impl ViewStore {
             recent_bytes: 0,
             dropped_until: None,
             subscribers: 0,
+            lacks_table: false,
         };
         let state = State { epoch: None, ended: false, held: views.iter().map(held).collect() };
         let (state, changed) = (Mutex::new(state), Condvar::new());
@@ -149,8 +157,9 @@ impl ViewStore {
     pub fn publish(&self, epoch: Epoch, updates: Vec<ViewUpdate>) {
         let mut old = Vec::new();
         let mut state = self.lock();
-        for (held, ViewUpdate { rows, changes, mark }) in state.held.iter_mut().zip(updates) {
+        for (held, ViewUpdate { rows, changes, mark, lacks_table }) in state.held.iter_mut().zip(updates) {
             held.mark = mark;
+            held.lacks_table = lacks_table;
             old.push(std::mem::replace(&mut held.rows, rows));
             let Some(changes) = changes else {
                 held.dropped_until = Some(epoch);
@@ -202,22 +211,27 @@ impl ViewStore {
     /// The views at the last complete epoch. Waits for the first one, at most for `timeout`. The flag is true if no more
     /// epochs will come.
     pub fn snapshot(&self, timeout: Duration) -> (Option<Snapshot>, bool) {
-        let state = self.wait_for_first_epoch(timeout);
-        (state.snapshot(), state.ended)
+        self.snapshot_of(&[], timeout)
+    }
+
+    /// As [`ViewStore::snapshot`], but it also waits until the views with the indexes `read` have all their tables.
+    pub fn snapshot_of(&self, read: &[usize], timeout: Duration) -> (Option<Snapshot>, bool) {
+        let state = self.wait_for(read, timeout);
+        (state.snapshot(read), state.ended)
     }
 
     /// As [`ViewStore::snapshot`], for the start of a subscription: changes of `view` are kept from then on, until
     /// [`ViewStore::unsubscribe`].
     pub fn subscribe(&self, view: usize, timeout: Duration) -> (Option<Snapshot>, bool) {
-        let mut state = self.wait_for_first_epoch(timeout);
-        let snapshot = state.snapshot();
+        let mut state = self.wait_for(&[view], timeout);
+        let snapshot = state.snapshot(&[view]);
         state.held[view].subscribers += usize::from(snapshot.is_some());
         (snapshot, state.ended)
     }
 
-    /// Waits until the first epoch is complete or the run has ended, at most for `timeout`.
-    fn wait_for_first_epoch(&self, timeout: Duration) -> MutexGuard<'_, State> {
-        let nothing = |state: &mut State| state.epoch.is_none() && !state.ended;
+    /// Waits until the views `read` can be shown or the run has ended, at most for `timeout`.
+    fn wait_for(&self, read: &[usize], timeout: Duration) -> MutexGuard<'_, State> {
+        let nothing = |state: &mut State| !state.can_answer(read) && !state.ended;
         let waited = self.changed.wait_timeout_while(self.lock(), timeout, nothing);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
@@ -264,6 +278,8 @@ pub struct ViewUpdate {
     pub changes: Option<Vec<Batch>>,
     /// The watermark at the epoch's end.
     pub mark: Watermark,
+    /// True if the view reads a table that waits for its snapshot, so that its rows must not be shown.
+    pub lacks_table: bool,
 }
 
 #[cfg(test)]
@@ -287,7 +303,7 @@ mod tests {
 
     fn publish(store: &ViewStore, epoch: Epoch, changes: Option<Vec<Batch>>) {
         let rows = ViewRows::new(&schema(), &[], 0);
-        store.publish(epoch, vec![ViewUpdate { rows, changes, mark: Watermark::at(epoch as i64) }]);
+        store.publish(epoch, vec![ViewUpdate { rows, changes, mark: Watermark::at(epoch as i64), lacks_table: false }]);
     }
 
     #[test]

@@ -127,12 +127,12 @@ impl ViewWriter {
     }
 
     /// The effect of the epochs that have ended since the last call.
-    pub fn take_update(&mut self) -> ViewUpdate {
+    pub fn take_update(&mut self, lacks_table: bool) -> ViewUpdate {
         let rows = ViewRows::new(&self.site.local.plan.steps[self.site.id].schema, &self.layers, self.count as usize);
         self.site.counters.set_view_rows(rows.count());
         self.consolidated_size = 0;
         let changes = self.unpublished.replace(Changes::default()).map(|changes| changes.batches);
-        ViewUpdate { rows, changes, mark: self.mark }
+        ViewUpdate { rows, changes, mark: self.mark, lacks_table }
     }
 
     fn flush(&mut self) -> Result<()> {

@@ -11,6 +11,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+/// More sources or sinks than this are shown as their sum.
+const NAMED_TABLES_MAX: usize = 8;
+
 /// Interval at which the live line is updated.
 pub const REFRESH: Duration = Duration::from_millis(250);
 
@@ -134,14 +137,22 @@ impl Progress {
     /// The parts of a progress line. `compact` leaves out fractions of seconds, for the live line.
     fn parts(&self, elapsed: Duration, now: &Snapshot, compact: bool) -> Vec<String> {
         let mut parts = vec![duration(elapsed)];
-        for (number, step) in
-            now.steps.iter().enumerate().filter(|(_, step)| matches!(step.role, Role::Source | Role::Sink))
-        {
+        let rate_of = |number: usize| {
             let (since, rows) =
                 self.before.as_ref().map_or((Duration::ZERO, 0), |(then, before)| (*then, before.steps[number].rows));
-            let rate = step.rows.saturating_sub(rows) as f64 / elapsed.saturating_sub(since).as_secs_f64().max(1e-3);
-            let arrow = if step.role == Role::Source { "←" } else { "→" };
-            parts.push(format!("{arrow} {} {} rows/s{}", visible(table(step)), short(rate), lag(step)));
+            now.steps[number].rows.saturating_sub(rows) as f64 / elapsed.saturating_sub(since).as_secs_f64().max(1e-3)
+        };
+        for (role, arrow) in [(Role::Source, "←"), (Role::Sink, "→")] {
+            let numbers = Vec::from_iter((0..now.steps.len()).filter(|number| now.steps[*number].role == role));
+            if numbers.len() > NAMED_TABLES_MAX {
+                let rate: f64 = numbers.iter().copied().map(rate_of).sum();
+                parts.push(format!("{arrow} {} tables {} rows/s", numbers.len(), short(rate)));
+                continue;
+            }
+            for number in numbers {
+                let step = &now.steps[number];
+                parts.push(format!("{arrow} {} {} rows/s{}", visible(table(step)), short(rate_of(number)), lag(step)));
+            }
         }
         let marks = now.steps.iter().filter(|step| step.role == Role::Source).map(|step| step.watermark);
         if let Some(mark) = marks.min().filter(|mark| *mark != Watermark::NONE && *mark != Watermark::END) {

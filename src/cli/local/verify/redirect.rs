@@ -186,6 +186,10 @@ impl Source for Paced {
         Ok(())
     }
 
+    fn can_join(&self, _: &dyn Source) -> bool {
+        false
+    }
+
     fn release(&self, _: &Owner, _: &[SplitStart], _: &Context) -> Result<Vec<String>> {
         Ok(Vec::new())
     }

@@ -1,22 +1,50 @@
 //! Checks at a restart that replication can resume at a table's cursor. With `--accept-gap` it skips the changes that are lost.
 
 use super::{PostgresSource, Startup};
-use crate::cdc::{self, Cursor};
+use crate::cdc::{self, CHANGES, Cursor, SNAPSHOT};
 use crate::postgres::catalog::Relation;
 use crate::postgres::facts::Facts;
 use crate::postgres::server::Client;
 use crate::postgres::slot::{self, Slot};
 use crate::postgres::stream::Stream;
+use crate::postgres::timeline::Forks;
 use crate::postgres::wire::Wire;
 use crate::postgres::{publication, timeline};
 use highwater_connector::{Context, SplitStart};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
 use tracing::warn;
 
 impl PostgresSource {
-    pub(super) fn resume_stream(
+    /// See [`Source::resume`](highwater_connector::Source::resume).
+    pub(super) fn resume_splits(
         &self,
         client: &Client,
+        forks: &Mutex<Forks>,
+        mut splits: Vec<SplitStart>,
+        accept_gap: bool,
+        context: &Context,
+    ) -> Result<Vec<SplitStart>> {
+        let place = self.place()?;
+        for split in &mut splits {
+            if split.name.starts_with(CHANGES) {
+                // the cursor after a gap counts only with a position, which a stored start lacks
+                split.position.get_or_insert(0);
+                self.table.layout.resume_keeping(split)?;
+                self.resume_stream(client, forks, split, accept_gap, context).map_err(|error| error.within(&place))?;
+            }
+            // a run that is no replay gives an unfinished snapshot a new one
+            self.replays.fetch_or(split.name.starts_with(SNAPSHOT), Relaxed);
+        }
+        Ok(splits)
+    }
+
+    fn resume_stream(
+        &self,
+        client: &Client,
+        forks: &Mutex<Forks>,
         split: &mut SplitStart,
         accept_gap: bool,
         context: &Context,
@@ -30,7 +58,7 @@ impl PostgresSource {
         }
         match cdc::facts(split) {
             Some(facts) if accept_gap => self.accept_changed_facts(client, &stream, &facts, split, context)?,
-            Some(facts) if layout.snapshots_after_gap => self.find_gap(client, &stream, &facts, split)?,
+            Some(facts) if layout.snapshots_after_gap => self.find_gap(client, forks, &stream, &facts, split)?,
             _ => {}
         }
         if layout.snapshot.keeps_only_keys {
@@ -49,12 +77,20 @@ impl PostgresSource {
     }
 
     /// Fails if the catalog shows a gap. Replication would find it, too, but for one table after the other, each time with a restart.
-    fn find_gap(&self, client: &Client, stream: &Stream, facts: &Facts, split: &SplitStart) -> Result<()> {
+    fn find_gap(
+        &self,
+        client: &Client,
+        forks: &Mutex<Forks>,
+        stream: &Stream,
+        facts: &Facts,
+        split: &SplitStart,
+    ) -> Result<()> {
         let mut relation = stream.describe(client, &self.table)?;
-        let mut wire = relation.connect_replication(stream.application())?;
-        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, Cursor::of(split)?.offset)? {
-            return Err(timeline::forked(fork));
-        }
+        lock(forks).check(
+            || relation.connect_replication(stream.application()),
+            facts.timeline,
+            Cursor::of(split)?.offset,
+        )?;
         facts.check(client, &relation, &self.table.layout).err().filter(Error::is_gap).map_or(Ok(()), Err)
     }
 

@@ -3,7 +3,7 @@
 use super::PostgresSource;
 use crate::cdc::{Feed, FeedSplit, SNAPSHOT, fill};
 use crate::postgres::catalog::{Relation, SourceTable};
-use crate::postgres::snapshot::{BEGIN, Scan};
+use crate::postgres::snapshot::{BEGIN, Connections, Scan};
 use highwater_connector::log::TableScan;
 use highwater_connector::{Context, Split, SplitStart};
 use highwater_core::error::Result;
@@ -27,10 +27,10 @@ impl PostgresSource {
             let start = split.clone();
             let exporter = Arc::clone(&exporter);
             let read = move |feed: &mut Feed| {
-                let scan = Scan::open(relation, 0, &start, true, true)?;
+                let scan = Scan::open(&table, &relation, Connections::default(), &start, true, true)?;
                 // the snapshot has to live until the last table has imported it
                 drop(exporter);
-                scan.read(&table.layout, feed)
+                scan.read(feed).map(drop)
             };
             splits.push(FeedSplit::open(&split, &source.place()?, &layout, context, |feed| fill(feed, read))?);
         }

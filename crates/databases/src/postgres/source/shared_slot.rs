@@ -4,7 +4,7 @@
 //! publication and cursor. So tables that had slots of their own go on with the one that is furthest behind, and a new table joins where its
 //! snapshot ends. Tables that have shared a slot stay together.
 
-use super::{NewTable, PostgresSource, begin_streams, reader_of, resumed};
+use super::{Joining, NewTable, PostgresSource, begin_streams, reader_of, resumed, sources_of};
 use crate::cdc::{self, Cursor, Gathering};
 use crate::postgres::catalog::Relation;
 use crate::postgres::nesting::nested;
@@ -13,6 +13,7 @@ use crate::postgres::stream::Stream;
 use highwater_connector::log::LogTable;
 use highwater_connector::{Context, SplitStart};
 use highwater_core::access;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 
 /// A table that may share a slot.
@@ -62,10 +63,7 @@ impl<'a> Candidate<'a> {
 
 /// See [`Source::read_together`](highwater_connector::Source::read_together).
 pub(super) fn read_together(tables: &mut [LogTable], context: &Context) -> Result<()> {
-    let sources = tables.iter().map(|table| table.source.log()?.source.downcast_ref::<PostgresSource>());
-    let sources: Vec<&PostgresSource> = sources
-        .collect::<Option<_>>()
-        .ok_or_else(|| Error::internal("PostgreSQL's connector was asked to start a table of another connector"))?;
+    let sources = sources_of(tables)?;
     sources.iter().for_each(|source| source.forget_start());
     check_slot_names(tables, &sources)?;
     if access::is_read_only() {
@@ -80,6 +78,26 @@ pub(super) fn read_together(tables: &mut [LogTable], context: &Context) -> Resul
     }
     resumed::resume_snapshots(tables, &sources, context)
         .inspect_err(|_| sources.iter().for_each(|source| source.forget_start()))
+}
+
+/// Lists the splits of `tables`, which are to join the running connection of `host`.
+pub(super) fn admit(host: &PostgresSource, tables: &[LogTable], context: &Context) -> Result<Vec<Result<Vec<String>>>> {
+    let slot = lock(&host.running_slot).clone().ok_or_else(|| Error::internal("the other tables read no slot"))?;
+    let client = host.table.server.connect("the database")?;
+    // the snapshots that earlier runs have asked for may still be waiting for a transaction, and each takes a slot
+    let abandoned = "SELECT pg_terminate_backend(a.pid) FROM pg_replication_slots s JOIN pg_stat_activity a ON a.pid = s.active_pid \
+        WHERE s.temporary AND a.application_name = $1";
+    client.query(abandoned, &[&slot])?;
+    let described =
+        client.map(Vec::from_iter(sources_of(tables)?.into_iter().zip(tables)), |(source, table)| -> Result<_> {
+            host.membership.admit(&source.membership)?;
+            Ok(NewTable { source, owner: table.owner.as_ref(), relation: Relation::describe(&client, &source.table)? })
+        });
+    let errors = Vec::from_iter(described.iter().map(|table| table.as_ref().err().cloned()));
+    let new = Vec::from_iter(described.into_iter().flatten());
+    let listed = if new.is_empty() { Vec::new() } else { begin_streams(&client, new, Joining::Later(&slot), context)? };
+    let mut listed = listed.into_iter();
+    Ok(errors.into_iter().filter_map(|error| error.map(Err).or_else(|| listed.next())).collect())
 }
 
 /// Refuses two tables with one `slot.name`.
@@ -126,19 +144,19 @@ fn group(mut candidates: Vec<Candidate>) -> Result<Vec<Vec<Candidate>>> {
 
 /// Lets the restored tables of `group` go on with one slot, and lists the splits of the new ones.
 fn start(client: &Client, group: Vec<Candidate>, tables: &mut [LogTable], context: &Context) -> Result<()> {
-    let mut described = Vec::new();
-    for candidate in group {
+    let described = client.map(group, |candidate| {
         let place = candidate.source.place()?;
         let relation = Relation::describe(client, &candidate.source.table).map_err(|error| error.within(place))?;
-        described.push((candidate, relation));
-    }
+        Ok((candidate, relation))
+    });
+    let described = described.into_iter().collect::<Result<_>>()?;
     let (restored, new): (Vec<_>, Vec<_>) =
         without_nested(client, described)?.into_iter().partition(|(candidate, _)| candidate.restored.is_some());
     if restored.len() + new.len() < 2 {
         return Ok(());
     }
     let gathering = Gathering::of(restored.len() + new.len());
-    restored.iter().chain(&new).for_each(|(candidate, _)| candidate.source.share_connection(&gathering));
+    restored.iter().chain(&new).for_each(|(candidate, _)| candidate.source.membership.assign(Some(&gathering)));
 
     let streams = restored.iter().filter_map(|(candidate, _)| Some((candidate.index, candidate.restored.as_ref()?)));
     // a slot has all changes from the cursors of its tables on
@@ -157,10 +175,15 @@ fn start(client: &Client, group: Vec<Candidate>, tables: &mut [LogTable], contex
         let table: &LogTable = &tables[index];
         NewTable { source, owner: table.owner.as_ref(), relation }
     };
-    let listed = begin_streams(client, &mut Vec::from_iter(new.into_iter().map(new_table)), shared, context);
+    let listed = begin_streams(
+        client,
+        Vec::from_iter(new.into_iter().map(new_table)),
+        shared.map_or(Joining::No, Joining::AtStart),
+        context,
+    );
     let listed = listed.map_err(|error| if error.place().is_some() { error } else { error.within(client.place()) })?;
     for (index, names) in indexes.into_iter().zip(listed) {
-        tables[index].splits = Some(names.into_iter().map(SplitStart::whole).collect());
+        tables[index].splits = Some(names?.into_iter().map(SplitStart::whole).collect());
     }
     Ok(())
 }

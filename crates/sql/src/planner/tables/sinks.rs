@@ -1,5 +1,6 @@
 //! Writes tables.
 
+use super::events::with_event_column;
 use super::keyed::keeps_first_rows;
 use crate::planner::stream::Stream;
 use crate::planner::{Planner, Target, connector_name};
@@ -32,15 +33,26 @@ impl Planner<'_> {
             return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")
                 .help("write the same clause in each: it applies to the rows of all of them"));
         }
-        let sorted = self.order_rows_of_keys(&mut stream, &table, sink.as_ref(), on_conflict.first().copied())?;
-        self.project_to(&mut stream, &columns)?;
-        self.materialize(&mut stream)?;
-        let route = self.route_to_sink(&mut stream, &table, sink.as_ref(), sorted, updating)?;
+        let key = &table.primary_key;
+        let has_events =
+            sink.writes_events() && on_conflict.is_empty() && self.carry_events(&mut stream, &columns, key)?;
+        let route = if !has_events {
+            let sorted = self.order_rows_of_keys(&mut stream, &table, sink.as_ref(), on_conflict.first().copied())?;
+            self.project_to(&mut stream, &columns)?;
+            self.materialize(&mut stream)?;
+            self.route_to_sink(&mut stream, &table, sink.as_ref(), sorted, updating)?
+        } else if updating || key.is_empty() {
+            // the changes of a key are in order on the worker that keeps its row
+            Route::Forward
+        } else {
+            Route::Key(key.clone())
+        };
         let sink = self.sink_step(&table, sink)?;
         if updating {
             self.warn_of_uncommitted_changes(&sink);
         }
         let schema = self.written_schema(&stream, &table);
+        let schema = if has_events { with_event_column(&schema) } else { schema };
         let input = Input { from: stream.base, route };
         self.step(format!("sink {}", table.name), Action::Sink(sink), vec![input], schema, stream.emit);
         Ok(())
@@ -80,7 +92,7 @@ impl Planner<'_> {
     }
 
     /// Checks the options that all sinks have, and returns the parameters of the step.
-    fn sink_step(&self, table: &connector::Table, sink: Arc<dyn Sink>) -> Result<SinkStep> {
+    fn sink_step(&mut self, table: &connector::Table, sink: Arc<dyn Sink>) -> Result<SinkStep> {
         let delivery = self.delivery(table, sink.as_ref())?;
         let sink = SinkStep {
             table: table.name.clone(),
@@ -132,15 +144,10 @@ impl Planner<'_> {
     }
 
     /// Refuses `sink` if an earlier exactly-once file sink has the same path: their commit markers would collide.
-    fn refuse_shared_files(&self, sink: &SinkStep) -> Result<()> {
-        let has_commit_markers = |sink: &SinkStep| sink.connector == "file" && sink.delivery == Delivery::ExactlyOnce;
-        let earlier = self.steps.iter().find_map(|step| match &step.action {
-            Action::Sink(other) if has_commit_markers(other) && other.target.has_name(&sink.target.name) => {
-                Some(&other.table)
-            }
-            _ => None,
-        });
-        match earlier.filter(|_| has_commit_markers(sink)) {
+    fn refuse_shared_files(&mut self, sink: &SinkStep) -> Result<()> {
+        let has_commit_markers = sink.connector == "file" && sink.delivery == Delivery::ExactlyOnce;
+        let path = sink.target.identity().filter(|_| has_commit_markers);
+        match path.and_then(|path| self.file_sinks.insert(path, sink.table.clone())) {
             Some(other) => Err(Error::invalid(format!(
                 "table '{other}' has the same 'path', and with checkpoints only one table can write there"
             ))
