@@ -254,12 +254,18 @@ fn columns_go_by_the_names_in_a_header() {
     // none of the names: by position
     assert_eq!(by_header(b"what,many\nto,1\nbe,2\n", &[]), rows());
     let check = |text: &[u8], expected: &str| assert_eq!(by_header(text, &[]), Err(expected.to_owned()));
-    check(b"word,m\nto,1\n", "its header has no column \"n\" / its columns are word, m");
-    check(b"words,n\nto,1\n", "its header has no column \"word\" / did you mean \"words\"?");
+    check(
+        b"word,m\nto,1\n",
+        "its header has no column \"n\" / its columns are word, m. If only other files have the column, set 'scan.missing-columns' = 'null'",
+    );
+    check(
+        b"words,n\nto,1\n",
+        "its header has no column \"word\" / did you mean \"words\"? If only other files have the column, set 'scan.missing-columns' = 'null'",
+    );
     check(b"to,1\nbe,2\n", "its first line has values, not the names of columns / leave 'csv.header' out");
     check(
         b"Words of 2026\n\nword,n\nto,1\n",
-        "its first line is no header of the table: it has \"Words of 2026\" / if that is a title, take the lines above the header out",
+        "its first line is no header of the table: it has \"Words of 2026\" / if that is a title, set 'csv.skip-lines' to the number of lines above the header",
     );
     check(b"word;n\nto;1\n", "its header has ';' between the names / set 'csv.delimiter' = ';'");
     let comment = b"# words of 2026\nword,n\nto,1\n# \"\nbe,2,\n";
@@ -1197,4 +1203,61 @@ fn a_row_may_say_which_file_it_is_from_and_how_old_that_is() {
     let text = text.replace("INSERT INTO o SELECT name, day, path, changed FROM t", "INSERT INTO t SELECT 'x', 'y', 2");
     let wrong = sql::plan(Text { name: "p.sql", sql: &text }, &[], &connectors).err().unwrap();
     assert!(wrong.to_string().contains("column 'path' is metadata that cannot be written"), "{wrong}");
+}
+
+fn json_file(path: &Path, more: &[(&str, &str)]) -> Arc<dyn Source> {
+    let options = [("connector", "file"), ("path", path.to_str().unwrap()), ("format", "json")];
+    source(&table("n i", &[&options[..], more].concat())).unwrap()
+}
+
+#[test]
+fn json_in_any_layout_is_read_once_across_restarts() {
+    let folder = tempfile::tempdir().unwrap();
+    let records: Vec<_> = (0..12).map(|n| serde_json::json!({ "n": n, "s": "}{\"\\", "z": [{ "n": -1 }] })).collect();
+    let compact: Vec<String> = records.iter().map(|record| record.to_string()).collect();
+    let indented: Vec<String> = records.iter().map(|record| format!("{record:#}")).collect();
+    let layouts = [
+        compact.concat(),
+        compact.chunks(3).map(|line| line.join(" ") + "\r\n").collect(),
+        format!("\u{feff}[{}]", compact.join(",")),
+        format!("[{}\n]\n", compact.join("\n,")),
+        indented.concat(),
+        format!("{}\n{}", compact[..5].join("\n"), indented[5..].join("\n")),
+        serde_json::to_string_pretty(&records).unwrap(),
+    ];
+    for text in layouts {
+        let mut packer = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+        packer.write_all(text.as_bytes()).unwrap();
+        for (name, bytes) in [("in.json", text.clone().into_bytes()), ("in.json.gz", packer.finish().unwrap())] {
+            let path = folder.path().join(name);
+            fs::write(&path, bytes).unwrap();
+            let source = json_file(&path, &[("split.bytes", "50")]);
+            let mut rows = Vec::new();
+            for mut start in starts(source.splits(&context()).unwrap()) {
+                loop {
+                    let resumed = source.resume(vec![start.clone()], false, &context()).unwrap();
+                    let mut split = source.open(&resumed, &context()).unwrap().remove(0);
+                    let Polled::Rows { rows: batch, .. } = split.poll(2).unwrap() else { break };
+                    rows.extend(texts(&batch));
+                    start.position = Some(split.position());
+                }
+            }
+            assert_eq!(rows, Vec::from_iter((0..12).map(|n| n.to_string())), "{name}: {text}");
+        }
+    }
+}
+
+#[test]
+fn broken_json_takes_no_other_record_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("in.json");
+    let record = serde_json::json!({ "a": "x", "b": [{ "n": -1 }, { "n": -2 }], "n": -3 });
+    for broken in [record.to_string(), format!("{record:#}")] {
+        for end in 1..broken.len() {
+            let text = format!("{{\"n\":1}}\n{}\n{{\"n\":2}}\n{{\"n\":3}}\n", &broken[..end]);
+            fs::write(&path, &text).unwrap();
+            let rows = read(json_file(&path, &[("on_error", "skip")]).as_ref(), || 100).unwrap();
+            assert_eq!(rows, ["1", "2", "3"], "{text}");
+        }
+    }
 }

@@ -180,7 +180,16 @@ impl RecordDecoder {
     /// # Errors
     /// The first bad record, if bad records end the pipeline.
     pub fn decode(&mut self, records: BinaryArray) -> Result<Batch, BadRecord> {
-        let decoded = decode_with_policy(Decoding { decoder: self.decoder.as_mut(), records: &records }, self.on_bad)?;
+        self.decode_by(records, self.on_bad)
+    }
+
+    /// Decodes `records` if all are good.
+    pub fn try_decode(&mut self, records: BinaryArray) -> Option<Batch> {
+        self.decode_by(records, OnBad::Fail).ok()
+    }
+
+    fn decode_by(&mut self, records: BinaryArray, on_bad: OnBad) -> Result<Batch, BadRecord> {
+        let decoded = decode_with_policy(Decoding { decoder: self.decoder.as_mut(), records: &records }, on_bad)?;
         let (rows, record_map) = RecordMap::of(decoded);
         self.record_map = record_map;
         self.records = self.on_bad.is_tolerant().then_some(records);

@@ -19,6 +19,8 @@ mod backlog;
 #[doc(hidden)]
 pub mod block;
 #[doc(hidden)]
+pub mod encoding;
+#[doc(hidden)]
 pub mod file_split;
 mod find;
 #[doc(hidden)]
@@ -40,6 +42,7 @@ pub use sink::FileSink;
 
 use crate::storage::{self, is_url};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
+use encoding::{ENCODING, TextEncoding};
 use file_split::{END, FileSplit, Part};
 use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
 use highwater_connector::bad::{OnError, RecordDecoder};
@@ -52,6 +55,7 @@ use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Micros};
 use highwater_format::bad_records::OnBad;
+use highwater_format::json::framing::is_line_delimited;
 use highwater_format::parquet::Footer;
 use highwater_format::{FileCompression, FileFormat, Format, Missing, ReadAt};
 use lines::{Blocks, Input, LinesSplit};
@@ -83,6 +87,13 @@ const CSV_HEADER: OptionSpec = OptionSpec::both(
     "whether the first line of each file is a header; columns are then matched by name, ignoring order and case",
 );
 
+const CSV_SKIP_LINES: OptionSpec = OptionSpec::reading(
+    "csv.skip-lines",
+    Takes::Whole(0, 1_000_000),
+    Preset::Is("0"),
+    "the number of lines to skip at the start of each file, such as a title above the header",
+);
+
 const SPLIT_BYTES: OptionSpec = OptionSpec::reading(
     "split.bytes",
     Takes::Bytes,
@@ -96,11 +107,14 @@ const SPLITS_A_FILE: u64 = 16;
 const SPLIT_BYTES_MIN: u64 = 4 << 20;
 const SPLIT_BYTES_MAX: u64 = 64 << 20;
 
+/// The size of the beginning of a JSON file that shows whether its records are lines.
+const JSON_HEAD_BYTES: u64 = 128 << 10;
+
 const MISSING_COLUMNS: OptionSpec = OptionSpec::reading(
     "scan.missing-columns",
     Takes::Choice(&["fail", "null"]),
     Preset::Is("fail"),
-    "whether a column that is missing from a Parquet or Avro file is an error or NULL",
+    "whether a column that is missing from a Parquet or Avro file, or from the header of a CSV file, is an error or NULL",
 );
 
 const COMPRESSION: OptionSpec = OptionSpec::reading(
@@ -181,6 +195,8 @@ impl Connector for FileConnector {
 const OWN_OPTIONS: &[&OptionSpec] = &[
     &PATH,
     &CSV_HEADER,
+    &CSV_SKIP_LINES,
+    &ENCODING,
     &SPLIT_BYTES,
     &COMPRESSION,
     &MISSING_COLUMNS,
@@ -202,6 +218,23 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
 fn can_grow(format: &FileFormat, compression: Option<FileCompression>, path: &str) -> bool {
     matches!(format, FileFormat::Records(_))
         && compression.unwrap_or_else(|| FileCompression::of_name(path)) == FileCompression::None
+}
+
+/// The error for the directory `name` in the place of a file.
+fn directory_error(name: &str) -> Error {
+    let error = Error::invalid("it is a directory").within(place_of(name));
+    error.help(format!("to read the files in it, set 'path' = '{}/*'", name.trim_end_matches('/')))
+}
+
+/// The compression of a table's files; None if each file's name tells.
+fn compression_of(options: &Options) -> Result<Option<FileCompression>> {
+    Ok(match options.choice(&COMPRESSION)? {
+        "auto" => None,
+        "gzip" => Some(FileCompression::Gzip),
+        "zstd" => Some(FileCompression::Zstd),
+        "lz4" => Some(FileCompression::Lz4),
+        _ => Some(FileCompression::None),
+    })
 }
 
 /// The source that `table` describes: of local files, or of files in a store.
@@ -235,6 +268,8 @@ fn format_of(options: &Options) -> Result<FileFormat> {
     let mut format = options.file_format("")?;
     if let FileFormat::Records(Format::Csv(csv)) = &mut format {
         csv.header = options.flag(&CSV_HEADER)?;
+        csv.title_lines = options.whole(&CSV_SKIP_LINES)?;
+        csv.allows_missing_columns = csv.header && options.choice(&MISSING_COLUMNS)? == "null";
     }
     Ok(format)
 }
@@ -270,6 +305,8 @@ pub struct FileSource {
     format: FileFormat,
     /// Compression; none: by the name of each file.
     compression: Option<FileCompression>,
+    /// None for UTF-8.
+    encoding: Option<TextEncoding>,
     /// The table's columns, and the indexes of those that are read.
     table: SchemaRef,
     columns: Vec<usize>,
@@ -321,6 +358,7 @@ impl FileSource {
         };
         let mut missing = Missing::Refused;
         let mut compression = None;
+        let mut encoding = None;
         match &mut format {
             FileFormat::Records(format) => {
                 if format.changes() {
@@ -328,13 +366,8 @@ impl FileSource {
                 }
                 *format = format.clone().with_key(&table.primary_key);
                 format.decoder(&inner, &inner_columns)?;
-                compression = match options.choice(&COMPRESSION)? {
-                    "auto" => None,
-                    "gzip" => Some(FileCompression::Gzip),
-                    "zstd" => Some(FileCompression::Zstd),
-                    "lz4" => Some(FileCompression::Lz4),
-                    _ => Some(FileCompression::None),
-                };
+                encoding = TextEncoding::read(options)?;
+                compression = compression_of(options)?;
             }
             _ if path == "-" => {
                 let help = "read a file, or use a line-based format";
@@ -357,11 +390,16 @@ impl FileSource {
             return Err(options.wrong(&FOLLOW_APPENDS, "a single file can only be followed as it grows").help(help));
         }
         let follows_appends = follow && !(are_complete && many);
+        if follows_appends && encoding.is_some() {
+            let error = options.wrong(&ENCODING, "only a file in UTF-8 can be followed as it grows");
+            return Err(error.help("follow a directory of complete files, with 'scan.follow.appends' = 'false'"));
+        }
         let interval = if follow && many { Some(options.duration(&FOLLOW_INTERVAL)?) } else { None };
         Ok(FileSource {
             path: path.to_owned(),
             format,
             compression,
+            encoding,
             table: Arc::clone(&table.schema),
             columns: columns.to_vec(),
             schema: project(&table.schema, columns),
@@ -400,8 +438,7 @@ impl FileSource {
         let name = path.to_str().ok_or_else(|| Error::invalid(format!("the name of file {path:?} is not UTF-8")))?;
         let metadata = fs::metadata(path).map_err(|error| unreadable(path, &error))?;
         if metadata.is_dir() {
-            let what = Error::invalid("it is a directory").within(place_of(name));
-            return Err(what.help(format!("to read the files in it, set 'path' = '{}/*'", name.trim_end_matches('/'))));
+            return Err(directory_error(name));
         }
         let records = match &self.format {
             FileFormat::Records(format) => Some(format),
@@ -422,7 +459,7 @@ impl FileSource {
         let identity = Some(Identity::of(&metadata));
         let file_split = |part| FileSplit { path: name.into(), part, identity, prefix_hash };
         let compression = self.compression.unwrap_or_else(|| FileCompression::of_name(name));
-        if records.is_some() && compression != FileCompression::None {
+        if records.is_some() && (compression != FileCompression::None || self.encoding.is_some()) {
             return Ok(vec![file_split(Part::Compressed { compression, size })]);
         }
         if self.follows_appends && records.is_some() {
@@ -435,13 +472,23 @@ impl FileSource {
                 .map(|(start, end)| file_split(Part::Groups { start, end, size }))
                 .collect());
         }
-        Ok(self.cut_by_bytes(size).into_iter().map(file_split).collect())
+        let has_lines = || {
+            let mut head = vec![0; size.min(JSON_HEAD_BYTES) as usize];
+            let read = FileHandle::new(name, size, &Arc::default()).read_exact_at(&mut head, 0);
+            read.map(|()| is_line_delimited(&head)).map_err(|error| unreadable(path, &error))
+        };
+        Ok(self.cut_by_bytes(size, has_lines)?.into_iter().map(file_split).collect())
     }
 
-    /// The parts of an uncompressed file of `size` bytes; at least one.
-    fn cut_by_bytes(&self, size: u64) -> Vec<Part> {
+    /// The parts of an uncompressed file of `size` bytes; at least one. A large file of JSON is cut only if it `has_lines` as records.
+    fn cut_by_bytes(&self, size: u64, mut has_lines: impl FnMut() -> Result<bool>) -> Result<Vec<Part>> {
         let step = match &self.format {
-            FileFormat::Records(format) if !format.framing().is_splittable() || format.changes() => u64::MAX,
+            FileFormat::Records(Format::Json(_)) if size > self.step(size) && !has_lines()? => u64::MAX,
+            FileFormat::Records(format)
+                if !format.framing().is_splittable() || format.changes() || format.title_lines() > 0 =>
+            {
+                u64::MAX
+            }
             _ => self.step(size),
         };
         let part = |number: u64| {
@@ -451,7 +498,7 @@ impl FileSource {
                 FileFormat::Parquet(_) | FileFormat::Avro(_) => Part::Blocks { start, end, size },
             }
         };
-        (0..size.div_ceil(step).max(1)).map(part).collect()
+        Ok((0..size.div_ceil(step).max(1)).map(part).collect())
     }
 
     /// Opens `file_split` at `position`, with the columns that files have. `handle` opens its file, given the size.
@@ -472,11 +519,20 @@ impl FileSource {
                     Part::Stream if begin > 0 => {
                         return Err(Error::internal(format!("cannot resume reading '{name}'")));
                     }
-                    Part::Stream => {
-                        (0, Input::Stream(Stream::start(path, self.compression.unwrap_or(FileCompression::None))?))
-                    }
+                    Part::Stream => (
+                        0,
+                        Input::Stream(Stream::start(
+                            path,
+                            self.compression.unwrap_or(FileCompression::None),
+                            self.encoding,
+                        )?),
+                    ),
                     Part::Compressed { compression, size } => {
-                        (0, Input::Stream(Stream::packed(handle(size), compression, begin)))
+                        (0, Input::Stream(Stream::packed(handle(size), compression, self.encoding, begin)))
+                    }
+                    _ if self.encoding.is_some() => {
+                        let error = Error::invalid("the checkpoint has it from before the table had an 'encoding'");
+                        return Err(error.within(place_of(path)).help("start with --reprocess beginning"));
                     }
                     // a checkpoint has the split from a time when the table was followed
                     Part::Followed if !self.follow => {
@@ -499,12 +555,12 @@ impl FileSource {
                     // the header was read before, or is in another split
                     let input = match part {
                         Part::Compressed { compression, size } => {
-                            Input::Stream(Stream::packed(handle(size), compression, 0))
+                            Input::Stream(Stream::packed(handle(size), compression, self.encoding, 0))
                         }
                         Part::Bytes { size, .. } => Input::File(Blocks::new(handle(size), size, buffer)),
                         _ => Input::File(Blocks::new(handle(bounds.1), bounds.1, buffer)),
                     };
-                    let named = lines::header(input, format.framing())
+                    let named = lines::header(input, format.framing(), format.title_lines())
                         .and_then(|header| header.map_or(Ok(true), |header| decoder.header(&header)));
                     named.map_err(|error| error.within(place_of(path)))?;
                 }

@@ -31,10 +31,13 @@ use highwater_connector::{Changes, Gives, OptionSpec, Options, Preset, Table, Ta
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::{Error, Result, nearest};
+use highwater_core::time::Micros;
 use highwater_format::bad_records::Readable;
+use highwater_format::change::event::event_column;
 use highwater_format::change::from_weighted_rows;
+use highwater_format::debezium::event_encoder::EventEncoder;
 use highwater_format::declared::{column_called, same_name};
-use highwater_format::{BadRecord, Decode, Encode, Format, encode_unless_deleted, json};
+use highwater_format::{BadRecord, Decode, Encode, Format, MessageSplitter, encode_unless_deleted};
 use keys::{JsonKeys, KeyCheck};
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
 use std::ops::Range;
@@ -243,6 +246,11 @@ impl Layout {
         self.key.is_some() || self.metadata.iter().any(|(_, kind)| *kind == "key")
     }
 
+    /// The column that names the topic of each row.
+    pub(crate) fn topic_column(&self) -> Option<usize> {
+        self.metadata.iter().find(|(_, kind)| *kind == "topic").map(|(column, _)| *column)
+    }
+
     /// The decoder for `columns` of the table.
     pub(crate) fn reader(&self, columns: &[usize]) -> Result<RowReader> {
         let schema = self.table.project(columns).map_err(from_arrow)?;
@@ -295,7 +303,7 @@ impl Layout {
             decodes_all_keys,
             key_check: self.key_check()?,
             value,
-            splits_arrays: self.value.format.splits_arrays(),
+            split_message: self.value.format.message_splitter(),
             id_headers: self.id_headers,
             of_changes,
             gives,
@@ -351,6 +359,8 @@ impl Layout {
             table: Arc::clone(&self.table),
             primary: self.primary.clone(),
             changes,
+            value_part: self.value.clone(),
+            events: None,
         })
     }
 }
@@ -412,7 +422,7 @@ pub(crate) struct RowReader {
     decodes_all_keys: bool,
     key_check: Option<KeyCheck>,
     value: Box<dyn Decode>,
-    splits_arrays: bool,
+    split_message: MessageSplitter,
     id_headers: IdHeaders,
     of_changes: ChangeMetadata,
     gives: Gives,
@@ -425,7 +435,7 @@ pub(crate) struct RecordBuffer {
     values: BinaryBuilder,
     keys: Option<BinaryBuilder>,
     decodes_all_keys: bool,
-    splits_arrays: bool,
+    split_message: MessageSplitter,
     id_headers: IdHeaders,
     metadata: Vec<metadata::Column>,
     samples: Vec<(usize, Vec<u8>)>,
@@ -442,9 +452,9 @@ pub(crate) struct Parts {
 }
 
 impl RecordBuffer {
-    /// Adds `record`, or a record for each element if its value is an array of rows. Returns the number of records that it added.
+    /// Adds `record`, or a record for each row if its value has several. Returns the number of records that it added.
     pub(crate) fn push(&mut self, record: &Record) -> usize {
-        let Some(elements) = record.value().filter(|_| self.splits_arrays).and_then(json::split_array) else {
+        let Some(elements) = record.value().and_then(self.split_message) else {
             self.push_with_value(record, record.value());
             return 1;
         };
@@ -518,7 +528,7 @@ impl RowReader {
             values: BinaryBuilder::with_capacity(rows, bytes),
             keys: self.key.is_some().then(|| BinaryBuilder::with_capacity(rows, 0)),
             decodes_all_keys: self.decodes_all_keys,
-            splits_arrays: self.splits_arrays,
+            split_message: self.split_message,
             id_headers: self.id_headers,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
             samples: Vec::new(),
@@ -665,6 +675,9 @@ pub(crate) struct RowWriter {
     primary: Vec<usize>,
     /// True if the format of the value is a changelog.
     changes: bool,
+    value_part: Part,
+    /// Made for the first rows that have the event column.
+    events: Option<EventEncoder>,
 }
 
 /// Encoded records, with an array for each part.
@@ -677,21 +690,35 @@ pub(crate) struct Records {
 }
 
 impl RowWriter {
+    /// The values of the changes that `rows` make, and for each the index of its row.
+    fn encode_changes(&mut self, rows: &Batch, has_events: bool, now: Micros) -> Result<(BinaryArray, UInt32Array)> {
+        let columns: Vec<usize> =
+            self.value.0.iter().copied().chain(self.table.fields().len()..rows.num_columns()).collect();
+        let rows = rows.project(&columns).map_err(from_arrow)?;
+        if has_events {
+            let encoder = match &mut self.events {
+                Some(encoder) => encoder,
+                none => none.insert(EventEncoder::new(&self.value_part.format, &self.value_part.schema)?),
+            };
+            return encoder.encode(&rows, now);
+        }
+        let key: Vec<usize> = self.primary.iter().filter_map(|key| self.value_part.place(*key)).collect();
+        let (changes, of) = from_weighted_rows(&rows, self.value_part.schema.fields(), &key)?;
+        Ok((self.value.1.encode(&changes)?, of))
+    }
+
     /// Encodes rows as records, in order: one for each row, or in a changelog format one for each change. Rows may have a
-    /// weight as one more column, after the table's; -1 retracts the row.
-    pub(crate) fn records(&mut self, rows: &Batch) -> Result<Records> {
+    /// weight as one more column, after the table's; -1 retracts the row. The event column may precede it.
+    pub(crate) fn records(&mut self, rows: &Batch, now: Micros) -> Result<Records> {
         let selected;
-        let is_deletion = deletions(rows, self.table.fields().len());
+        let width = self.table.fields().len();
+        let has_events = event_column(rows.schema_ref()) == Some(width);
+        let is_deletion = deletions(rows, width + usize::from(has_events));
         let (rows, values) = match self.changes {
             true => {
-                let width = self.table.fields().len();
-                let columns: Vec<usize> = self.value.0.iter().copied().chain(width..rows.num_columns()).collect();
-                let key: Vec<usize> =
-                    self.primary.iter().filter_map(|key| self.value.0.iter().position(|c| c == key)).collect();
-                let fields = self.value.0.iter().map(|column| Arc::clone(&self.table.fields()[*column])).collect();
-                let (changes, of) = from_weighted_rows(&rows.project(&columns).map_err(from_arrow)?, &fields, &key)?;
+                let (values, of) = self.encode_changes(rows, has_events, now)?;
                 selected = take_record_batch(rows, &of).map_err(from_arrow)?;
-                (&selected, self.value.1.encode(&changes)?)
+                (&selected, values)
             }
             false => {
                 // a NULL value is a tombstone

@@ -70,7 +70,7 @@ fn bad_ones() -> Vec<(Vec<u8>, &'static str)> {
         (b"{\"id\":99999999999999999999999999}".to_vec(), "id"),
         (b"{\"at\":\"yesterday\"}".to_vec(), "at"),
         (b"{\"name\":\"\xff\xfe\"}".to_vec(), ""),
-        (b"{\"id\":1}{\"id\":2}".to_vec(), "more than one"),
+        (b"{\"id\":1} 2".to_vec(), "more than one"),
         (nested(10_000), "nested"),
     ]
 }

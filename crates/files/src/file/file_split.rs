@@ -1,7 +1,7 @@
 //! The splits of files: their names, which have all that is needed to open them, and the check whether one can be
 //! resumed after a restart.
 
-use super::handle::{Identity, PrefixHash, REWRITTEN, is_line_start};
+use super::handle::{Identity, PrefixHash, REWRITTEN, is_record_start};
 use super::place_of;
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
@@ -14,7 +14,7 @@ use std::io;
 pub(crate) const END: u64 = u64::MAX;
 
 /// A part of a file. Written as text it is the name of a split: the path, then `:start-end/size` for lines,
-/// `:blocks start-end/size`, `:groups start-end/size`, `:gzip/size`, `:zstd/size`, `:lz4/size`, `:followed` or `:pipe`.
+/// `:blocks start-end/size`, `:groups start-end/size`, `:gzip/size`, `:zstd/size`, `:lz4/size`, `:text/size`, `:followed` or `:pipe`.
 /// Except for a pipe, the file's [`Identity`] follows as ` #inode-created`, and if the file was not empty `-bytes-hash` of
 /// its beginning.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Part {
     Blocks { start: u64, end: u64, size: u64 },
     /// These row groups.
     Groups { start: u64, end: u64, size: u64 },
-    /// The whole file, which is compressed. Positions are bytes of the decompressed text.
+    /// The whole file, which is compressed or in another encoding. Positions are bytes of its text in UTF-8.
     Compressed { compression: FileCompression, size: u64 },
     /// The whole file, and all that is appended to it.
     Followed,
@@ -55,6 +55,7 @@ impl FileSplit {
             Part::Followed => "followed".into(),
             Part::Compressed { compression: FileCompression::Zstd, size } => format!("zstd/{size}"),
             Part::Compressed { compression: FileCompression::Lz4, size } => format!("lz4/{size}"),
+            Part::Compressed { compression: FileCompression::None, size } => format!("text/{size}"),
             Part::Compressed { size, .. } => format!("gzip/{size}"),
             Part::Bytes { start, end, size } => format!("{start}-{end}/{size}"),
             Part::Blocks { start, end, size } => format!("blocks {start}-{end}/{size}"),
@@ -142,8 +143,8 @@ impl FileSplit {
         let file = File::open(&self.path)?;
         let at_line = match self.part {
             // a position after the start of a split is that of a record
-            Part::Bytes { start, .. } => position <= start || is_line_start(&file, position)?,
-            Part::Followed => is_line_start(&file, position)?,
+            Part::Bytes { start, .. } => position <= start || is_record_start(&file, position)?,
+            Part::Followed => is_record_start(&file, position)?,
             _ => true,
         };
         Ok(at_line && self.prefix_hash.is_of(&file)?)
@@ -235,6 +236,7 @@ impl Part {
         let (range, size) = rest.split_once('/')?;
         let size = size.parse().ok()?;
         let compression = match range {
+            "text" => Some(FileCompression::None),
             "gzip" => Some(FileCompression::Gzip),
             "zstd" => Some(FileCompression::Zstd),
             "lz4" => Some(FileCompression::Lz4),

@@ -112,13 +112,15 @@ impl PrefixHash {
     }
 }
 
-/// True if a line begins at byte `position` of `file`.
-pub(crate) fn is_line_start(file: &File, position: u64) -> io::Result<bool> {
-    let mut before = [b'\n'];
+/// True if a record may begin at byte `position` of `file`: a line, or what follows an object or another array element in JSON.
+pub(crate) fn is_record_start(file: &File, position: u64) -> io::Result<bool> {
+    let mut around = [b'\n', 0];
     if position > 0 {
-        file.read_exact_at(&mut before, position - 1)?;
+        file.read_exact_at(&mut around[..1], position - 1)?;
+        // the file may end here
+        let _ = file.read_exact_at(&mut around[1..], position);
     }
-    Ok(before == [b'\n'])
+    Ok(matches!(around, [b'\n' | b'}' | b']', _] | [_, b',']))
 }
 
 /// A file that had `size` bytes when it was listed.

@@ -10,6 +10,9 @@
 //! The position of a split is the offset of its next record: in the file, or in the decompressed text. A split that is not
 //! the first of its file starts at a byte that may be within a record, and its first record starts after that byte. So a
 //! position after `start` is always that of a record.
+//!
+//! JSON is first decoded as one object on each line, which needs no scan of its own. Only a block for which that fails is searched for
+//! the ends of objects. A file that is cut into several splits may have several objects on a line, but none on several lines.
 
 use super::block::{BLOCK_BYTES, ReadResult, too_long};
 use super::file_split::END;
@@ -18,9 +21,12 @@ use super::place_of;
 use super::stream::Stream;
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::{Polled, Split};
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Micros};
-use highwater_format::{BYTE_ORDER_MARK, Format, Frame, Framing, RECORD_BYTES_MAX, ReadAt, Records, json};
+use highwater_format::{
+    BYTE_ORDER_MARK, Format, Frame, Framing, MessageSplitter, RECORD_BYTES_MAX, ReadAt, Records, csv, json,
+};
 use memchr::{memchr, memchr_iter};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -44,7 +50,12 @@ pub(super) struct LinesSplit {
     path: String,
     input: Input,
     framing: Framing,
-    splits_arrays: bool,
+    split_message: MessageSplitter,
+    is_json: bool,
+    /// True if the file has no other split.
+    is_whole_file: bool,
+    /// True if the next block of JSON is not expected to have one object on each line.
+    searches_objects: bool,
     decoder: RecordDecoder,
     /// Offset of the next record, once `aligned`.
     offset: u64,
@@ -56,6 +67,8 @@ pub(super) struct LinesSplit {
     /// At the file's start there may be a byte order mark, if it is text, and a header.
     skip_mark: bool,
     may_be_header: bool,
+    /// The lines that follow the mark, and are skipped with it.
+    title_lines: usize,
     /// For each record of the last poll the number of its line, or its offset if lines are not counted.
     marks: Vec<u64>,
     ended: bool,
@@ -74,15 +87,19 @@ impl LinesSplit {
     ) -> Self {
         LinesSplit {
             path,
+            is_whole_file: start == 0 && !matches!(&input, Input::File(blocks) if blocks.end < blocks.file.size()),
             input,
             framing: format.framing(),
-            splits_arrays: format.splits_arrays(),
+            split_message: format.message_splitter(),
+            is_json: format.is_json(),
+            searches_objects: false,
             decoder,
             offset: position,
             aligned: start == 0 || position > start,
             lines: (position == 0).then_some(0),
             skip_mark: position == 0 && text,
             may_be_header: position == 0 && matches!(format, Format::Csv(_)),
+            title_lines: format.title_lines(),
             marks: Vec::new(),
             ended: false,
         }
@@ -103,6 +120,10 @@ impl Split for LinesSplit {
                     }
                 };
             self.lines = self.lines.or_else(|| self.input.lines_skipped());
+            if let Some((rows, consumed)) = self.read_json_lines(&bytes[..length], at_end, rows_max.max(1)) {
+                self.input.return_buffer(bytes, consumed, self.marks.len() >= rows_max)?;
+                return Ok(Polled::Rows { rows, bytes: consumed });
+            }
             let cut = self.cut(&bytes[..length], at_end, rows_max.max(1));
             let (records, consumed) = cut.map_err(|e| e.within(self.place_of_record(0)))?;
             let full = records.len() >= rows_max;
@@ -159,9 +180,28 @@ impl LinesSplit {
         format!("{}, {unit} {}", place_of(&self.path), self.marks.get(record).copied().unwrap_or(next))
     }
 
+    /// The rows of `bytes` and their size, if they are JSON with one good object on each line. Otherwise nothing is consumed.
+    fn read_json_lines(&mut self, bytes: &[u8], at_end: bool, rows_max: usize) -> Option<(Batch, usize)> {
+        if !self.is_json || self.searches_objects || !self.aligned {
+            return None;
+        }
+        let before = (self.offset, self.lines, self.skip_mark);
+        let cut = self.cut(bytes, at_end, rows_max).ok().filter(|(records, _)| !records.is_empty());
+        let read = cut.and_then(|(records, consumed)| Some((self.decoder.try_decode(records.finish())?, consumed)));
+        if read.is_none() {
+            (self.offset, self.lines, self.skip_mark) = before;
+            self.searches_objects = true;
+        }
+        read
+    }
+
     /// The first record of `bytes`, and the number of its lines.
     #[inline]
     fn frame<'a>(&self, bytes: &'a [u8], at_end: bool) -> Option<(Frame<'a>, u64)> {
+        if self.searches_objects && self.is_whole_file {
+            let frame = json::framing::first(bytes, at_end)?;
+            return Some((frame, memchr_iter(b'\n', &bytes[..frame.length]).count() as u64));
+        }
         let frame = self.framing.first(bytes, at_end)?;
         let Framing::Quoted { skips, .. } = self.framing else { return Some((frame, 1)) };
         let lines = 1 + memchr_iter(b'\n', frame.record).count() as u64;
@@ -187,11 +227,15 @@ impl LinesSplit {
                 return Err(error);
             }
             at = if bytes.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+            // the title is consumed only together with the next record, so no position is inside it
+            at += csv::title_bytes(&bytes[at..], self.title_lines).unwrap_or(bytes.len() - at);
+            self.lines = Some(self.title_lines as u64);
         }
         let mut records = Records::with_capacity(rows_max.min(bytes.len()), bytes.len());
         // the first record is the first split's, also if that ends within the byte order mark
         let owned = self.input.record_start_max(self.offset).max(at as u64);
         let mut consumed = 0;
+        let mut are_lines = true;
         while records.len() < rows_max && at as u64 <= owned {
             let Some((file_split, newlines)) = self.frame(&bytes[at..], at_end) else {
                 consumed = if at_end { bytes.len() } else { consumed };
@@ -202,9 +246,11 @@ impl LinesSplit {
                 self.marks = vec![mark];
                 return Err(too_long());
             }
-            if self.splits_arrays
-                && let Some(elements) = json::split_array(file_split.record)
+            are_lines &= newlines == 1;
+            if self.searches_objects
+                && let Some(elements) = (self.split_message)(file_split.record)
             {
+                are_lines = false;
                 self.marks.resize(self.marks.len() + elements.len(), mark);
                 elements.iter().for_each(|element| records.push(element));
             } else if !self.framing.skips(file_split.record) {
@@ -222,6 +268,7 @@ impl LinesSplit {
             consumed = at;
             self.skip_mark = false;
         }
+        self.searches_objects &= !are_lines;
         self.offset += consumed as u64;
         Ok((records, consumed))
     }
@@ -233,9 +280,10 @@ pub(super) fn encoding_error(bytes: &[u8]) -> Option<Error> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             ("it is written in UTF-32", "convert it: iconv -f UTF-32 -t UTF-8")
         }
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..] => {
-            ("it is written in UTF-16", "convert it: iconv -f UTF-16 -t UTF-8")
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, 1..=255, 0, ..] => {
+            ("it is written in UTF-16", "set 'encoding' = 'utf-16'")
         }
+        [0, 1..=255, 0, 1..=255, ..] => ("it is written in UTF-16", "set 'encoding' = 'utf-16be'"),
         [0x1f, 0x8b, ..] => ("it is compressed with gzip", "set 'compression' = 'gzip', or let its name end with .gz"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
             ("it is compressed with zstd", "set 'compression' = 'zstd', or let its name end with .zst")
@@ -259,7 +307,7 @@ pub(super) fn encoding_error(bytes: &[u8]) -> Option<Error> {
 }
 
 /// Reads the header of a file, which is the first record of `input`, for a split that starts after it.
-pub(super) fn header(mut input: Input, framing: Framing) -> Result<Option<Vec<u8>>> {
+pub(super) fn header(mut input: Input, framing: Framing, title_lines: usize) -> Result<Option<Vec<u8>>> {
     loop {
         let (bytes, length, at_end) = match input.take(0)? {
             ReadResult::Bytes { bytes, length, at_end } => (bytes, length, at_end),
@@ -268,6 +316,7 @@ pub(super) fn header(mut input: Input, framing: Framing) -> Result<Option<Vec<u8
         };
         let mut rest = &bytes[..length];
         rest = rest.strip_prefix(BYTE_ORDER_MARK).unwrap_or(rest);
+        rest = &rest[csv::title_bytes(rest, title_lines).unwrap_or(rest.len())..];
         while let Some(file_split) = framing.first(rest, at_end) {
             if !framing.skips(file_split.record) {
                 return Ok(Some(file_split.record.to_vec()));

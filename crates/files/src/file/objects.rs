@@ -1,11 +1,11 @@
 //! Reads files in object stores and HDFS, with the decoders of local files.
 //!
-//! A listing is all that splits are made from: Parquet is cut by bytes, too, and a split has the row groups that begin in its
+//! Splits are made from the listing: Parquet is cut by bytes, too, and a split has the row groups that begin in its
 //! bytes. The [`Identity`] in a split's name is the hash of the object's ETag, and the time of its last change.
 
 use super::file_split::{END, FileSplit, Part, obsolete};
 use super::handle::{FileHandle, Identity, PrefixHash};
-use super::{Ended, FOLLOW, FileSource, PATH, Shared, find, place_of};
+use super::{Ended, FOLLOW, FileSource, JSON_HEAD_BYTES, PATH, Shared, find, place_of};
 use crate::storage::budget::{Budgets, Permit};
 use crate::storage::download::{CHUNK_BYTES, Download};
 use crate::storage::{Location, Object};
@@ -13,6 +13,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::{Origin, Refused};
 use highwater_connector::{Context, Gives, Polled, RowOrder, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
+use highwater_format::json::framing::is_line_delimited;
 use highwater_format::parquet::Footer;
 use highwater_format::{FileCompression, FileFormat, Format, ReadAt};
 use std::collections::{HashMap, HashSet};
@@ -24,6 +25,8 @@ use std::time::Duration;
 const WINDOW_BYTES: u64 = 5 * CHUNK_BYTES;
 /// Bytes that a decoder usually reads beyond its share: the rest of a line or block, a header, a footer.
 const MARGIN_BYTES: u64 = 1 << 20;
+/// Number of large JSON objects in a listing whose beginnings are requested. The others are taken to be like them.
+const PROBES_MAX: usize = 8;
 
 /// A table that reads files in a store.
 pub(super) struct ObjectSource {
@@ -43,19 +46,28 @@ impl ObjectSource {
         Ok(ObjectSource { files: Arc::new(files), location, budgets: Budgets::default() })
     }
 
-    /// The names of the splits of `object`.
-    fn names(&self, object: &Object) -> Vec<String> {
+    /// The names of the splits of `object`. `probes` has for each large JSON object so far whether its records are lines.
+    fn names(&self, object: &Object, probes: &mut Vec<bool>) -> Result<Vec<String>> {
+        let has_lines = || {
+            if probes.len() == PROBES_MAX {
+                return Ok(!probes.contains(&false));
+            }
+            let head = self.location.connect()?.get(&object.key, Some(0..object.size.min(JSON_HEAD_BYTES)))?;
+            let has_lines = head.is_none_or(|(_, head)| is_line_delimited(&head));
+            probes.push(has_lines);
+            Ok(has_lines)
+        };
         let (path, size) = (format!("{}{}", self.location.origin, object.key), object.size);
         let compression = self.files.compression.unwrap_or_else(|| FileCompression::of_name(&path));
         let parts = match self.files.format {
-            FileFormat::Records(_) if compression != FileCompression::None => {
+            FileFormat::Records(_) if compression != FileCompression::None || self.files.encoding.is_some() => {
                 vec![Part::Compressed { compression, size }]
             }
-            _ => self.files.cut_by_bytes(size),
+            _ => self.files.cut_by_bytes(size, has_lines)?,
         };
         let identity = Some(Identity(object.tag, object.modified.max(0) as u128));
         let name = |part| FileSplit { path: path.clone(), part, identity, prefix_hash: PrefixHash::default() }.name();
-        parts.into_iter().map(name).collect()
+        Ok(parts.into_iter().map(name).collect())
     }
 
     /// The object of `file_split` as it was listed, and the bytes of it that belong to the split.
@@ -177,7 +189,9 @@ impl Source for ObjectSource {
         let mut objects = find::objects(&self.location)?;
         objects.retain(|object| !known.contains(&*object.key));
         find::sort_by_numbers(&mut objects, |object| &object.key);
-        Ok(objects.iter().flat_map(|object| self.names(object)).collect())
+        let mut probes = Vec::new();
+        let names = objects.iter().map(|object| self.names(object, &mut probes));
+        Ok(names.collect::<Result<Vec<_>>>()?.concat())
     }
 
     fn obsolete(&self, known: &[String], _context: &Context) -> Result<Vec<usize>> {

@@ -1,9 +1,11 @@
 //! Reads the beginning of files, to find the columns of a table that declares none.
 
+mod json;
+
 use super::file_split::FileSplit;
 use super::handle::FileHandle;
 use super::lines::encoding_error;
-use super::{COMPRESSION, FORMAT, PATH, SPLIT_BYTES, find, format_of, place_of, unreadable};
+use super::{COMPRESSION, ENCODING, FORMAT, PATH, SPLIT_BYTES, find, format_of, place_of, unreadable};
 use crate::storage::download::Download;
 use crate::storage::options::OPTIONS as STORE_OPTIONS;
 use crate::storage::{Location, is_url};
@@ -16,6 +18,10 @@ use highwater_format::{FileFormat, Format, ReadAt, avro, csv};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// If files may lack columns: the number of last files that are sampled in any case, and the lines of each.
+const LAST_FILES: usize = 20;
+const LINES_OF_LAST_FILES: usize = 200;
 
 /// Samples a table with `options` for schema inference: the first file, or its first `records`.
 ///
@@ -34,9 +40,12 @@ pub fn columns(options: &Options, records: usize, context: &Context) -> Result<S
             let (file, name) = first(options)?;
             Sample::Avro(avro::schema_of(file).map_err(|error| error.within(place_of(&name)))?)
         }
-        FileFormat::Records(
-            format @ (Format::Json(_) | Format::DebeziumJson(_) | Format::Csv(csv::Settings { header: true, .. })),
-        ) => Sample::Files(first_lines(options, records, context)?, Box::new(format)),
+        FileFormat::Records(format) if format.is_json() => {
+            Sample::Files(json::first_records(options, records)?, Box::new(format))
+        }
+        FileFormat::Records(format @ Format::Csv(csv::Settings { header: true, .. })) => {
+            Sample::Files(first_lines(options, &format, records, context)?, Box::new(format))
+        }
         FileFormat::Records(_) => Sample::Nameless,
     })
 }
@@ -59,16 +68,27 @@ fn first(options: &Options) -> Result<(Arc<dyn ReadAt>, String)> {
 }
 
 /// The first `lines` of the files of a table, all together.
-fn first_lines(options: &Options, mut lines: usize, context: &Context) -> Result<Vec<SampledFile>> {
+fn first_lines(options: &Options, format: &Format, mut lines: usize, context: &Context) -> Result<Vec<SampledFile>> {
     let of_store = |name: &str| STORE_OPTIONS.iter().any(|spec| name.starts_with(spec.name.trim_end_matches('*')));
-    let kept = options.all().filter(|(name, _)| [PATH.name, COMPRESSION.name].contains(name) || of_store(name));
+    let kept =
+        options.all().filter(|(name, _)| [PATH.name, COMPRESSION.name, ENCODING.name].contains(name) || of_store(name));
     let kept = kept.map(|(name, option)| (name.to_owned(), option.clone()));
     // each file is one split
     let own = [(FORMAT.name, "raw"), (SPLIT_BYTES.name, "1000000 GiB")];
     let options = Options::new(kept.chain(own.map(|(name, text)| (name.to_owned(), OptionText::from(text)))));
     let source = super::source(&Table::of_records("records", options), &[0])?;
     let mut files = Vec::new();
-    for name in source.splits(context)? {
+    let names = source.splits(context)?;
+    let may_gain_columns = matches!(format, Format::Csv(settings) if settings.allows_missing_columns);
+    let last_files = names.len().saturating_sub(if may_gain_columns { LAST_FILES } else { 0 });
+    for (number, name) in names.into_iter().enumerate() {
+        if number >= last_files {
+            lines = lines.max(LINES_OF_LAST_FILES);
+        }
+        if lines == 0 {
+            continue;
+        }
+        lines += format.title_lines();
         let mut file =
             SampledFile { place: place_of(&FileSplit::parse(&name)?.path), text: Vec::new(), is_whole: false };
         for mut split in source.open(&[SplitStart { name, position: None }], context)? {
@@ -90,9 +110,6 @@ fn first_lines(options: &Options, mut lines: usize, context: &Context) -> Result
             return Err(error.within(file.place));
         }
         files.push(file);
-        if lines == 0 {
-            break;
-        }
     }
     Ok(files)
 }

@@ -1,10 +1,11 @@
-//! Reads input that cannot be read from an offset: standard input, a pipe, a compressed file.
+//! Reads input that cannot be read from an offset: standard input, a pipe, a file that is compressed or in another encoding.
 //!
 //! A pipe may make its reader wait, so a thread reads ahead. A compressed file is decompressed when it is polled, a block at
 //! a time. After a restart it is decompressed from its start, and the text up to the position is skipped. If a file is
 //! corrupt, the text before that place is still read.
 
 use super::block::{BLOCK_BYTES, ReadResult, too_long};
+use super::encoding::{TextEncoding, as_utf8};
 use super::handle::FileHandle;
 use super::unpack::decompressed;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
@@ -27,6 +28,8 @@ pub struct Stream {
     rest: Vec<u8>,
     /// Number of bytes at the start of `rest` that are known to have no complete record.
     searched: usize,
+    /// The size of `rest` when it was last returned without a complete record.
+    rejected: usize,
     /// Number of bytes that were received.
     received: u64,
     /// Number of bytes that were read before a restart; how many of them are still to be skipped; and the lines in those
@@ -43,12 +46,17 @@ enum TextSource {
     /// Blocks from the thread that reads ahead.
     Ahead(Receiver<io::Result<Vec<u8>>>),
     /// A compressed file, which is decompressed during the poll.
-    Compressed { compression: FileCompression, file: Arc<dyn ReadAt>, reader: Option<Box<dyn Read>> },
+    Compressed {
+        compression: FileCompression,
+        encoding: Option<TextEncoding>,
+        file: Arc<dyn ReadAt>,
+        reader: Option<Box<dyn Read>>,
+    },
 }
 
 impl Stream {
     /// Reads standard input, called `-`, or a pipe.
-    pub fn start(path: &str, compression: FileCompression) -> Result<Stream> {
+    pub fn start(path: &str, compression: FileCompression, encoding: Option<TextEncoding>) -> Result<Stream> {
         let reader: Box<dyn BufRead + Send> = match path {
             "-" => Box::new(BufReader::new(io::stdin())),
             path => {
@@ -60,7 +68,7 @@ impl Stream {
         let (sender, blocks) = bounded(READS_MAX);
         let read = move || {
             let mut reader = match decompressed(compression, reader) {
-                Ok(reader) => reader,
+                Ok(reader) => as_utf8(encoding, reader),
                 Err(error) => return drop(sender.send(Err(error))),
             };
             loop {
@@ -88,8 +96,13 @@ impl Stream {
     }
 
     /// Decompresses `file` and skips the first `position` bytes of its text.
-    pub fn packed(file: FileHandle, compression: FileCompression, position: u64) -> Stream {
-        let stream = Stream::new(TextSource::Compressed { compression, file: Arc::new(file), reader: None });
+    pub fn packed(
+        file: FileHandle,
+        compression: FileCompression,
+        encoding: Option<TextEncoding>,
+        position: u64,
+    ) -> Stream {
+        let stream = Stream::new(TextSource::Compressed { compression, encoding, file: Arc::new(file), reader: None });
         Stream { before: position, bytes_to_skip: position, ..stream }
     }
 
@@ -98,6 +111,7 @@ impl Stream {
             text_source: supply,
             rest: Vec::new(),
             searched: 0,
+            rejected: 0,
             received: 0,
             before: 0,
             bytes_to_skip: 0,
@@ -167,9 +181,9 @@ impl Stream {
         if self.ended && self.rest.is_empty() {
             return Ok(ReadResult::Ended);
         }
-        // Only a newline can complete a record.
+        // Only JSON has records without a newline, so such text is offered rarely: whenever it has doubled.
         let ended = self.ended && self.failed.is_none();
-        if !ended && !newline {
+        if !ended && !newline && self.rest.len() < 2 * self.rejected.max(BLOCK_BYTES) {
             self.searched = self.rest.len();
             return if self.searched > RECORD_BYTES_MAX { Err(too_long()) } else { Ok(ReadResult::Pending) };
         }
@@ -180,6 +194,7 @@ impl Stream {
     pub fn return_buffer(&mut self, mut bytes: Vec<u8>, consumed: usize) -> Result<()> {
         bytes.drain(..consumed);
         self.searched = if consumed == 0 { bytes.len() } else { 0 };
+        self.rejected = self.searched;
         self.rest = bytes;
         if self.searched > RECORD_BYTES_MAX { Err(too_long()) } else { Ok(()) }
     }
@@ -198,12 +213,12 @@ impl TextSource {
                 Err(TryRecvError::Disconnected) => Ok(false),
             },
             TextSource::Compressed { file, .. } if file.size() == 0 => Ok(false),
-            TextSource::Compressed { compression, file, reader } => {
+            TextSource::Compressed { compression, encoding, file, reader } => {
                 let reader = match reader {
                     Some(reader) => reader,
                     None => {
                         let packed = BufReader::with_capacity(READ_BYTES, FileStream::new(Arc::clone(file)));
-                        reader.insert(decompressed(*compression, packed)?)
+                        reader.insert(as_utf8(*encoding, decompressed(*compression, packed)?))
                     }
                 };
                 Ok(reader.take(READ_BYTES as u64).read_to_end(bytes)? > 0)

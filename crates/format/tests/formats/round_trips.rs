@@ -284,8 +284,8 @@ fn bad_json_is_explained() {
     check(b"", "the record is empty");
     check(b"  ", "the record is empty");
     check(b"17", "not an object");
-    check(b"[1] ", "an array, not an object: write each element on a line of its own (jq -c '.[]' FILE)");
-    check(b"{", "an object that continues on the next line: write each on one line (jq -c . FILE)");
+    check(b"[1] ", "an array, not an object: only a complete array of objects is read as rows");
+    check(b"{", "an object that does not end; a large file must not mix indented objects with lines");
     check(b"{\"n\":1", "the record ends in the middle of its object");
     check(b"{\"n\":1}{\"n\":2}", "more than one value in the record");
     check(b"{\"n\":1} x", "more than one value in the record");
@@ -300,7 +300,7 @@ fn bad_json_is_explained() {
     check(b"{\"n\":{\"deep\": [1]}}", "column \"n\": cannot read {\"deep\":[1]} as BIGINT");
     check(
         b"{\"n\":1,\"t\":\"\xff\"}",
-        "not UTF-8 at byte 12 of the record: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8",
+        "not UTF-8 at byte 12 of the record: convert it, or set a file's 'encoding', such as 'windows-1252'",
     );
     check(b"{\"n\":1,\"t\":\"\\ud8\"}", "column \"t\": \\ud8 is not a valid Unicode escape");
     let deep = [b"{\"n\":1,\"x\":".to_vec(), b"[".repeat(10_000), b"]".repeat(10_000), b"}".to_vec()].concat();
@@ -472,7 +472,10 @@ fn bad_csv_is_explained() {
     check(b"1,\"a,\"\"b,\n\"", "expected 3 fields, found 2");
     check(b"1,5\"\",x,y", "expected 3 fields, found 4");
     check(b"1,a,\n2", "more than one line in the record");
-    check(b"1,\"a,b\",\xff", "column \"at\": not UTF-8: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8");
+    check(
+        b"1,\"a,b\",\xff",
+        "column \"at\": not UTF-8: convert it, or set a file's 'encoding', such as 'windows-1252'",
+    );
     check(b",a,", "column \"n\": NULL, but it is NOT NULL");
     check(b"cheap,a,", "column \"n\": cannot read 'cheap' as BIGINT");
     check(b"9223372036854775808,a,", "column \"n\": cannot read '9223372036854775808' as BIGINT");
@@ -483,7 +486,7 @@ fn bad_csv_is_explained() {
     );
     check(
         b"\"1,024\",a,",
-        "column \"n\": cannot read '1,024' as BIGINT: a number has no comma; declare a STRING and use replace(…)",
+        "column \"n\": cannot read '1,024' as BIGINT: set 'csv.decimal-separator' = ',', or 'csv.thousands-separator' = ','",
     );
     check(
         b"1,a,1766034367123",
@@ -494,7 +497,7 @@ fn bad_csv_is_explained() {
     check(b"1,a,\r2,b,", "its lines end with a carriage return alone: write newlines");
     check(b"1,\"a,", "a quote is not closed");
     check(b"1,a,\n2,b,", "more than one line in the record");
-    check(b"1,\xff,", "column \"t\": not UTF-8: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8");
+    check(b"1,\xff,", "column \"t\": not UTF-8: convert it, or set a file's 'encoding', such as 'windows-1252'");
 }
 
 #[test]
@@ -589,12 +592,14 @@ fn raw_is_the_record_itself() {
     assert_eq!(check(DataType::Binary, true, vec![some(b"\xff"), None]), Ok(2));
     assert_eq!(
         check(DataType::Utf8, true, vec![some(b"to"), some(b"b\xff")]),
-        Err("1: not UTF-8 at byte 1 of the record: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8".into())
+        Err("1: not UTF-8 at byte 1 of the record: convert it, or set a file's 'encoding', such as 'windows-1252'"
+            .into())
     );
     // two halves of one character
     assert_eq!(
         check(DataType::Utf8, true, vec![some(b"\xc3"), some(b"\xa9")]),
-        Err("0: not UTF-8 at byte 0 of the record: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8".into())
+        Err("0: not UTF-8 at byte 0 of the record: convert it, or set a file's 'encoding', such as 'windows-1252'"
+            .into())
     );
     assert_eq!(
         check(DataType::Utf8, false, vec![some(b"to"), None]),
