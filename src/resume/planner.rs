@@ -45,6 +45,11 @@ impl<'a> Planner<'a> {
         }))
     }
 
+    /// True if the definition has tables whose columns a checkpoint may have stored.
+    pub fn has_inferred_tables(&self) -> bool {
+        self.sql.is_some_and(|text| sql::has_inferred_tables(text, self.connectors))
+    }
+
     pub fn plan(&self, choices: &Choices) -> Result<Plan> {
         let unbounded =
             Unbounded { connectors: self.connectors, tables: &choices.unbounded, sources: RefCell::default() };

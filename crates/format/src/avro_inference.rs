@@ -11,22 +11,33 @@ const PARTS_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 32;
 
 /// The columns of the record, or the union of records, that `schema` describes in JSON. Recursive fields are left out, with a warning.
-/// With `by_connect_names`, the numbers that Kafka Connect names as times are times, and its decimals are decimals.
+/// With `by_connect_names`, the numbers that Kafka Connect names as times are times, and its decimals are decimals. Without `has_instants`,
+/// no timestamp has a zone. For Debezium's change events, the columns are those of the changed rows.
 ///
 /// # Errors
 /// If it describes no such thing.
-pub fn columns_of(schema: &str, by_connect_names: bool) -> Result<Fields> {
+pub fn columns_of(schema: &str, by_connect_names: bool, has_instants: bool) -> Result<Fields> {
     let types = Types::parse(schema).map_err(|reason| Error::data(format!("the Avro schema is invalid: {reason}")))?;
-    let mut inference = Inference { types: &types, by_connect_names, open: Vec::new(), parts: 0 };
+    let mut inference = Inference { types: &types, by_connect_names, has_instants, open: Vec::new(), parts: 0 };
     match inference.infer(types.root(), "") {
-        Some(DataType::Struct(fields)) if types.has_records() => Ok(fields),
+        Some(DataType::Struct(fields)) if types.has_records() => Ok(changed_rows(&fields).unwrap_or(&fields).clone()),
         _ => Err(Error::data("the schema is not an Avro record with fields")),
     }
+}
+
+/// The columns of the rows in a Debezium change event, if `fields` are those of one.
+fn changed_rows(fields: &Fields) -> Option<&Fields> {
+    fields.find("op")?;
+    ["before", "after"].into_iter().find_map(|side| match fields.find(side)?.1.data_type() {
+        DataType::Struct(row) => Some(row),
+        _ => None,
+    })
 }
 
 struct Inference<'a> {
     types: &'a Types,
     by_connect_names: bool,
+    has_instants: bool,
     /// The records around the current type.
     open: Vec<TypeId>,
     parts: usize,
@@ -82,6 +93,11 @@ impl Inference<'_> {
             Type::Decimal { is_logical: false, .. } if !self.by_connect_names => DataType::Binary,
             scalar => match scalar.arrow_type() {
                 DataType::Time32(_) => DataType::Time64(TimeUnit::Microsecond),
+                DataType::Timestamp(unit, _)
+                    if self.has_instants && matches!(scalar, Type::Integer { is_instant: true, .. }) =>
+                {
+                    DataType::Timestamp(unit, Some("+00:00".into()))
+                }
                 other => other,
             },
         })
@@ -94,6 +110,7 @@ fn common_type(a: &DataType, b: &DataType) -> Option<DataType> {
     let is_printable = |kind: &T| kind.is_primitive() || matches!(kind, T::Boolean | T::Utf8);
     Some(match (a, b) {
         _ if a == b => a.clone(),
+        (T::Timestamp(unit, _), T::Timestamp(other, _)) if unit == other => T::Timestamp(*unit, None),
         (T::Null, other) => other.clone(),
         (T::Int32 | T::Int64, T::Int32 | T::Int64) => T::Int64,
         (T::Int32 | T::Int64 | T::Float32 | T::Float64, T::Int32 | T::Int64 | T::Float32 | T::Float64) => T::Float64,

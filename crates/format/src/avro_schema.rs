@@ -24,6 +24,8 @@ pub(crate) enum Type {
         meaning: Option<Meaning>,
         /// True if the meaning is a logical type, and not a name of Kafka Connect.
         is_logical: bool,
+        /// True for `timestamp-millis` and the like, as opposed to `local-timestamp-millis`.
+        is_instant: bool,
     },
     Float,
     Double,
@@ -314,7 +316,8 @@ fn parse_integer(name: &str, schema: &Value) -> (Type, String) {
     let logical = meaning_of("logicalType", of_logical_type);
     let is_logical = logical.is_some();
     let (meaning, display) = logical.or_else(|| meaning_of("connect.name", Meaning::of_connect_name)).unzip();
-    (Type::Integer { is_long, meaning, is_logical }, display.unwrap_or_else(|| name.to_owned()))
+    let is_instant = is_logical && schema["logicalType"].as_str().is_some_and(|label| label.starts_with("timestamp-"));
+    (Type::Integer { is_long, meaning, is_logical, is_instant }, display.unwrap_or_else(|| name.to_owned()))
 }
 
 /// Parses `bytes`, or a `fixed` of `size`.

@@ -6,26 +6,76 @@
 
 mod connect;
 mod csv;
+mod decoder;
 mod json;
 mod kind;
+mod values;
 
 pub use connect::is_avro_change;
+pub(crate) use decoder::InferredDecoder;
 pub use json::changed_row;
 pub use kind::Kind;
 
+use crate::avro_messages::self_contained;
+use crate::schemas::{Language, RegisteredSchema};
 use crate::unmatched::list;
-use crate::{BYTE_ORDER_MARK, Format, Framing, warn_once};
+use crate::{BYTE_ORDER_MARK, Format, avro_inference, protobuf, warn_once};
+use arrow::datatypes::Fields;
 use highwater_core::error::{Error, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A sample ends when it has this size, however few records it has.
+pub const SAMPLE_BYTES_MAX: usize = 64 << 20;
+
+/// The rules by which the fields of JSON get their types.
+#[derive(Debug, Clone, Copy)]
+pub enum Mode<'a> {
+    /// Types that keep every value of the sample, as far as this use of the fields allows.
+    Lossless(&'a Usage),
+    /// The types of 0.3.0: every object is a ROW, and mixed values are texts.
+    Legacy,
+}
+
+/// How the queries of a pipeline use names, of whichever table.
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// The names, in lower case, that occur other than as a whole item of a SELECT.
+    pub computed: BTreeSet<String>,
+    /// The keys that a MAP would be asked for by `value.name` and `value['name']`.
+    pub members: BTreeSet<String>,
+    /// True if a table is in Parquet, whose VARIANT has no numbers of more than 38 digits.
+    pub has_parquet: bool,
+}
+
+impl Usage {
+    fn computes_with(&self, name: &str) -> bool {
+        self.computed.contains(&name.to_lowercase())
+    }
+}
+
+/// The columns of a record with this `schema` in Avro or Protobuf. `body` is the record after its schema id.
+///
+/// # Errors
+/// If the schema is in another language, or describes no record.
+pub fn registered_columns(schema: &RegisteredSchema, body: &[u8]) -> Result<Fields> {
+    match schema.language {
+        Language::Avro => {
+            let text = self_contained(schema)?;
+            avro_inference::columns_of(&text, is_avro_change(&text), true)
+        }
+        Language::Protobuf => protobuf::inference::registered_columns(schema, body),
+        Language::Json | Language::Other => Err(Error::invalid("the schema is neither in Avro nor in Protobuf")),
+    }
+}
 
 /// The beginning of a file.
 #[derive(Debug)]
 pub struct SampledFile {
     /// The file as errors name it.
     pub place: String,
-    /// Its first lines, each with a newline.
+    /// Its first records.
     pub text: Vec<u8>,
-    /// True if the file has no more lines.
+    /// True if the last record in `text` is complete.
     pub is_whole: bool,
 }
 
@@ -36,15 +86,25 @@ struct Sampled<'a> {
 }
 
 impl SampledFile {
-    fn records(&self, framing: Framing) -> Vec<Sampled<'_>> {
+    fn records(&self, format: &Format) -> Vec<Sampled<'_>> {
+        let framing = format.framing();
+        let title_lines = format.title_lines();
+        let first = |rest| {
+            if format.is_json() {
+                crate::json::framing::first(rest, self.is_whole)
+            } else {
+                framing.first(rest, self.is_whole)
+            }
+        };
         let mut rest = self.text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.text);
         let mut records = Vec::new();
-        let mut line = 1;
-        while let Some(frame) = framing.first(rest, self.is_whole) {
+        rest = &rest[crate::csv::title_bytes(rest, title_lines).unwrap_or(rest.len())..];
+        let mut line = 1 + title_lines;
+        while let Some(frame) = first(rest) {
             if !framing.skips(frame.record) {
                 records.push(Sampled { bytes: frame.record, place: format!("{}, line {line}", self.place) });
             }
-            line += 1 + memchr::memchr_iter(b'\n', frame.record).count();
+            line += memchr::memchr_iter(b'\n', &rest[..frame.length]).count();
             rest = &rest[frame.length..];
         }
         records
@@ -65,14 +125,14 @@ impl Inferred {
     ///
     /// # Errors
     /// If they have no records, or most are bad: then with the reader's reason for the first.
-    pub fn from_files(files: &[SampledFile], format: &Format) -> Result<Inferred> {
-        let records: Vec<Vec<Sampled>> = files.iter().map(|file| file.records(format.framing())).collect();
+    pub fn from_files(files: &[SampledFile], format: &Format, mode: Mode) -> Result<Inferred> {
+        let records: Vec<Vec<Sampled>> = files.iter().map(|file| file.records(format)).collect();
         if records.iter().all(Vec::is_empty) {
             return Err(Error::data("there are no records yet"));
         }
         match format {
             Format::Csv(settings) => csv::infer(&records, settings),
-            _ => json::infer(records.into_iter().flatten().collect(), format),
+            _ => json::infer(records.into_iter().flatten().collect(), format, mode),
         }
     }
 
@@ -80,9 +140,9 @@ impl Inferred {
     ///
     /// # Errors
     /// If most are bad, with the reader's reason for the first.
-    pub fn from_records(records: &[impl AsRef<[u8]>], format: &Format) -> Result<Inferred> {
+    pub fn from_records(records: &[impl AsRef<[u8]>], format: &Format, mode: Mode) -> Result<Inferred> {
         let records = records.iter().map(|record| Sampled { bytes: record.as_ref(), place: "a record".into() });
-        json::infer(records.collect(), format)
+        json::infer(records.collect(), format, mode)
     }
 
     /// Adds a warning for each reason that the type of a column, or of a part of one, is a guess.

@@ -12,6 +12,7 @@
 mod editions;
 mod imports;
 mod indexes;
+pub mod inference;
 mod json;
 mod values;
 

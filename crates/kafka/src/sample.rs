@@ -4,12 +4,15 @@ use crate::config::BOOTSTRAP;
 use crate::source::{KafkaSource, PartitionRange};
 use crate::topics::TOPIC;
 use arrow::array::AsArray;
+use arrow::datatypes::{Fields, Schema};
 use highwater_connector::aws::CredentialChain;
 use highwater_connector::registry::{self, URL};
 use highwater_connector::{Context, OptionText, Options, Polled, Sample, Source, SplitStart, Table};
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::Format;
+use highwater_format::inference::{SAMPLE_BYTES_MAX, registered_columns};
+use highwater_format::protobuf::inference::declared_columns;
 use highwater_format::schemas::{Language, RegisteredSchema, split_guid, split_schema_id, without_schema_id};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
@@ -40,10 +43,14 @@ pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, 
         Format::Json(_) | Format::DebeziumJson(_) => (None, None),
         Format::Avro(settings) => (settings.registry, settings.schema),
         Format::DebeziumAvro(settings) => (settings.avro.registry, settings.avro.schema),
-        Format::Protobuf(_) => {
-            let error = Error::invalid("the columns of a Protobuf table cannot be inferred");
-            return Err(error.help("declare them after the table's name, with the names of the message's fields"));
-        }
+        Format::Protobuf(settings) => match (settings.message, settings.registry) {
+            (Some(message), _) => return declared_columns(&message).map(sample_of),
+            (None, None) => {
+                let error = Error::invalid("the records of a Protobuf table do not name their fields");
+                return Err(error.help("set 'schema.registry.url' or 'protobuf.descriptor', or declare the columns"));
+            }
+            (None, registry) => (registry, None),
+        },
     };
     if let Some(schema) = schema {
         return Ok(Sample::Avro(schema.to_string()));
@@ -85,8 +92,12 @@ pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, 
     let schema = schema.ok_or_else(|| Error::invalid(format!("the schema registry has no schema {id}")))?;
     match schema.language {
         Language::Avro => highwater_format::avro_messages::self_contained(&schema).map(Sample::Avro),
-        _ => Err(Error::invalid(format!("schema {id} is not in Avro"))),
+        _ => registered_columns(&schema, without_schema_id(newest)).map(sample_of),
     }
+}
+
+fn sample_of(columns: Fields) -> Sample {
+    Sample::Columns(Arc::new(Schema::new(columns)))
 }
 
 /// True if one of the addresses in `brokers` accepts a connection.
@@ -146,10 +157,12 @@ fn read(source: &KafkaSource, topic: &str, records: u64, context: &Context) -> R
         starts.push(SplitStart { name, position: u64::try_from(from).ok() });
     }
     let (mut values, start) = (Vec::new(), context.clock.monotonic());
+    let mut bytes_read = 0;
     for mut split in source.open(&starts, context)? {
-        while context.clock.monotonic().saturating_sub(start) < READ_TIMEOUT {
+        while bytes_read < SAMPLE_BYTES_MAX && context.clock.monotonic().saturating_sub(start) < READ_TIMEOUT {
             match split.poll(BATCH_ROWS)? {
-                Polled::Rows { rows, .. } => {
+                Polled::Rows { rows, bytes } => {
+                    bytes_read += bytes;
                     values.extend(rows.column(0).as_binary::<i32>().iter().flatten().map(<[u8]>::to_vec));
                 }
                 Polled::Pending => std::thread::sleep(Duration::from_millis(1)),

@@ -101,6 +101,7 @@ pub struct StepCounters {
     errors: AtomicU64,
     late_rows: AtomicU64,
     bad_records: AtomicU64,
+    new_field_values: AtomicU64,
     /// [`Micros::MIN`] if there is no watermark.
     watermark: AtomicI64,
     busy_nanos: AtomicU64,
@@ -216,6 +217,7 @@ impl StepCounters {
             errors: zero(),
             late_rows: zero(),
             bad_records: zero(),
+            new_field_values: zero(),
             watermark: AtomicI64::new(Micros::MIN),
             busy_nanos: zero(),
             turn_since: AtomicU64::new(UNKNOWN),
@@ -285,6 +287,15 @@ impl StepCounters {
     pub(crate) fn count_read(&self, bytes: usize, bad_records: usize) {
         self.read_bytes.fetch_add(bytes as u64, Relaxed);
         self.bad_records.fetch_add(bad_records as u64, Relaxed);
+    }
+
+    /// Calls `poll`, and counts the values that it finds in fields for which `table` has inferred no column.
+    pub(crate) fn count_new_fields<T>(&self, table: &str, poll: impl FnOnce() -> T) -> T {
+        let (polled, values) = highwater_format::new_fields::count(table, poll);
+        if values > 0 {
+            self.new_field_values.fetch_add(values, Relaxed);
+        }
+        polled
     }
 
     /// Counts rows that a source has read again for new steps.

@@ -5,4 +5,5 @@ mod declaration;
 pub(crate) mod files;
 pub(crate) mod flink;
 pub(crate) mod functions;
+pub(crate) mod inferred;
 pub(crate) mod tables;

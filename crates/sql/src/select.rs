@@ -1,6 +1,7 @@
 //! A script that ends with a SELECT over tables that end. Its result is that of a [query of views](crate::view_query).
 
 use crate::session::Session;
+use crate::session::schema_inference::{SharedSamples, plan_with_samples};
 use crate::text::dialect::normal;
 use crate::text::place::{Text, origin_line};
 use crate::text::written::written_name;
@@ -43,7 +44,9 @@ pub fn plan_select(
             statements::parse(own).iter().filter_map(|statement| statement.kind.declared_name()).collect();
         let declare = |name: &String| format!("CREATE TABLE {} WITH ('connector' = 'memory');\n", written_name(name));
         let prelude: String = tables.iter().filter(|name| !declared.contains(name)).map(declare).collect();
-        planned(Text { sql: &with_prelude(&prelude, own)?, ..text }, overrides, connectors)
+        let sql = with_prelude(&prelude, own)?;
+        let plan = |samples: &SharedSamples| planned(Text { sql: &sql, ..text }, overrides, samples, connectors);
+        Ok(plan_with_samples(&BTreeMap::new(), &plan)?.0)
     })
 }
 
@@ -73,9 +76,15 @@ pub fn declared_columns(
     })
 }
 
-fn planned(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<ViewQuery> {
+fn planned(
+    text: Text,
+    overrides: &[(String, String)],
+    samples: &SharedSamples,
+    connectors: &dyn Connectors,
+) -> Result<ViewQuery> {
     let statements = statements::parse(text);
     let mut session = Session::new(text, &statements, connectors);
+    session.samples.clone_from(samples);
     Error::join(session.set(&statements, overrides)).map_or(Ok(()), Err)?;
     let mut statements = statements.into_iter().peekable();
     while let Some(Statement { kind, start, .. }) = statements.next() {

@@ -300,6 +300,24 @@ fn hosts_that_see_other_sizes_agree_on_the_join_order_but_not_on_another_query()
 }
 
 #[test]
+fn hosts_that_see_other_records_agree_on_the_inferred_columns() {
+    let pipeline = "CREATE TABLE t WITH ('connector' = 'file', 'path' = '*.json', 'format' = 'json');
+                    SELECT sum(n) AS total FROM t EMIT FINAL;";
+    let hosts = free_hosts(2);
+    let first = Place::new(&[("p.sql", pipeline), ("hosts", &hosts), ("a.json", "{\"n\":4950}")]);
+    // process 0 lists the files that are read, so this one affects only the sample
+    let second = Place::new(&[("p.sql", pipeline), ("hosts", &hosts), ("b.json", "{\"n\":0.5}")]);
+    fs::hard_link(first.path("a.json"), second.path("a.json")).unwrap();
+    let secret = Secret::generate().unwrap();
+    let started = [("0", &first), ("1", &second)].map(|(process, place)| {
+        let arguments = ["run", "p.sql", "--hosts", "hosts", "--process", process];
+        place.start_with(process, &arguments, &[(SECRET_ENV, secret.reveal())])
+    });
+    let ends = started.map(|host| host.end());
+    assert!(ends.iter().all(|(code, ..)| *code == 0) && ends[0].1.contains("4950"), "{ends:?}");
+}
+
+#[test]
 fn recompute_orders_the_joins_of_keyed_tables_again() {
     let rows = (0..60).map(|id| format!("{{\"op\":\"c\",\"after\":{{\"id\":{id},\"a\":{}}}}}\n", id % 3));
     let hinted = "SET 'checkpoint_store' = 'store'; SET 'tick' = '10 rows'; SET 'checkpoint_interval' = '1 epochs';

@@ -1,5 +1,7 @@
 //! Files of JSON and CSV as people have them: the columns that are inferred, the rows that are read, and what is said about them.
 
+mod inference;
+
 use std::fs;
 use std::process::Command;
 use tempfile::TempDir;
@@ -84,7 +86,10 @@ fn json_is_inferred_as_it_is_read() {
     let guessed =
         format!(r#"{{"a":[1,"x"],"b":[9007199254740993,0.5],"c":{{"d":null}},"e":1{},"":1}}"#, "0".repeat(38));
     let warnings = [r#""a[]": STRING"#, r#""b[]": DOUBLE"#, r#""c.d": STRING"#, r#""e": STRING"#, r#""": left out"#];
-    check_inferred(&[&guessed], JSON, "a ARRAY<STRING>, b ARRAY<DOUBLE>, c ROW<d STRING>, e STRING", &warnings);
+    let (columns, said) = Files::new(&[&guessed]).infer(JSON, "SET 'schema_inference' = 'legacy';");
+    assert_eq!(columns, "a ARRAY<STRING>, b ARRAY<DOUBLE>, c ROW<d STRING>, e STRING");
+    assert_says(&said, &warnings);
+    assert_eq!(Files::new(&[&guessed]).query("", JSON, "SELECT * FROM t"), (guessed, String::new()));
     check_inferred(&[r#"[{"a":1},{"b":2}]"#], &format!("{JSON}, 'json.dialect' = 'flink'"), "a BIGINT, b BIGINT", &[]);
     let change = r#"{"op":"c","after":{"id":1}}"#;
     check_inferred(&[change], JSON, "op STRING, after ROW<id BIGINT>", &[]);
@@ -159,12 +164,11 @@ fn a_failed_inference_has_the_advice_of_the_reader() {
         assert_says(&said, &["file \"in/0\"", advice]);
         assert_eq!(said.matches("error:").count(), 1, "{said}");
     };
-    check(b"[{\"a\":1}]", JSON, "jq -c '.[]'");
-    check(b"{\n  \"a\": 1\n}", JSON, "jq -c . FILE");
-    check(b"{\"a\":\"\xe9\"}", JSON, "iconv -f WINDOWS-1252");
+    check(b"[1, 2]", JSON, "array of objects");
+    check(b"{\"a\":\"\xe9\"}", JSON, "'encoding', such as 'windows-1252'");
     check(b"{\"a\":1}", "'format' = 'debezium-json'", "not a change");
-    check(b"\xff\xfea\0,\0b\0", CSV, "iconv -f UTF-16");
-    check(b"a,b\n\xe9,1", CSV, "iconv -f WINDOWS-1252");
+    check(b"\xff\xfea\0,\0b\0", CSV, "set 'encoding' = 'utf-16'");
+    check(b"a,b\n\xe9,1", CSV, "'encoding', such as 'windows-1252'");
     check(b"a;b\n1;2", CSV, "set 'csv.delimiter' = ';'");
     check(b"a\tb\n1\t2", CSV, "set 'csv.delimiter' = '\\t'");
     check(b"Sales,,\na,b,c\n1,2,3", CSV, "if that is a title");
@@ -261,4 +265,64 @@ fn columns_that_no_record_has_are_warned_of() {
     check(r#"{"op":"c","after":{"a":1}}"#, changes, &["none of the table's columns, so id, price is NULL"]);
     check(r#"{"op":"c","after":{"id":1}}"#, changes, &[]);
     check(r#"{"price":null,"old":{"price":2}}"#, JSON, &[]);
+}
+
+#[test]
+fn a_csv_folder_may_gain_a_column() {
+    // the first file fills the sample
+    let files = Files::new(&[format!("a\n{}1\n", "0\n".repeat(1500)), "B,a\n3,2\n".to_owned()]);
+    let query = "SELECT sum(a) AS a, count(b) AS b FROM t EMIT FINAL";
+    let options = format!("{CSV}, 'scan.missing-columns' = 'null'");
+    for columns in ["(a INT, b INT)", ""] {
+        assert_eq!(files.query(columns, &options, query), (r#"{"a":3,"b":1}"#.to_owned(), String::new()));
+    }
+    assert_says(&files.query("(a INT, b INT)", CSV, query).1, &["set 'scan.missing-columns' = 'null'"]);
+    assert_says(&files.query("(a INT, b INT NOT NULL)", &options, query).1, &["drop its NOT NULL"]);
+    assert_says(&files.query("", CSV, "SELECT a FROM t WHERE a > 0").1, &["\"B\", which was not inferred"]);
+}
+
+#[test]
+fn csv_is_read_with_its_encoding_title_and_decimal_comma() {
+    let text = "\"Umsätze\r\n\r\nort;preis\r\nKöln;-1.234,5\r\nZürich;0,25\r\n";
+    let latin: Vec<u8> = text.chars().map(|letter| letter as u8).collect();
+    let wide: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let plain = format!("{CSV}, 'csv.delimiter' = ';', 'csv.skip-lines' = '2'");
+    let numbers = "'csv.decimal-separator' = ',', 'csv.thousands-separator' = '.'";
+    let declared = "(ort STRING, preis DOUBLE)";
+    for (bytes, encoding, columns) in [(latin, "latin1", declared), (wide, "UTF-16", "")] {
+        let options = format!("{plain}, {numbers}, 'encoding' = '{encoding}'");
+        let (rows, said) = Files::new(&[bytes]).query(columns, &options, "SELECT * FROM t");
+        assert_eq!(rows, r#"{"ort":"Köln","preis":-1234.5} {"ort":"Zürich","preis":0.25}"#, "{said}");
+    }
+    let advice = numbers.replace(", ", " and ");
+    assert_says(&Files::new(&[text]).query(declared, &plain, "SELECT * FROM t").1, &["line 4", &advice]);
+    check_inferred(&[text], &plain, "ort STRING, preis STRING", &[&advice]);
+    let (_, said) =
+        Files::new(&[text.replace("0,25", "1.25")]).query(declared, &format!("{plain}, {numbers}"), "SELECT * FROM t");
+    assert_says(&said, &["line 5", "cannot read '1.25'"]);
+}
+
+#[test]
+fn a_malformed_character_spoils_only_its_record() {
+    // the second byte of the first character is that of `|`
+    let files = Files::new(&[b"\x83\x7c|1\n\xa0|2\nb|3\n"]);
+    let options = "'format' = 'csv', 'csv.delimiter' = '|', 'encoding' = 'shift_jis', 'on_error' = 'skip'";
+    assert_eq!(files.query("(a STRING, n INT)", options, "SELECT * FROM t").0, r#"{"a":"ポ","n":1} {"a":"b","n":3}"#);
+}
+
+#[test]
+fn a_csv_sink_escapes_formulas_and_leaves_numbers_alone() {
+    let files = Files::new(&["=1+2,-1.5\n @x,2\n\"-a;b\",\na=b.c,0\n"]);
+    let sink = format!(
+        "CREATE TABLE o (`=a` STRING, n DECIMAL(3, 1)) WITH ('connector' = 'file', 'path' = 'o.csv', {CSV}, 'csv.delimiter' = ';',
+         'csv.escape-formulas' = 'true', 'csv.decimal-separator' = ','); INSERT INTO o SELECT * FROM t"
+    );
+    let (_, said) = files.call(&["run"], "(a STRING, n DECIMAL(3, 1))", "'format' = 'csv'", &sink);
+    let written = fs::read_to_string(files.0.path().join("o.csv")).expect(&said);
+    assert_eq!(written, "'=a;n\n'=1+2;-1,5\n' @x;2,0\n\"'-a;b\";\na=b.c;0,0\n");
+}
+
+#[test]
+fn an_option_may_be_repeated_with_the_same_value() {
+    check_inferred(&["a\n1\n"], &format!("{CSV}, {CSV}"), "a BIGINT", &[]);
 }

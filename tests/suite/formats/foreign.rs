@@ -44,7 +44,7 @@ fn types_of_other_subjects_are_inferred() {
     let person = r#"{"type": "record", "name": "people.Person", "fields": [{"name": "age", "type": "int"}]}"#;
     let references = vec![("people.Person".to_owned(), person.to_owned())];
     let schema = RegisteredSchema { language: Language::Avro, text: text.into(), references };
-    let columns = avro_inference::columns_of(&avro_messages::self_contained(&schema).unwrap(), false).unwrap();
+    let columns = avro_inference::columns_of(&avro_messages::self_contained(&schema).unwrap(), false, true).unwrap();
     assert_eq!(columns[0].data_type().to_string(), "Struct(\"age\": Int32)");
 }
 

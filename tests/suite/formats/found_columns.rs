@@ -4,10 +4,16 @@ use crate::support::kafka::{create_topic, produce, produce_texts, producer};
 use crate::support::pipeline::{Shape, run_with};
 use crate::support::web::Web;
 use arrow::array::AsArray;
+use arrow::array::BinaryArray;
+use arrow::datatypes::{DataType, Field, Schema};
 use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
+use highwater::format::bad_records::{Decoding, OnBad, decode_with_policy};
+use highwater::format::declared::mark_inferred;
+use highwater::format::{Format, new_fields};
 use highwater::sql::{self, Text};
+use serde_json::json;
 use std::fs;
 use std::sync::Arc;
 
@@ -161,10 +167,56 @@ fn topics_say_what_their_columns_are() {
     let line = "CREATE VIEW v AS SELECT CAST(id AS STRING) || who AS line FROM t";
     assert_eq!(given(&format!("{table}{line}")), ["3a"]);
 
+    let time = |name: &str, kind: &str| json!({ "name": name, "type": { "type": "long", "logicalType": kind } });
+    let fields = [time("a", "timestamp-millis"), time("b", "local-timestamp-millis")];
+    let avro = format!("'avro', 'avro.schema' = '{}'", json!({ "type": "record", "name": "r", "fields": fields }));
+    let table = format!("CREATE TABLE t {};", options(&topic, &avro));
+    assert!(declared(&table).unwrap().starts_with("a TIMESTAMP_LTZ(3), b TIMESTAMP(3)"));
+    assert!(declared(&format!("{table} SET 'schema_inference' = 'legacy';")).unwrap().starts_with("a TIMESTAMP(3)"));
+
+    let proto = r#"syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "google/protobuf/struct.proto";
+        message Other { bool b = 1; }
+        message Visit { int64 userId = 1; google.protobuf.Timestamp at = 2; map<string, Other> m = 3; repeated string tags = 4;
+                        Visit parent = 5; google.protobuf.Value v = 6; }"#;
+    let registry = Web::start(move |_| (200, json!({ "schemaType": "PROTOBUF", "schema": proto }).to_string()));
+    let visits = create_topic(&address, "visits", 1);
+    // schema 8, its second message, and the fields 1, 2 and 6
+    let record: &[u8] = &[0, 0, 0, 0, 8, 2, 2, 8, 5, 18, 2, 8, 60, 50, 2, 32, 1];
+    produce(&producer(&address, &[]), &visits, 0, [(Some(record), 0)]);
+    let protobuf = format!("'protobuf', 'schema.registry.url' = '{}'", registry.address);
+    let table = format!("CREATE TABLE t {};", options(&visits, &protobuf));
+    let expected = "userId BIGINT, at TIMESTAMP_LTZ(6), m MAP<STRING, ROW<b BOOLEAN>>, tags ARRAY<STRING>, v VARIANT";
+    assert_eq!(declared(&table).unwrap().split(", WATERMARK").next(), Some(expected));
+    let line = "CREATE VIEW v AS SELECT CAST(userId + minute(at) AS STRING) || json_string(v) AS line FROM t";
+    assert_eq!(given(&format!("{table}{line}")), ["6true"]);
+
+    let batches = create_topic(&address, "batches", 1);
+    let messages =
+        ["{\"s\":\"a\"}{\"s\":\"b\"}\n{\n \"s\":\"c\"\n}", r#"[{"s":"d"},{"s":"e"}]"#, r#"{"s":"}{"}"#, "[]"];
+    produce_texts(&address, &batches, 0, &messages);
+    let query = format!("CREATE TABLE t {}; CREATE VIEW v AS SELECT s AS line FROM t", options(&batches, "'json'"));
+    assert_eq!(given(&query), ["a", "b", "c", "d", "e", "}{"]);
+
     let row = r#"{"type": "record", "name": "row", "fields": [{"name": "id", "type": "long"}]}"#;
     let fields = format!(r#"[{{"name": "after", "type": ["null", {row}]}}, {{"name": "op", "type": "string"}}]"#);
     let schema = format!(r#"'avro.schema' = '{{"type": "record", "name": "change", "fields": {fields}}}'"#);
     let table = |format: &str| format!("CREATE TABLE t {};", options(&topic, &format!("'{format}', {schema}")));
     assert_eq!(declared(&table("debezium-avro")).unwrap(), "id BIGINT");
     assert!(declared(&table("avro")).unwrap_err().contains("changes as Debezium writes them"));
+}
+
+#[test]
+fn each_value_of_a_new_field_is_counted_once() {
+    let number = |name: &str| Field::new(name, DataType::Int64, true);
+    let mut fields = vec![Field::new_struct("r", vec![number("x")], true), number("unread")];
+    fields.iter_mut().for_each(mark_inferred);
+    let schema = Arc::new(Schema::new(fields));
+    let rows = [r#"{"unread":1,"r":{"x":1}}"#, r#"{"new":1,"r":{"y":1}}"#, r#"{"new":1}"#, r#"{"r":7}"#].repeat(25);
+    for (format, envelope) in [("json", "ROW"), ("debezium-json", r#"{"op":"c","ts_ms":1,"after":ROW}"#)] {
+        let records = BinaryArray::from_iter_values(rows.iter().map(|row| envelope.replace("ROW", row)));
+        let mut decoder = Format::named(format).unwrap().decoder(&schema, &[0]).unwrap();
+        let decoding = Decoding { decoder: decoder.as_mut(), records: &records };
+        let (decoded, values) = new_fields::count("t", || decode_with_policy(decoding, OnBad::LeaveOut));
+        assert_eq!((decoded.unwrap().bad.len(), values), (25, 75), "{format}");
+    }
 }

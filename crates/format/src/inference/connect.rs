@@ -30,7 +30,8 @@ fn kind_of(schema: &Value) -> Option<Kind> {
     let prefixes = ["io.debezium.time.", "io.debezium.data.", "org.apache.kafka.connect.data."];
     let logical = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or_default();
     Some(match (logical, schema["type"].as_str()?) {
-        ("ZonedTimestamp" | "IsoTimestamp", _) => Kind::Timestamp(6),
+        ("ZonedTimestamp", _) => Kind::Instant(6),
+        ("IsoTimestamp", _) => Kind::Timestamp(6),
         ("Decimal", _) => decimal_kind(&schema["parameters"]).unwrap_or(Kind::VariableDecimal),
         ("VariableScaleDecimal", _) => Kind::VariableDecimal,
         (_, "boolean") => Kind::Boolean,

@@ -1,21 +1,16 @@
 //! Infers columns from JSON objects, or from the rows in Debezium's changes.
 
-use super::kind::{Kind, add_field};
-use super::{Inferred, Sampled, connect, good_records, quoted_list};
+use super::values::ValueInference;
+use super::{Inferred, Kind, Mode, Sampled, connect, good_records, quoted_list};
 use crate::Format;
-use crate::json::scan::{Scanner, unquoted};
-use crate::json::{fields_of, object, split_array, text_of};
-use chrono::{DateTime, NaiveDateTime};
+use crate::json::{fields_of, object, text_of};
 use highwater_core::error::{Error, Result};
 
-/// Number of levels that get a type. Deeper values are read as text, because SQL cannot declare a type of any depth.
-const DEPTH_MAX: usize = 32;
-
 /// Infers the columns of `records`.
-pub(super) fn infer(records: Vec<Sampled>, format: &Format) -> Result<Inferred> {
+pub(super) fn infer(records: Vec<Sampled>, format: &Format, mode: Mode) -> Result<Inferred> {
     let mut rows = Vec::new();
     for record in &records {
-        let elements = split_array(record.bytes).filter(|_| format.splits_arrays());
+        let elements = format.message_splitter()(record.bytes);
         for element in elements.unwrap_or_else(|| vec![record.bytes]) {
             let bad =
                 |reason| Error::data(reason).within(&record.place).help("fix the records, or choose another 'format'");
@@ -29,16 +24,15 @@ pub(super) fn infer(records: Vec<Sampled>, format: &Format) -> Result<Inferred> 
     for row in schemas.into_iter().filter_map(connect::row_kind) {
         all.widen(row);
     }
-    let mut left_out = Vec::new();
-    if all == Kind::Null {
-        rows.iter().for_each(|(row, _)| all.widen(kind_of(row, 0, &mut left_out)));
+    if let Kind::Row(columns) = all {
+        return Ok(Inferred::new(columns, Vec::new()));
     }
-    left_out.sort();
-    left_out.dedup();
+    let mut inference = ValueInference::new(mode);
+    let columns = inference.columns(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>())?;
+    let left_out = Vec::from_iter(inference.left_out);
     let warning = (!left_out.is_empty()).then(|| {
         format!("{}: left out, as the name is empty or has a quote or a control character", quoted_list(&left_out))
     });
-    let Kind::Row(columns) = all else { return Ok(Inferred::default()) };
     Ok(Inferred::new(columns, warning.into_iter().collect()))
 }
 
@@ -63,41 +57,4 @@ pub fn changed_row(record: &[u8]) -> Option<&str> {
 
 fn field<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     fields_of(object).into_iter().rfind(|(own, _)| own == name).map(|(_, value)| value)
-}
-
-/// The kind of `value`, which is valid JSON at this `depth`. The names of fields that get no column are added to `left_out`.
-fn kind_of(value: &str, depth: usize, left_out: &mut Vec<String>) -> Kind {
-    match value.as_bytes()[0] {
-        b'n' => Kind::Null,
-        b't' | b'f' => Kind::Boolean,
-        b'"' => {
-            let text = unquoted(value).ok().filter(|text| is_standard_timestamp(text));
-            text.and_then(|text| Kind::of_timestamp(&text)).unwrap_or(Kind::Text)
-        }
-        b'[' | b'{' if depth > DEPTH_MAX => Kind::Text,
-        b'[' => {
-            let mut all = Kind::Null;
-            let read = Scanner::new(value).array(|element| all.widen(kind_of(element, depth + 1, left_out)));
-            read.expect("its form was checked with its record");
-            Kind::List(Box::new(all))
-        }
-        b'{' => {
-            let mut fields = Vec::new();
-            for (name, value) in fields_of(value) {
-                if name.is_empty() || name.contains(|c: char| c == '"' || c.is_control()) {
-                    left_out.push(name.into_owned());
-                } else {
-                    add_field(&mut fields, name.into_owned(), kind_of(value, depth + 1, left_out));
-                }
-            }
-            Kind::Row(fields)
-        }
-        _ => Kind::of_number(value).unwrap_or(Kind::Text),
-    }
-}
-
-/// True for the forms of RFC 3339 and SQL. The reader takes more, but JSON says that these are strings.
-fn is_standard_timestamp(text: &str) -> bool {
-    let is_local = |format| NaiveDateTime::parse_from_str(text, format).is_ok();
-    DateTime::parse_from_rfc3339(text).is_ok() || is_local("%Y-%m-%d %H:%M:%S%.f") || is_local("%Y-%m-%dT%H:%M:%S%.f")
 }

@@ -41,12 +41,18 @@ pub enum Kind {
     Time(u8),
     /// Timestamps, with this precision.
     Timestamp(u8),
+    /// Timestamps with an offset, with this precision.
+    Instant(u8),
     /// Bytes.
     Bytes,
     /// Texts.
     Text,
     /// Values of several of the other kinds.
     Mixed,
+    /// Any values of JSON, which are kept as they are.
+    Variant,
+    /// Times that no timestamp holds exactly: some have nanoseconds, or only some have an offset. They are read as this kind.
+    InexactTime(Box<Kind>),
     /// Arrays with elements of this kind.
     List(Box<Kind>),
     /// Maps from texts to values of this kind.
@@ -70,10 +76,7 @@ impl Kind {
                 None => Kind::HugeInteger,
             });
         }
-        scalars::real::<f64>(text)?;
-        let digits = unsigned.trim_matches(['0', '.']).bytes().filter(u8::is_ascii_digit).count();
-        let is_rounded = digits > DOUBLE_DIGITS && !text.contains(['e', 'E']);
-        Some(if is_rounded { Kind::RoundedDouble } else { Kind::Double })
+        Some(if is_rounded(text, scalars::real(text)?) { Kind::RoundedDouble } else { Kind::Double })
     }
 
     /// The kind of the timestamp `text`; None if it is none, or has no seconds.
@@ -83,7 +86,9 @@ impl Kind {
         };
         scalars::timestamp(text, &Zone::named(None).ok()?)?;
         let has_micros = rest.iter().skip(1).take(4).filter(|byte| byte.is_ascii_digit()).count() == 4;
-        Some(Kind::Timestamp(if has_micros && matches!(rest[0], b'.' | b',') { 6 } else { 3 }))
+        let precision = if has_micros && matches!(rest[0], b'.' | b',') { 6 } else { 3 };
+        let has_offset = rest.iter().any(|byte| matches!(byte, b'+' | b'-') || byte.is_ascii_alphabetic());
+        Some(if has_offset { Kind::Instant(precision) } else { Kind::Timestamp(precision) })
     }
 
     /// Widens this kind so that it holds the values of `other`, too.
@@ -108,10 +113,22 @@ impl Kind {
                     }
                     (Integer | Decimal(..), Decimal(..) | VariableDecimal) => VariableDecimal,
                     (Time(_), wider @ Time(_)) | (Date | Timestamp(_), wider @ Timestamp(_)) => wider,
-                    (Timestamp(_), Text) => Text,
+                    (Instant(_), wider @ Instant(_)) => wider,
+                    (Date, Instant(precision)) => Timestamp(precision),
+                    (Timestamp(one), Instant(other)) => Timestamp(one.max(other)),
+                    (Timestamp(_) | Instant(_), Text) => Text,
                     _ => Mixed,
                 }
             }
+        }
+    }
+
+    /// The number of fields at all depths.
+    pub(super) fn field_count(&self) -> usize {
+        match self {
+            Kind::List(part) | Kind::Map(part) => part.field_count(),
+            Kind::Row(fields) => fields.iter().map(|(_, kind)| 1 + kind.field_count()).sum(),
+            _ => 0,
         }
     }
 
@@ -123,6 +140,12 @@ impl Kind {
             Kind::HugeInteger => "STRING, as the sample has integers of more than 38 digits",
             Kind::RoundedDouble => "DOUBLE, which rounds some numbers of the sample; a declared DECIMAL would not",
             Kind::VariableDecimal => "DECIMAL(38, 18), as the values have no fixed scale",
+            Kind::InexactTime(kind) if **kind == Kind::Text => {
+                "STRING, as a timestamp would lose nanoseconds or offsets of the sample, and no query computes with it"
+            }
+            Kind::InexactTime(_) => {
+                "a timestamp, which loses nanoseconds or offsets of the sample; a declared STRING would not"
+            }
             Kind::List(part) | Kind::Map(part) => return part.collect_guesses(&format!("{path}[]"), guesses),
             Kind::Row(fields) => {
                 return fields.iter().for_each(|(name, kind)| kind.collect_guesses(&format!("{path}.{name}"), guesses));
@@ -133,8 +156,23 @@ impl Kind {
     }
 }
 
+/// True if `number`, the DOUBLE that is nearest to `text`, does not have all of its digits.
+fn is_rounded(text: &str, number: f64) -> bool {
+    let significant = |text: &str| {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.trim_matches(['-', '0', '.']).replace('.', "")
+    };
+    let digits = significant(text);
+    if !number.is_finite() || digits.is_empty() || (number.is_normal() && digits.len() <= f64::DIGITS as usize) {
+        return false;
+    }
+    // programs print either the shortest digits that identify a DOUBLE, or a fixed number of them
+    let printed = [format!("{number:e}"), format!("{number:.*e}", DOUBLE_DIGITS - 1)];
+    printed.iter().all(|text| significant(text) != digits)
+}
+
 /// Adds a field to `fields`, or widens the one with its name.
-pub(super) fn add_field(fields: &mut Vec<(String, Kind)>, name: String, kind: Kind) {
+fn add_field(fields: &mut Vec<(String, Kind)>, name: String, kind: Kind) {
     match fields.iter_mut().find(|(known, _)| *known == name) {
         Some((_, known)) => known.widen(kind),
         None => fields.push((name, kind)),

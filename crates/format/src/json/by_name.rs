@@ -7,6 +7,7 @@
 use super::field_order::{FieldOrder, Head, LastField};
 use super::scan::{Scanner, unquoted};
 use crate::declared::same_name;
+use crate::new_fields::{self, NAMES_MAX};
 use std::collections::HashMap;
 
 /// With more columns than this, names are looked up in hash tables.
@@ -40,6 +41,10 @@ pub(crate) struct ValuesByName<'a, 'n> {
     order: Option<FieldOrder<Target>>,
     /// True once any field has matched a column.
     pub found_any: bool,
+    /// If new fields are counted: the names that are not new although no column takes them.
+    unread: Option<Names<'n>>,
+    new_names: Vec<String>,
+    new_values: u64,
 }
 
 struct Column<'a, 'n> {
@@ -89,6 +94,8 @@ impl<'n> Names<'n> {
 enum Target {
     #[default]
     None,
+    /// There is none, because the sample from which the columns were inferred lacked the field.
+    New,
     Exact(u32),
     CaseInsensitive(u32),
 }
@@ -105,6 +112,23 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
             case_sensitive: Vec::new(),
             order: None,
             found_any: false,
+            unread: None,
+            new_names: Vec::new(),
+            new_values: 0,
+        }
+    }
+
+    /// Makes scans count the fields that have no column, except those with the `unread` names.
+    pub fn count_fields_except(&mut self, unread: &'n [String]) {
+        let unread = if unread.len() > self.columns.len() { unread } else { &[] };
+        self.unread = Some(Names::new(unread.iter().map(String::as_str).collect()));
+    }
+
+    /// Reports the fields that were counted. `path` is that of their objects.
+    pub fn report_new_fields(&self, path: &str) {
+        if self.new_values > 0 {
+            let dot = if path.is_empty() { "" } else { "." };
+            new_fields::note(self.new_names.iter().map(|name| format!("{path}{dot}{name}")), self.new_values);
         }
     }
 
@@ -166,7 +190,12 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
                 Some(column) => {
                     self.take_values(column, matches!(target, Target::Exact(_)), first, text, &mut positions)?
                 }
-                None => skip_values(text, &mut positions)?,
+                None => {
+                    if matches!(target, Target::New) {
+                        self.new_values += positions.iter().filter(|at| **at != ABSENT).count() as u64;
+                    }
+                    skip_values(text, &mut positions)?
+                }
             }
         }
     }
@@ -221,7 +250,15 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
         scanner.next_field(self.order.get_or_insert_default(), last, |name| {
             let target = Target::of(name, &self.names, &self.case_sensitive);
             self.found_any |= !matches!(target, Target::None);
-            target
+            let (Target::None, Some(unread)) = (target, &self.unread) else { return target };
+            let name = unquoted(name).unwrap_or(name.into());
+            if unread.find_ignoring_case(&name).is_some() {
+                return Target::None;
+            }
+            if self.new_names.len() < NAMES_MAX {
+                self.new_names.push(name.into_owned());
+            }
+            Target::New
         })
     }
 
@@ -230,6 +267,7 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
         let mut scanner = object.clone();
         while let Some(target) = self.next_field(&mut scanner, &mut last)? {
             let Some(column) = target.claim(&mut self.columns, row) else {
+                self.new_values += u64::from(matches!(target, Target::New));
                 scanner.skip_value()?;
                 continue;
             };

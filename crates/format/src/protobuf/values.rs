@@ -7,9 +7,9 @@ use highwater_core::error::{Error, Result};
 use prost_reflect::{DynamicMessage, MessageDescriptor, Value};
 use std::sync::Arc;
 
-const DECIMAL: &str = "confluent.type.Decimal";
-const DATE: &str = "google.type.Date";
-const TIME: &str = "google.type.TimeOfDay";
+pub(super) const DECIMAL: &str = "confluent.type.Decimal";
+pub(super) const DATE: &str = "google.type.Date";
+pub(super) const TIME: &str = "google.type.TimeOfDay";
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 

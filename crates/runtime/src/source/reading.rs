@@ -188,7 +188,7 @@ impl Reader {
             } else if rows == 0 {
                 break;
             } else if open.phase != Phase::AfterSnapshot || self.snapshot_read {
-                match open.split.poll(rows)? {
+                match self.counters.count_new_fields(&self.step.table, || open.split.poll(rows))? {
                     Polled::Pending if !open.split.caught_up() => break,
                     polled => {
                         if self.handle(turn, polled, now, outbox)? {
@@ -241,8 +241,8 @@ impl Reader {
         {
             needed.iter().for_each(|ranges| open.split.restrict(ranges));
             let is_first_look = aligns_watermarks && !self.is_unordered && unended > 1 && open.last_batch == 0;
-            let polled =
-                open.split.poll(limits.rows_of(open).min(if is_first_look { FIRST_ROWS } else { usize::MAX }))?;
+            let rows = limits.rows_of(open).min(if is_first_look { FIRST_ROWS } else { usize::MAX });
+            let polled = self.counters.count_new_fields(&self.step.table, || open.split.poll(rows))?;
             if self.handle(turn, polled, now, outbox)?
                 && let Some(open) =
                     self.splits.as_mut().map(|splits| &mut splits[turn]).filter(|open| limits.rows_of(open) > 0)

@@ -61,7 +61,8 @@ const fn setting(position: usize) -> Field {
     may(SETTINGS[position].name, shape, SETTINGS[position].about)
 }
 
-const _: () = assert!(PIPELINE.fields.len() == SETTINGS.len());
+// The last setting is `schema_inference`, and the sources of a graph always declare their columns.
+const _: () = assert!(PIPELINE.fields.len() == SETTINGS.len() - 1);
 
 const NAME: Field = must("name", Shape::Name, "what others call it in their `from`");
 const CONNECTOR: Field = must("connector", Shape::Scalar, "what kind of table it is");

@@ -1,35 +1,37 @@
 //! The columns that plan revision 1 infers from JSON and CSV. The state of its pipelines has their types.
 
-use crate::session::schema_inference::records;
-use crate::session::schema_inference::schemas::{arrow_columns, record_columns};
-use crate::text::written::loose_name;
+use crate::session::schema_inference::fields;
 use arrow::csv::reader::Format as ArrowFormat;
 use arrow::datatypes::{DataType, Field};
 use highwater_connector::Sample;
 use highwater_core::error::{Error, Result};
-use highwater_format::inference::{Inferred, Kind, changed_row};
-use highwater_format::{BYTE_ORDER_MARK, Format};
+use highwater_format::inference::{Inferred, Kind, Mode, changed_row};
+use highwater_format::{BYTE_ORDER_MARK, Format, avro_inference};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The names and SQL types of the columns in `sample`. None if its records have no field names.
-pub(crate) fn columns(sample: Sample) -> Result<Option<Vec<(String, String)>>> {
+/// The columns in `sample`; none if its records have no field names.
+pub(crate) fn columns(sample: Sample) -> Result<Vec<Field>> {
     let sample = flatten(sample)?;
     let mut columns = match &sample {
-        Sample::Records(lines) => records::columns(&infer(lines)?, loose_name),
-        Sample::Columns(schema) => arrow_columns(schema, loose_name),
-        Sample::Avro(schema) => record_columns(schema, false, loose_name)?,
-        Sample::Files(..) | Sample::Table(_) | Sample::Nameless => return Ok(None),
+        Sample::Records(lines) => fields::of_kinds(&infer(lines)?.columns, false),
+        Sample::Columns(schema) => fields::supported(schema.fields()),
+        Sample::Avro(schema) => fields::supported(&avro_inference::columns_of(schema, false, false)?),
+        Sample::Files(..) | Sample::Table(_) | Sample::Nameless => Vec::new(),
     };
     let left_out = left_out(&sample);
-    columns.retain(|(name, _)| !left_out.contains(name));
-    Ok(Some(columns))
+    columns.retain(|column| !left_out.contains(column.name()));
+    Ok(columns)
 }
 
 /// `sample` as revision 1 saw it: the lines of all files as one text, of which Arrow infers the columns of CSV.
 fn flatten(sample: Sample) -> Result<Sample> {
     let Sample::Files(files, format) = sample else { return Ok(sample) };
-    let text: Vec<u8> = files.into_iter().flat_map(|file| file.text).collect();
+    let mut text = Vec::new();
+    for file in files {
+        text.extend(file.text);
+        text.extend(text.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
+    }
     let Format::Csv(settings) = *format else {
         return Ok(Sample::Records(text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()));
     };
@@ -48,7 +50,7 @@ fn infer(records: &[Vec<u8>]) -> Result<Inferred> {
         |record: &&Vec<u8>| serde_json::from_slice(record).is_ok_and(|value: serde_json::Value| value.is_object());
     let objects: Vec<&[u8]> = records.iter().filter(is_object).map(Vec::as_slice).collect();
     let rows: Option<Vec<&[u8]>> = objects.iter().map(|object| changed_row(object).map(str::as_bytes)).collect();
-    let mut columns = Inferred::from_records(&rows.unwrap_or(objects), &Format::named("json")?)?.columns;
+    let mut columns = Inferred::from_records(&rows.unwrap_or(objects), &Format::named("json")?, Mode::Legacy)?.columns;
     columns.iter_mut().for_each(|(_, kind)| narrow(kind));
     Ok(Inferred { columns, warnings: Vec::new() })
 }
@@ -56,7 +58,7 @@ fn infer(records: &[Vec<u8>]) -> Result<Inferred> {
 fn narrow(kind: &mut Kind) {
     match kind {
         Kind::WideInteger | Kind::HugeInteger => *kind = Kind::Double,
-        Kind::Timestamp(precision) => *precision = 3,
+        Kind::Timestamp(precision) | Kind::Instant(precision) => *precision = 3,
         Kind::List(element) => narrow(element),
         Kind::Row(fields) => fields.iter_mut().for_each(|(_, kind)| narrow(kind)),
         _ => {}
@@ -109,6 +111,6 @@ mod tests {
         let schema = r#"{"type": "record", "name": "order", "fields": [
             {"name": "note", "type": ["null", "string"]}, {"name": "either", "type": ["int", "string"]}
         ]}"#;
-        assert_eq!(columns(Sample::Avro(schema.into())).unwrap().unwrap(), [("note".into(), "STRING".into())]);
+        assert_eq!(columns(Sample::Avro(schema.into())).unwrap(), [Field::new("note", DataType::Utf8, true)]);
     }
 }

@@ -90,6 +90,12 @@ const TEMPORAL_FILTERS: OptionSpec = OptionSpec::both(
     Preset::Is("false"),
     "whether comparisons with `now()` follow the clock in all queries, and not only in materialized views that no `INSERT` reads",
 );
+const SCHEMA_INFERENCE: OptionSpec = OptionSpec::both(
+    "schema_inference",
+    Takes::Choice(&["lossless", "legacy"]),
+    Preset::Is("lossless"),
+    "the types for tables that declare no columns; `legacy` infers those of 0.3.0, without instants, maps and variants",
+);
 const MEMORY_LIMIT: OptionSpec = OptionSpec::both(
     "memory_limit",
     Takes::Bytes,
@@ -158,6 +164,7 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &DIALECT,
     &PLAN_REVISION,
     &TEMPORAL_FILTERS,
+    &SCHEMA_INFERENCE,
 ];
 
 /// The meaning of names and operators that systems disagree about.
@@ -300,6 +307,9 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(allowed) = given.if_given(&UNBOUNDED_STATE, Options::flag)? {
         settings.unbounded_state = allowed;
     }
+    if let Some(rules) = given.if_given(&SCHEMA_INFERENCE, Options::choice)? {
+        settings.legacy_inference = rules == "legacy";
+    }
     if let Some(everywhere) = given.if_given(&TEMPORAL_FILTERS, Options::flag)? {
         settings.temporal_filters = everywhere;
     }
@@ -401,6 +411,7 @@ mod tests {
             fires_early: false,
             expression_errors: ExpressionErrors::Null,
             temporal_filters: true,
+            legacy_inference: true,
         };
         for spec in SETTINGS {
             let Preset::Is(text) = spec.preset else { continue };

@@ -3,11 +3,10 @@
 use highwater_connector::Context;
 use highwater_core::error::{ErrorKind, Result, nearest};
 use highwater_core::time::SystemClock;
-use highwater_format::avro_messages::self_contained;
-use highwater_format::inference::is_avro_change;
+use highwater_format::inference::{is_avro_change, registered_columns};
 use highwater_format::schemas::{Language, split_schema_id};
 use highwater_kafka::sample::{Found, is_reachable, newest, registered};
-use highwater_sql::{avro_columns, json_columns};
+use highwater_sql::{json_columns, schema_columns};
 use std::sync::Arc;
 
 /// Number of records that are read from each partition.
@@ -43,19 +42,21 @@ pub fn inspect(brokers: &str, topic: &str, registry: Option<&str>) -> Result<Top
         Err(error) if error.kind() != ErrorKind::Invalid => return Ok(Topic::Unknown(error.to_string())),
         Err(error) => return Err(error),
     };
-    if let Some(id) = records.last().and_then(|record| split_schema_id(record).ok()).map(|(id, _)| id) {
+    if let Some((id, body)) = records.last().and_then(|record| split_schema_id(record).ok()) {
         let Some(url) = registry else {
             return Ok(Topic::Unknown(format!(
                 "the records refer to schema {id}: give --schema-registry URL to read its columns"
             )));
         };
         let schema = registered(url, id)?;
-        if schema.language != Language::Avro {
-            return Ok(Topic::Unknown(format!("schema {id} is not in Avro")));
-        }
-        let format = if is_avro_change(&schema.text) { "debezium-avro" } else { "avro" };
+        let format = match schema.language {
+            Language::Avro if is_avro_change(&schema.text) => "debezium-avro",
+            Language::Avro => "avro",
+            Language::Protobuf => "protobuf",
+            _ => return Ok(Topic::Unknown(format!("schema {id} is neither in Avro nor in Protobuf"))),
+        };
         let options = vec![("format", format.to_owned()), ("schema.registry.url", url.to_owned())];
-        return Ok(Topic::Columns { columns: avro_columns(&self_contained(&schema)?)?, options });
+        return Ok(Topic::Columns { columns: schema_columns(&registered_columns(&schema, body)?)?, options });
     }
     Ok(match json_columns(&records) {
         Some((columns, format)) => Topic::Columns { columns, options: vec![("format", format.to_owned())] },

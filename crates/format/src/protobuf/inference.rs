@@ -1,0 +1,118 @@
+//! The columns that follow from a message type: for each field, a type as which all its values are read.
+
+use super::indexes::Numbering;
+use super::values::{DATE, DECIMAL, TIME};
+use super::{DEPTH_MAX, Declarations, DeclaredMessage, TIMESTAMP, compiled_text, json, one_type, place_of, wrapped};
+use crate::column_mapping::warn_not_inferred;
+use crate::conversion::path_of;
+use crate::schemas::RegisteredSchema;
+use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
+use highwater_core::batch::variant::variant_type;
+use highwater_core::error::{Error, Result};
+use prost_reflect::{FieldDescriptor, Kind, MapKey, MessageDescriptor};
+use std::collections::HashMap;
+
+/// Limit of the fields at all depths. A message type may be used many times, so a short schema can have any number.
+const FIELDS_MAX: usize = 10_000;
+
+/// The columns of `message`. Recursive fields are left out, with a warning.
+///
+/// # Errors
+/// If it has too many fields.
+pub fn declared_columns(message: &DeclaredMessage) -> Result<Fields> {
+    columns_of(&message.descriptor)
+}
+
+/// The columns of the message type in `schema` whose indexes `body` begins with.
+pub(crate) fn registered_columns(schema: &RegisteredSchema, body: &[u8]) -> Result<Fields> {
+    let (pool, file) = compiled_text(schema)?;
+    let declarations = Declarations { pool, file, numbering: Numbering::of(&schema.text), readers: HashMap::new() };
+    columns_of(&place_of(body).and_then(|(place, _)| declarations.message(&place)).map_err(Error::data)?)
+}
+
+fn columns_of(message: &MessageDescriptor) -> Result<Fields> {
+    let mut inference = Inference::default();
+    let fields = inference.fields(message, "");
+    if inference.count > FIELDS_MAX {
+        let name = message.full_name();
+        return Err(Error::invalid(format!(
+            "message \"{name}\" has more than {FIELDS_MAX} fields, nested ones included"
+        )));
+    }
+    inference.left_out.iter().for_each(|(path, name)| warn_not_inferred(path, name));
+    Ok(fields)
+}
+
+#[derive(Default)]
+struct Inference {
+    /// The messages around the current field.
+    open: Vec<MessageDescriptor>,
+    count: usize,
+    /// The path and the message type of each field without a column.
+    left_out: Vec<(String, String)>,
+}
+
+impl Inference {
+    fn fields(&mut self, message: &MessageDescriptor, path: &str) -> Fields {
+        self.open.push(message.clone());
+        self.count += message.fields().len();
+        let column = |field: FieldDescriptor| {
+            let data_type = self.field_type(&field, &path_of(path, field.name()))?;
+            Some(Field::new(field.name(), data_type, true))
+        };
+        let fields = message.fields().filter_map(column).collect();
+        self.open.pop();
+        fields
+    }
+
+    fn field_type(&mut self, field: &FieldDescriptor, path: &str) -> Option<DataType> {
+        match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                let key = Field::new("key", self.value_type(&entry.map_entry_key_field(), path)?, false);
+                let value = Field::new("value", self.value_type(&entry.map_entry_value_field(), path)?, true);
+                Some(Field::new_map("", "entries", key, value, false, true).data_type().clone())
+            }
+            _ if field.is_list() => Some(DataType::new_list(self.value_type(field, path)?, true)),
+            _ => self.value_type(field, path),
+        }
+    }
+
+    /// The type of one value of `field`.
+    fn value_type(&mut self, field: &FieldDescriptor, path: &str) -> Option<DataType> {
+        let message = match field.kind() {
+            Kind::Message(message) if wrapped(&message).is_none() => message,
+            scalar => return one_type(&scalar, None, 0).ok(),
+        };
+        Some(match message.full_name() {
+            TIMESTAMP => DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into())),
+            DATE => DataType::Date32,
+            TIME => DataType::Time64(TimeUnit::Microsecond),
+            DECIMAL => DataType::Decimal128(38, decimal_scale(field).unwrap_or(18)),
+            _ if json::is_json(&message) => variant_type(),
+            name => {
+                // the reader counts a repeated message as two levels
+                let has_room = 2 * self.open.len() < DEPTH_MAX && self.count <= FIELDS_MAX;
+                let fields = if has_room && !self.open.contains(&message) {
+                    self.fields(&message, path)
+                } else {
+                    Fields::empty()
+                };
+                if fields.is_empty() {
+                    self.left_out.push((path.to_owned(), name.to_owned()));
+                    return None;
+                }
+                DataType::Struct(fields)
+            }
+        })
+    }
+}
+
+/// The scale that Kafka Connect notes in the options of a decimal `field`.
+fn decimal_scale(field: &FieldDescriptor) -> Option<i8> {
+    let extension = field.parent_pool().get_extension_by_name("confluent.field_meta")?;
+    let options = field.options();
+    let meta = options.get_extension(&extension);
+    let parameters = meta.as_message()?.get_field_by_name("params")?;
+    let scale = parameters.as_map()?.get(&MapKey::String("scale".into()))?.as_str()?;
+    scale.parse().ok().filter(|scale| (0..=38).contains(scale))
+}

@@ -1,0 +1,91 @@
+//! Lets an existing target of `CREATE TABLE … AS` keep the types that 0.3.0 created it with.
+//!
+//! The table is declared with those types, so its INSERT casts to them. Where no cast exists, the source's column falls back to its old type.
+
+use super::{format_name, infer, sample};
+use crate::session::Session;
+use crate::text::create_table::{ColumnKind, ColumnText};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use highwater_connector::Options;
+use highwater_core::batch::variant::{has_variant, is_variant, replace_variant_types};
+use highwater_core::error::Result;
+use highwater_format::declared::same_name;
+use highwater_format::inference::{Mode, Usage};
+use highwater_plan::Connectors;
+use std::sync::Arc;
+
+impl Session<'_> {
+    /// Gives `columns`, which a query writes to table `name`, the older types that the table has already.
+    pub(super) fn keep_target_types(
+        &mut self,
+        name: &str,
+        columns: &mut [Field],
+        options: &Options,
+        connectors: &dyn Connectors,
+    ) -> Result<()> {
+        let lacks_variants = format_name(options).is_some_and(|format| format != "parquet" && !format.contains("json"));
+        let is_inferred_variant = |column: &ColumnText| {
+            column.is_inferred
+                && matches!(&column.kind, ColumnKind::Physical { data_type, .. } if has_variant(data_type))
+        };
+        if lacks_variants && self.inferred.values().flatten().any(is_inferred_variant) {
+            // As JSON text, strings would gain quotes that they did not have in 0.3.0.
+            for column in &mut *columns {
+                column.set_data_type(replace_variant_types(column.data_type(), &DataType::Utf8));
+            }
+        }
+        let input = format!("target {}", self.input_digest(options));
+        let has_schema = format_name(options).is_none_or(|format| format == "parquet" || format.contains("avro"));
+        let option =
+            |wanted: &str| options.all().find(|(name, _)| *name == wanted).map_or("", |(_, option)| &option.text);
+        let is_replaced =
+            option("connector") == "file" && (!option("path").ends_with('/') || option("sink.overwrite") == "true");
+        let has_new_types = !self.samples.borrow().legacy.is_empty();
+        let existing = match self.chosen_columns(name, &input) {
+            Some(existing) => existing,
+            None if has_schema && !is_replaced && has_new_types => {
+                // A target that is missing is created, and the run reports one that cannot be reached.
+                let found = sample(options, connectors)
+                    .and_then(|sample| infer(&sample, options, Mode::Lossless(&Usage::default())));
+                let mut existing = found.map(|(columns, _)| columns).unwrap_or_default();
+                existing.retain(|old| columns.iter().any(|own| with_older_type(own, [old]) != *own));
+                self.choose_columns(name, &input, existing, Some(Vec::new()))?
+            }
+            None => return Ok(()),
+        };
+        self.samples.borrow_mut().targets.insert(name.to_owned());
+        self.store_columns(name);
+        for column in columns {
+            *column = with_older_type(column, &existing);
+        }
+        Ok(())
+    }
+}
+
+/// `field` with the older types of its namesake among `existing`.
+fn with_older_type<'a>(field: &Field, existing: impl IntoIterator<Item = &'a Field>) -> Field {
+    match existing.into_iter().find(|old| same_name(old.name(), field.name())) {
+        Some(old) => field.clone().with_data_type(older_type(field.data_type(), old.data_type())),
+        None => field.clone(),
+    }
+}
+
+/// `new`, with the parts of `existing` that 0.3.0 inferred for the same values.
+fn older_type(new: &DataType, existing: &DataType) -> DataType {
+    use DataType as T;
+    let part = |new: &FieldRef, old: &FieldRef| {
+        Arc::new(Field::clone(new).with_data_type(older_type(new.data_type(), old.data_type())))
+    };
+    match (new, existing) {
+        _ if is_variant(existing) => new.clone(),
+        (_, T::Utf8 | T::Float64 | T::Struct(_) | T::List(_)) if is_variant(new) => existing.clone(),
+        (T::Timestamp(unit, Some(_)), T::Timestamp(_, None)) => T::Timestamp(*unit, None),
+        (T::Utf8, T::Timestamp(_, None)) | (T::Map(..), T::Struct(_)) => existing.clone(),
+        (T::List(new), T::List(old)) => T::List(part(new, old)),
+        (T::Map(new, is_sorted), T::Map(old, _)) => T::Map(part(new, old), *is_sorted),
+        (T::Struct(new), T::Struct(old)) => {
+            T::Struct(new.iter().map(|field| with_older_type(field, old.iter().map(|old| &**old))).collect())
+        }
+        _ => new.clone(),
+    }
+}

@@ -1,0 +1,121 @@
+//! Inferred types keep the values of JSON, and definitions that were written for the types of 0.3.0 keep working.
+
+use super::{Files, JSON, assert_says, check_inferred};
+use std::fs;
+
+fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
+    (0..count).map(|number| line(number) + "\n").collect()
+}
+
+#[test]
+fn objects_with_ids_as_keys_are_maps() {
+    let text = lines(20, |n| {
+        let name = char::from(b'a' + n as u8);
+        format!(
+            r#"{{"a":{{"sku{n}":1}},"b":{{"17":{{"x":1}}}},"c":{{"{name}":"x"}},"d":{{"p50":1,"p90":2,"p99":3}},"e":{{}}}}"#
+        )
+    });
+    let expected = "a MAP<STRING, BIGINT>, b MAP<STRING, ROW<x BIGINT>>, c MAP<STRING, STRING>, \
+                    d ROW<p50 BIGINT, p90 BIGINT, p99 BIGINT>, e VARIANT";
+    check_inferred(&[&text], JSON, expected, &[]);
+}
+
+#[test]
+fn values_are_rounded_only_for_queries_that_compute_with_them() {
+    let record = r#"{"at":"2026-03-01T10:00:00.123456789+01:00","x":0.12345678901234567891}"#;
+    let files = Files::new(&[record]);
+    assert_eq!(files.query("", JSON, "SELECT at, t.x FROM t").0, record);
+    let (rows, said) =
+        files.query("", JSON, "SELECT hour(at AT TIME ZONE 'Europe/Berlin') AS h, round(x, 1) AS r FROM t");
+    assert_eq!(rows, r#"{"h":10,"r":0.1}"#, "{said}");
+    assert_says(&said, &["loses nanoseconds", "DOUBLE, which rounds"]);
+}
+
+#[test]
+fn queries_give_the_results_of_the_legacy_inference() {
+    let files = Files::new(&[lines(4, |n| {
+        let mixed = ["1", "\"1\"", "{\"a\":1}", "\"x\""][n];
+        format!(r#"{{"at":"2026-03-01T10:0{n}:00+01:00","cart":{{"sku{n}":{n}}},"big":{{"SKU_{n}":1}},"v":{mixed}}}"#)
+    })]);
+    let watermark = "(WATERMARK FOR at AS at - INTERVAL '1' SECOND)";
+    for query in [
+        "SELECT cart.sku1 + 1 AS a, big.SKU_2 AS b, v LIKE '%1%' AS c, at > TIMESTAMP '2026-03-01 09:01:00' AS d FROM t",
+        "SELECT cart.* FROM t",
+        "SELECT count(DISTINCT v) AS n FROM t EMIT FINAL",
+        "SELECT minute(window_start) AS m, count(*) AS n FROM tumble(t, at, INTERVAL '2' MINUTE) GROUP BY window_start",
+    ] {
+        let (rows, said) = files.query(watermark, JSON, query);
+        let (expected, _) = files.query(watermark, JSON, &format!("{query}; SET 'schema_inference' = 'legacy'"));
+        assert!(!rows.is_empty() && rows == expected, "{query}: {rows} {expected} {said}");
+    }
+    let (_, said) = files.query("", JSON, "SELECT cart.*, at, v FROM t");
+    assert_says(&said, &[" t.cart: inferred as by 'schema_inference' = 'legacy'"]);
+    assert!(!said.contains("t.at") && !said.contains("t.big"), "{said}");
+}
+
+#[test]
+#[cfg(feature = "delta")]
+fn an_existing_target_keeps_its_types() {
+    let files = Files::new(&[r#"{"at":"2026-03-01T10:00:00Z","m":{"1":2},"r":{"v":{},"at":"2026-03-01T10:00:00Z"}}"#]);
+    let target = "CREATE TABLE o WITH ('connector' = 'delta', 'path' = 'o')";
+    let types = ["legacy", "lossless"].map(|rules| {
+        let copy = format!("SET 'schema_inference' = '{rules}'; {target} AS SELECT * FROM t;");
+        let (_, said) = files.call(&["run", "--workers", "1"], "", JSON, &copy);
+        assert!(!said.contains("error"), "{said}");
+        files.call(&["tables", "--format", "sql"], "", JSON, target).0
+    });
+    assert!(types[0].contains("r ROW<v STRING, at TIMESTAMP("), "{}", types[0]);
+    assert_eq!(types[0], types[1]);
+}
+
+#[test]
+fn a_number_that_parquet_cannot_hold_is_written_as_text() {
+    let files = Files::new(&[format!("{{\"n\":{}}}", "12345".repeat(9))]);
+    let copy =
+        "CREATE TABLE o WITH ('connector' = 'file', 'path' = 'o.parquet', 'format' = 'parquet') AS SELECT * FROM t;";
+    assert_says(&files.call(&["run"], "", JSON, copy).1, &["\"n\": STRING", "finished", "1 written"]);
+}
+
+#[test]
+fn a_restart_keeps_the_inferred_columns() {
+    let files = Files::new(&[r#"{"k":"a","n":1,"at":"2026-03-01T10:00:00Z","m":{"1":[{}]}}"#]);
+    let call = |command: &str, query: &str| {
+        let statements = format!("SET 'checkpoint_store' = 'state'; {query};");
+        let (printed, said) = files.call(&[command], "", JSON, &statements);
+        assert!(!said.contains("error"), "{said}");
+        printed
+    };
+    let query = "SELECT k, sum(n + 1) AS total FROM t GROUP BY k; SELECT * FROM t";
+    let plan = call("explain", query);
+    call("run", query);
+    let file = files.0.path().join("in/0");
+    fs::write(&file, r#"{"k":1,"n":1.5,"extra":true,"other":1}"#).unwrap();
+    assert_eq!(call("explain", query), plan);
+    let edited = call("explain", &format!("{query} WHERE extra"));
+    assert!(edited.contains("extra") && !edited.contains("other") && !edited.contains("DOUBLE"), "{edited}");
+    fs::write(&file, "").unwrap();
+    assert_eq!(call("explain", query), plan);
+}
+
+#[test]
+fn new_fields_are_reported_once() {
+    let text = "{\"a\":1,\"r\":[{\"x\":1}]}\n".repeat(1000) + &"{\"a\":1,\"b\":2,\"r\":[{\"y\":1}]}\n".repeat(9000);
+    let (_, said) = Files::new(&[text]).query("", JSON, "SELECT r FROM t WHERE cardinality(r) > 1");
+    assert_says(&said, &["table \"t\" has new fields", ": \"r[].y\", \"b\". "]);
+    assert_eq!(said.lines().count(), 1, "{said}");
+}
+
+#[test]
+fn records_past_the_limits_are_refused() {
+    let object = |keys: std::ops::Range<usize>| {
+        format!("{{{}}}", Vec::from_iter(keys.map(|key| format!("\"k{key}\":1"))).join(","))
+    };
+    for (text, reason) in [
+        (object(0..4001), "more than 4000 different fields"),
+        (lines(300, |n| object(5 * n..5 * n + 5)), "each has few of them"),
+        (format!("{}1{}", "{\"a\":".repeat(600), "}".repeat(600)), "nested more than 512 deep"),
+    ] {
+        assert_says(&Files::new(&[text]).infer(JSON, "").1, &[reason]);
+    }
+    check_inferred(&[&format!("{{\"a\":{}}}", object(0..5000))], JSON, "a MAP<STRING, BIGINT>", &[]);
+}
