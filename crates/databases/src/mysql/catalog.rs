@@ -4,6 +4,7 @@ use super::child_rows::ChildRows;
 use super::foreign_keys::ForeignKeys;
 use super::retention::{KEEP_LONGER, warn_if_short};
 use super::server::{Server, query};
+use super::values::{UNCONVERTED, unknown_charset};
 use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::declared::{DeclaredField, same_name};
@@ -20,9 +21,6 @@ const SETTINGS: [(&str, &str); 4] = [
     ("binlog_row_metadata", "FULL"),
     ("binlog_row_value_options", ""),
 ];
-
-/// The character sets whose texts in the log are UTF-8, or bytes.
-pub(super) const UNCONVERTED: [&str; 5] = ["utf8mb4", "utf8mb3", "utf8", "ascii", "binary"];
 
 /// The definition of a table that is read.
 #[derive(Clone)]
@@ -265,11 +263,6 @@ fn show(conn: &mut Conn, [name, older]: [&str; 2]) -> Result<Vec<Row>> {
         }
         rows => rows,
     }
-}
-
-pub(super) fn unknown_charset(column: &str, charset: &str) -> Error {
-    Error::invalid(format!("changes of column \"{column}\" cannot be read in character set {charset}"))
-        .help("convert it to utf8mb4, or leave it out")
 }
 
 fn check_settings(conn: &mut Conn) -> Result<()> {

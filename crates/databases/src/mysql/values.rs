@@ -1,6 +1,5 @@
 //! Writes MySQL's values as JSON. A value of the binary log is first converted to the form that a query returns.
 
-use super::catalog::{UNCONVERTED, unknown_charset};
 use crate::cdc::{write_json, write_text};
 use arrow::datatypes::DataType;
 use chrono::{DateTime, Datelike, Timelike};
@@ -14,6 +13,9 @@ use mysql::binlog::value::BinlogValue;
 use mysql::consts::ColumnType::{self, *};
 use std::collections::{HashMap, VecDeque};
 use std::io;
+
+/// The character sets whose texts in the log are UTF-8, or bytes.
+pub(super) const UNCONVERTED: [&str; 5] = ["utf8mb4", "utf8mb3", "utf8", "ascii", "binary"];
 
 /// Bytes 0x80 to 0x9f of MySQL's latin1, which is Windows-1252.
 const LATIN1: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
@@ -49,6 +51,11 @@ pub(super) fn write(out: &mut Vec<u8>, value: &Value, remote: ColumnType, local:
         }
     };
     write_text(out, text.as_bytes());
+}
+
+pub(super) fn unknown_charset(column: &str, charset: &str) -> Error {
+    Error::invalid(format!("changes of column \"{column}\" cannot be read in character set {charset}"))
+        .help("convert it to utf8mb4, or leave it out")
 }
 
 pub(super) fn undecodable(error: io::Error) -> Error {
