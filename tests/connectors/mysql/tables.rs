@@ -144,8 +144,8 @@ fn a_checkpoint_beyond_the_transaction_limit_is_written_once() {
 fn tables_that_share_a_request_get_exact_values(database: &Database) {
     let columns = "id BIGINT, txt STRING, d DOUBLE, f FLOAT, n DECIMAL(30, 10), b BYTES, ts TIMESTAMP(6), t TIME(6)";
     let rows = [
-        json!({"id": i64::MIN, "txt": "'\\'; ?\0\n\u{1a}\"é😀", "d": 1.5e300, "f": 0.1, "n": "12345678901234567890.0123456789", "b": "/wAnXA=="}),
-        json!({"id": 2, "txt": "", "d": 1e-300, "f": f32::MAX, "b": "w6kAXA==", "ts": "2026-01-02 03:04:05.000006", "t": "01:02:03.000004"}),
+        json!({"id": i64::MIN, "txt": "'\\'; ?\0\n\u{1a}\"é😀", "d": 1.5e300, "f": 0.1, "n": "12345678901234567890.0123456789", "b": "ff00275c"}),
+        json!({"id": 2, "txt": "", "d": 1e-300, "f": f32::MAX, "b": "c3a9005c", "ts": "2026-01-02 03:04:05.000006", "t": "01:02:03.000004"}),
     ];
     for tables in [&["alone"][..], &["shared_a", "shared_b"]] {
         let mut text = format!("{CHECKPOINTS} CREATE TABLE i ({columns}) {INPUT};");

@@ -60,7 +60,10 @@ fn a_pipeline_that_is_killed_writes_what_an_undisturbed_one_writes() {
     let mut left = 6;
     let fail = || {
         left -= 1;
-        (left >= 0).then(|| format!("{}@{}:kill", PLACES[random.random_range(0..4)], random.random_range(1..5)))
+        // One transaction may publish all checkpoints, so only a place before its commit is sure to be reached twice.
+        let (places, passes) = if left >= 4 { (3, 1) } else { (4, 4) };
+        let place = PLACES[random.random_range(0..places)];
+        (left >= 0).then(|| format!("{place}@{}:kill", random.random_range(1..=passes)))
     };
     let (killed, found) = written("wild", Box::new(fail));
     assert_eq!(found, expected, "seed {seed}, after {killed} kills");
