@@ -10,6 +10,8 @@
 //!
 //! A table can be [written](sink), too.
 
+#[doc(hidden)]
+pub mod content_encoding;
 mod listener;
 mod request;
 pub mod sink;

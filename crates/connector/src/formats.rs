@@ -47,6 +47,9 @@ pub const FORMATS: &[FormatSpec] = &[
             &CSV_NULL,
             &CSV_QUOTED_NULLS,
             &CSV_COMMENTS,
+            &CSV_DECIMAL,
+            &CSV_THOUSANDS,
+            &CSV_FORMULAS,
             &CSV_DIALECT,
             &CSV_ELEMENT_DELIMITER,
         ],
@@ -173,6 +176,27 @@ const CSV_COMMENTS: OptionSpec = OptionSpec::both(
     Takes::Flag,
     Preset::Is("false"),
     "in files: whether lines that begin with `#` are skipped",
+);
+
+const CSV_DECIMAL: OptionSpec = OptionSpec::both(
+    "csv.decimal-separator",
+    Takes::Choice(&[".", ","]),
+    Preset::Is("."),
+    "the character before the fraction of a number",
+);
+
+const CSV_THOUSANDS: OptionSpec = OptionSpec::reading(
+    "csv.thousands-separator",
+    Takes::Form("a character"),
+    Preset::None(""),
+    "the character that numbers may have between groups of three digits: a point, a comma, a space or an apostrophe",
+);
+
+const CSV_FORMULAS: OptionSpec = OptionSpec::writing(
+    "csv.escape-formulas",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether a text that begins with `=`, `+`, `-` or `@` is written behind an apostrophe, so that spreadsheets do not evaluate it",
 );
 
 /// As [`JSON_DIALECT`].
@@ -427,6 +451,17 @@ impl Options {
                     return Err(self.wrong(CSV_QUOTED_NULLS.under(prefix), wrong));
                 }
                 csv.comments = self.flag(CSV_COMMENTS.under(prefix))?;
+                csv.escapes_formulas = self.flag(CSV_FORMULAS.under(prefix))?;
+                csv.decimal_comma = self.choice(CSV_DECIMAL.under(prefix))? == ",";
+                csv.thousands_separator =
+                    self.if_given(CSV_THOUSANDS.under(prefix), Options::character)?.map(char::from);
+                let other_mark = if csv.decimal_comma { '.' } else { ',' };
+                if csv.thousands_separator.is_some_and(|separator| ![other_mark, ' ', '\''].contains(&separator)) {
+                    let wrong = format!(
+                        "with this 'csv.decimal-separator' it must be '{other_mark}', a space or an apostrophe"
+                    );
+                    return Err(self.wrong(CSV_THOUSANDS.under(prefix), wrong));
+                }
                 csv.flink = self.choice(CSV_DIALECT.under(prefix))? == "flink";
                 if csv.flink {
                     csv.keeps_empty = csv.quoted_nulls && !self.is_given(CSV_NULL.under(prefix));

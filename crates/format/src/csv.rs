@@ -10,6 +10,7 @@
 mod fields;
 mod flink;
 pub(crate) mod header;
+mod numbers;
 
 use crate::declared::{DeclaredField, is_inferred, with_names};
 use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
@@ -56,6 +57,16 @@ pub struct Settings {
     pub keeps_empty: bool,
     /// With `flink`: the text between the parts of an ARRAY or ROW.
     pub element_delimiter: String,
+    /// The number of lines at the start of each file that are skipped, whatever they contain.
+    pub title_lines: usize,
+    /// True if a column that the header of a file lacks is NULL in its rows.
+    pub allows_missing_columns: bool,
+    /// True if numbers have a comma before their fraction.
+    pub decimal_comma: bool,
+    /// The character that may be between the thousands of a number that is read.
+    pub thousands_separator: Option<char>,
+    /// True if a text that a spreadsheet would take for a formula is written behind an apostrophe.
+    pub escapes_formulas: bool,
 }
 
 impl Default for Settings {
@@ -71,6 +82,11 @@ impl Default for Settings {
             flink: false,
             keeps_empty: false,
             element_delimiter: ";".into(),
+            title_lines: 0,
+            allows_missing_columns: false,
+            decimal_comma: false,
+            thousands_separator: None,
+            escapes_formulas: false,
         }
     }
 }
@@ -96,6 +112,12 @@ impl Settings {
     }
 }
 
+/// The length of the first `lines` lines of `text`; None if it has fewer newlines.
+pub fn title_bytes(text: &[u8], lines: usize) -> Option<usize> {
+    let Some(last) = lines.checked_sub(1) else { return Some(0) };
+    memchr_iter(b'\n', text).nth(last).map(|newline| newline + 1)
+}
+
 /// Decodes CSV records into rows.
 pub struct CsvDecoder {
     /// All columns of the table, under their declared names.
@@ -104,8 +126,8 @@ pub struct CsvDecoder {
     columns: Vec<usize>,
     schema: SchemaRef,
     settings: Settings,
-    /// For each column of the table the index of its field in a record.
-    places: Vec<usize>,
+    /// For each column of the table the index of its field in a record; None if the file lacks it.
+    places: Vec<Option<usize>>,
     /// The number of fields in a record.
     width: usize,
 }
@@ -119,7 +141,7 @@ impl CsvDecoder {
             columns: columns.to_vec(),
             schema: Arc::new(schema.project(columns).map_err(|error| Error::internal(reason(&error)))?),
             settings: settings.clone(),
-            places: (0..schema.fields().len()).collect(),
+            places: (0..schema.fields().len()).map(Some).collect(),
             width: schema.fields().len(),
         })
     }
@@ -162,11 +184,15 @@ impl CsvDecoder {
                 self.check_encoding(&fields)?;
             }
             for (place, column) in &mut texts {
-                column.append_option(fields[*place].value(&self.settings));
+                column.append_option(place.and_then(|place| fields[place].value(&self.settings)));
             }
         }
         let mut columns = Vec::with_capacity(texts.len());
-        for (field, (_, mut texts)) in self.schema.fields().iter().zip(texts) {
+        for (field, (place, mut texts)) in self.schema.fields().iter().zip(texts) {
+            if place.is_none() {
+                columns.push(new_null_array(field.data_type(), range.len()));
+                continue;
+            }
             let named = |what: String| format!("column \"{}\": {what}", DeclaredField::of(field).name);
             let texts =
                 StringArray::try_from_binary(texts.finish()).map_err(|_| named(format!("not UTF-8: {CONVERT}")))?;
@@ -189,11 +215,36 @@ impl CsvDecoder {
         self.split(record, &mut fields)?;
         self.check_encoding(&fields)?;
         let text = |field: &RawField| [field.value(&self.settings).map(String::from_utf8_lossy)].into_iter().collect();
-        Ok(self.columns.iter().map(|column| fields.get(self.places[*column]).map(text)).collect())
+        let of_column = |column: &usize| match self.places[*column] {
+            Some(place) => fields.get(place).map(text),
+            None => Some(StringArray::new_null(1)),
+        };
+        Ok(self.columns.iter().map(of_column).collect())
     }
 
     /// Parses fields into the column `field`.
     fn parse(&self, texts: &StringArray, field: &Field) -> Result<ArrayRef, String> {
+        if !field.data_type().is_numeric() {
+            return self.parse_plain(texts, field);
+        }
+        let unreadable = |text: &str| format!("cannot read '{text}' as {}", type_name(field.data_type()));
+        let parsed = if self.settings.has_local_numbers() {
+            let plain = texts.iter().map(|text| {
+                text.map(|text| self.settings.plain_number(text).ok_or_else(|| unreadable(text))).transpose()
+            });
+            plain.collect::<Result<StringArray, String>>().and_then(|plain| self.parse_plain(&plain, field))
+        } else {
+            self.parse_plain(texts, field)
+        };
+        // the error that is reported is that of a single record
+        parsed.map_err(|reason| {
+            let text = texts.iter().flatten().next().unwrap_or_default();
+            self.settings.advice_on_numbers(&[text]).map_or(reason, |advice| format!("{}: {advice}", unreadable(text)))
+        })
+    }
+
+    /// As [`CsvDecoder::parse`], for numbers in the form of SQL.
+    fn parse_plain(&self, texts: &StringArray, field: &Field) -> Result<ArrayRef, String> {
         let kind = field.data_type();
         if is_inferred(field) && *kind != DataType::Utf8 {
             texts.iter().flatten().try_for_each(|text| scalars::check_inferred(text, kind))?;
@@ -204,7 +255,7 @@ impl CsvDecoder {
     /// Refuses the first of `fields` that is not UTF-8.
     fn check_encoding(&self, fields: &[RawField]) -> Result<(), String> {
         let Some(place) = fields.iter().position(|field| str::from_utf8(&field.bytes).is_err()) else { return Ok(()) };
-        Err(match self.places.iter().position(|own| *own == place) {
+        Err(match self.places.iter().position(|own| *own == Some(place)) {
             Some(column) => format!("column \"{}\": not UTF-8: {CONVERT}", self.table.field(column).name()),
             None => format!("field {}: not UTF-8: {CONVERT}", place + 1),
         })
@@ -246,14 +297,21 @@ impl Decode for CsvDecoder {
             return Ok(false);
         }
         let names = names?;
-        let places: Vec<usize> = header::field_indexes(&self.table, &names).into_iter().flatten().collect();
-        if places.len() == self.places.len() {
+        let places = header::field_indexes(&self.table, &names);
+        let has_no_column = places.iter().all(Option::is_none);
+        let may_be_missing =
+            |column: &Field| self.settings.allows_missing_columns && column.is_nullable() && !has_no_column;
+        let mut columns = self.table.fields().iter().zip(&places);
+        let Some((missing, _)) = columns.find(|(column, place)| place.is_none() && !may_be_missing(column)) else {
+            if self.schema.fields().iter().any(|column| is_inferred(column)) {
+                header::warn_of_unread(&names, &places);
+            }
             self.places = places;
             self.width = names.len();
             return Ok(true);
-        }
+        };
         // `sep=;` in the first line is Excel's way to name the delimiter
-        let is_renamed = places.is_empty() && names.len() == self.width && !record.starts_with(b"sep=");
+        let is_renamed = has_no_column && names.len() == self.width && !record.starts_with(b"sep=");
         if let Some(error) = header::delimiter_error(record, &self.settings, has_all_columns).filter(|_| !is_renamed) {
             return Err(error);
         }
@@ -262,7 +320,12 @@ impl Decode for CsvDecoder {
             return Err(error.help("leave 'csv.header' out"));
         }
         if !is_renamed {
-            return Err(header::missing_column_error(record, &names, &self.table));
+            let error = if has_no_column {
+                header::title_error(record, &names)
+            } else {
+                header::missing_column_error(missing, &names)
+            };
+            return Err(error);
         }
         let columns: Vec<&str> = self.table.fields().iter().map(|column| column.name().as_str()).collect();
         warn_once(format!(
@@ -403,12 +466,19 @@ impl Encode for CsvEncoder {
         for (field, column) in &columns {
             let formatter =
                 ArrayFormatter::try_new(column, &options).map_err(|error| failure(field, reason(&error)))?;
-            formatters.push((field, column.logical_nulls(), Printer::new(column, TimeStyle::default()), formatter));
+            let style = fields::Style::of(column.data_type(), &self.settings);
+            formatters.push((
+                field,
+                style,
+                column.logical_nulls(),
+                Printer::new(column, TimeStyle::default()),
+                formatter,
+            ));
         }
         let mut digits = Vec::new();
         let mut text = String::new();
         self.records.write(rows.num_rows(), |row, line| {
-            for (place, (field, nulls, printer, formatter)) in formatters.iter().enumerate() {
+            for (place, (field, style, nulls, printer, formatter)) in formatters.iter().enumerate() {
                 line.extend((place > 0).then_some(self.settings.delimiter));
                 let value = if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
                     None
@@ -421,7 +491,8 @@ impl Encode for CsvEncoder {
                     formatter.value(row).write(&mut text).map_err(|error| failure(field, reason(&error)))?;
                     Some(text.as_str())
                 };
-                fields::write(value, columns.len() == 1, &self.settings, line)
+                let value = value.map(|value| style.apply(value));
+                fields::write(value.as_deref(), columns.len() == 1, &self.settings, line)
                     .map_err(|reason| failure(field, reason))?;
             }
             Ok(())
@@ -447,7 +518,8 @@ pub fn header_line(schema: &Schema, settings: &Settings) -> Result<Vec<u8>> {
     let mut line = Vec::new();
     for (place, field) in with_names(schema).fields().iter().enumerate() {
         line.extend((place > 0).then_some(settings.delimiter));
-        let written = fields::write(Some(field.name()), schema.fields().len() == 1, settings, &mut line);
+        let name = fields::Style::of(&DataType::Utf8, settings).apply(field.name());
+        let written = fields::write(Some(&name), schema.fields().len() == 1, settings, &mut line);
         written.map_err(|reason| Error::invalid(format!("the header cannot be written: {reason}")))?;
     }
     line.push(b'\n');

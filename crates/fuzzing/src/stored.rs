@@ -289,7 +289,9 @@ fn object_(bytes: &[u8]) -> bool {
 }
 
 fn staged_records() -> Vec<Vec<u8>> {
-    vec![crate::operators::stream(&rows::batch(&staged::schema(), 9, 1))]
+    [staged::schema(), staged::schema_with_topics()]
+        .map(|schema| crate::operators::stream(&rows::batch(&schema, 9, 1)))
+        .into()
 }
 
 fn staged(bytes: &[u8]) -> bool {
@@ -297,7 +299,7 @@ fn staged(bytes: &[u8]) -> bool {
     let Ok(staged) = Staged::of(&records) else { return false };
     for row in 0..staged.rows() {
         let _ = (staged.partition(row), staged.key(row), staged.value(row), staged.timestamp(row));
-        let _ = (staged.headers(row), staged.bytes(row));
+        let _ = (staged.headers(row), staged.topic(row), staged.bytes(row));
     }
     true
 }

@@ -77,7 +77,7 @@ fn a_request_is_kept_whole_or_refused_whole() {
         (post("", "").replace("/events", "/other"), "404"),
         (post("", "").replace("POST", "GET"), "405"),
         (post("Origin: null\r\n", ""), "403"),
-        (post("Content-Encoding: gzip\r\n", ""), "415"),
+        (post("Content-Encoding: br\r\n", ""), "415"),
         (post("", &format!("{}\r\n\r\n{}\n", event(4), event(5))), r#"200 {"records":2}"#),
     ] {
         let answer = ask(connect(&mut run), &request);
@@ -181,4 +181,36 @@ fn a_token_and_tls_guard_the_table() {
     }
     run.stop();
     assert_eq!(archived(folder.path()), [1]);
+}
+
+#[test]
+fn a_compressed_body_is_limited_after_decompression() {
+    use flate2::Compression;
+    use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
+    let compress = |method: u64, text: &[u8]| {
+        let mut body = Vec::new();
+        let read = match method {
+            0 => GzEncoder::new(text, Compression::best()).read_to_end(&mut body),
+            1 => ZlibEncoder::new(text, Compression::best()).read_to_end(&mut body),
+            2 => DeflateEncoder::new(text, Compression::best()).read_to_end(&mut body),
+            _ => zstd::stream::read::Encoder::new(text, 0).unwrap().read_to_end(&mut body),
+        };
+        read.map(|_| body).unwrap()
+    };
+    let folder = pipeline("http", ", 'http.max-body-size' = '1 KiB'");
+    let mut run = Program::run(folder.path(), "", None);
+    for (method, name) in (0..).zip(["GZIP", "deflate", "deflate", "zstd"]) {
+        let fitting = compress(method, format!("{:1024}", event(method)).as_bytes());
+        let too_large = compress(method, format!("{:1025}", event(9)).as_bytes());
+        for (body, status) in [(&fitting[..], "200"), (&too_large[..], "413"), (&fitting[..fitting.len() - 2], "400")] {
+            let head = post(&format!("Content-Encoding: {name}\r\n"), "")
+                .replace("Length: 0", &format!("Length: {}", body.len()));
+            let mut stream = connect(&mut run);
+            stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+            let answer = ask(stream, "");
+            assert!(answer.starts_with(status), "{name}: {answer} instead of {status}");
+        }
+    }
+    run.stop();
+    assert_eq!(archived(folder.path()), [0, 1, 2, 3]);
 }

@@ -1,9 +1,10 @@
 //! The server behind a table of webhooks. It checks requests, cuts their bodies into records, and delays the responses
 //! until the rows are durable.
 
+use super::content_encoding::ContentEncoding;
 use arrow::array::{Array, BinaryArray};
 use axum::body::{Body, HttpBody};
-use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, RETRY_AFTER};
+use axum::http::header::{ACCEPT_ENCODING, ALLOW, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, RETRY_AFTER};
 use axum::http::{Method, Request, Response, StatusCode};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use futures_util::StreamExt;
@@ -216,6 +217,7 @@ impl Server {
         let response = Response::builder().status(status).header(CONTENT_TYPE, "application/json");
         let response = match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => response.header(RETRY_AFTER, "1"),
+            StatusCode::UNSUPPORTED_MEDIA_TYPE => response.header(ACCEPT_ENCODING, ContentEncoding::NAMES),
             StatusCode::METHOD_NOT_ALLOWED => response.header(ALLOW, "POST"),
             _ => response,
         };
@@ -225,7 +227,8 @@ impl Server {
     /// Queues the records of `request` and waits until they are safe. Returns their number.
     async fn take(&self, request: Request<Incoming>) -> Result<usize, Refusal> {
         self.admit(&request).map_err(|(status, reason)| (status, reason.to_owned()))?;
-        let read = timeout(REQUEST_TIMEOUT, self.read(request.into_body())).await;
+        let encoding = content_encoding(&request)?;
+        let read = timeout(REQUEST_TIMEOUT, self.read(request.into_body(), encoding)).await;
         let (records, _permit) =
             read.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body came too slowly".to_owned()))??;
         let (count, (reply, result)) = (records.len(), oneshot::channel());
@@ -256,15 +259,16 @@ impl Server {
             None if headers.contains_key(ORIGIN) => (StatusCode::FORBIDDEN, "requests of web pages need a token"),
             _ if request.uri().path() != self.endpoint.path => (StatusCode::NOT_FOUND, "no table has this path"),
             _ if request.method() != Method::POST => (StatusCode::METHOD_NOT_ALLOWED, "rows are sent by POST"),
-            _ if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") => {
-                (StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body must not be compressed")
-            }
             _ => return Ok(()),
         })
     }
 
     /// The records of `body`, and their reserved capacity in the queue.
-    async fn read(&self, body: Incoming) -> Result<(BinaryArray, OwnedSemaphorePermit), Refusal> {
+    async fn read(
+        &self,
+        body: Incoming,
+        encoding: Option<ContentEncoding>,
+    ) -> Result<(BinaryArray, OwnedSemaphorePermit), Refusal> {
         let limit = self.endpoint.body_bytes_max;
         let too_large = || (StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes"));
         let reserve =
@@ -281,6 +285,13 @@ impl Server {
             capacity.merge(reserve(part.len())?);
             bytes.extend_from_slice(&part);
         }
+        if let Some(encoding) = encoding {
+            let content = encoding.decompress(&bytes, limit);
+            let content = content
+                .map_err(|error| (StatusCode::BAD_REQUEST, format!("the body cannot be decompressed: {error}")))?;
+            bytes = content.ok_or_else(too_large)?;
+            capacity.merge(reserve(bytes.len().saturating_sub(capacity.num_permits()))?);
+        }
         let records =
             records(&bytes).map_err(|error| (StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}")))?;
         match records.len() > BATCH_ROWS {
@@ -288,6 +299,16 @@ impl Server {
             false => Ok((BinaryArray::from_vec(records), capacity)),
         }
     }
+}
+
+/// The compression of the body of `request`, if it has one.
+fn content_encoding(request: &Request<Incoming>) -> Result<Option<ContentEncoding>, Refusal> {
+    let Some(name) = request.headers().get(CONTENT_ENCODING).filter(|name| *name != "identity") else {
+        return Ok(None);
+    };
+    let unknown =
+        || (StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("Content-Encoding must be one of {}", ContentEncoding::NAMES));
+    ContentEncoding::named(name.as_bytes()).map(Some).ok_or_else(unknown)
 }
 
 fn full() -> Refusal {

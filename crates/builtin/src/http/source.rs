@@ -53,7 +53,7 @@ pub const BODY_BYTES: OptionSpec = OptionSpec::reading(
     "http.max-body-size",
     Takes::Bytes,
     Preset::Is("1 MiB"),
-    "the maximum size of a webhook's body, up to 64 MiB",
+    "the maximum size of a webhook's body, also after decompression, up to 64 MiB",
 );
 
 /// True if the URL of `table` has a column placeholder, so that it is a lookup table and not a source.

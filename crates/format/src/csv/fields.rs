@@ -6,6 +6,7 @@
 use super::Settings;
 use crate::records::COMMENT;
 use crate::{BYTE_ORDER_MARK, warn_once};
+use arrow::datatypes::DataType;
 use memchr::memchr2;
 use std::borrow::Cow;
 
@@ -98,6 +99,40 @@ fn warn_of_text_after_quote(record: &[u8]) {
     let is_escaped = record.windows(2).any(|two| two == b"\\\"");
     let option = if is_escaped { "'csv.escape-character' = '\\'" } else { "'csv.disable-quote-character' = 'true'" };
     warn_once(format!("there is text after the closing quote of a field: is {option} missing?"));
+}
+
+/// The change that the values of a column need before they are written.
+#[derive(Clone, Copy)]
+pub(super) enum Style {
+    Plain,
+    DecimalComma,
+    EscapedFormulas,
+}
+
+impl Style {
+    pub fn of(kind: &DataType, settings: &Settings) -> Style {
+        if kind.is_numeric() && settings.decimal_comma {
+            Style::DecimalComma
+        } else if !kind.is_primitive() && settings.escapes_formulas {
+            Style::EscapedFormulas
+        } else {
+            Style::Plain
+        }
+    }
+
+    #[inline]
+    pub fn apply(self, text: &str) -> Cow<'_, str> {
+        match self {
+            Style::DecimalComma => Cow::Owned(text.replace('.', ",")),
+            Style::EscapedFormulas if is_formula(text) => Cow::Owned(format!("'{text}")),
+            Style::EscapedFormulas | Style::Plain => Cow::Borrowed(text),
+        }
+    }
+}
+
+/// True if a spreadsheet may evaluate `text`. Some trim it first, and East Asian versions also take the wide forms of the signs.
+fn is_formula(text: &str) -> bool {
+    text.starts_with(['\t', '\r']) || text.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
 }
 
 /// Appends a field to `line`; None is NULL. `is_alone` is true for the only field of a record.

@@ -1,12 +1,13 @@
 //! The header of a file: its names, the columns that they stand for, and why a first line is no header.
 
 use super::{Settings, fields};
-use crate::CONVERT;
 use crate::declared::find_field;
 use crate::records::COMMENT;
-use arrow::datatypes::Schema;
+use crate::{CONVERT, warn_once};
+use arrow::datatypes::{Field, Schema};
 use highwater_core::error::{Error, Result, nearest};
 use memchr::memchr_iter;
+use std::collections::BTreeSet;
 
 /// The delimiters that errors suggest.
 pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
@@ -49,24 +50,35 @@ pub(crate) fn title_advice(record: &[u8]) -> &'static str {
     if record.starts_with(COMMENT) {
         "if that is a comment, set 'csv.allow-comments' = 'true'"
     } else {
-        "if that is a title, take the lines above the header out"
+        "if that is a title, set 'csv.skip-lines' to the number of lines above the header"
     }
 }
 
-/// The error for a header with `names` that lacks some or all of the columns of `table`.
-pub(super) fn missing_column_error(record: &[u8], names: &[String], table: &Schema) -> Error {
-    let listed = names.join(", ");
-    let places = field_indexes(table, names);
-    if places.iter().all(Option::is_none) {
-        let error = Error::data(format!("its first line is no header of the table: it has \"{listed}\""));
-        return error.help(title_advice(record));
+/// The error for a first line whose `names` are none of the table's.
+pub(super) fn title_error(record: &[u8], names: &[String]) -> Error {
+    let error = Error::data(format!("its first line is no header of the table: it has \"{}\"", names.join(", ")));
+    error.help(title_advice(record))
+}
+
+/// The error for a header with `names` that lacks `column`.
+pub(super) fn missing_column_error(column: &Field, names: &[String]) -> Error {
+    let mut advice = match nearest(column.name(), names.iter().map(String::as_str)) {
+        Some(near) => format!("did you mean \"{near}\"?"),
+        None => format!("its columns are {}.", names.join(", ")),
+    };
+    advice.push_str(" If only other files have the column, set 'scan.missing-columns' = 'null'");
+    if !column.is_nullable() {
+        advice.push_str(" and drop its NOT NULL");
     }
-    let missing = table.fields().iter().zip(places).find(|(_, place)| place.is_none());
-    let missing = missing.map_or("", |(column, _)| column.name());
-    Error::data(format!("its header has no column \"{missing}\"")).help(
-        match nearest(missing, names.iter().map(String::as_str)) {
-            Some(near) => format!("did you mean \"{near}\"?"),
-            None => format!("its columns are {listed}"),
-        },
-    )
+    Error::data(format!("its header has no column \"{}\"", column.name())).help(advice)
+}
+
+/// Warns of the `names` of a header that an inferred table lacks. Its columns are at `places`.
+pub(super) fn warn_of_unread(names: &[String], places: &[Option<usize>]) {
+    let read: BTreeSet<&String> = places.iter().flatten().map(|place| &names[*place]).collect();
+    if let Some(name) = names.iter().find(|name| !name.is_empty() && !read.contains(name)) {
+        warn_once(format!(
+            "a file has the column {name:?}, which was not inferred and is not read: declare it, and set 'scan.missing-columns' = 'null'"
+        ));
+    }
 }

@@ -1,4 +1,4 @@
-//! Infers columns from files of CSV: their names from the first header, their types from the fields under these names in all files.
+//! Infers columns from files of CSV: their names from the first header, or from all if columns may be missing, and their types from the fields under these names in all files.
 
 use super::{Inferred, Kind, Sampled, good_records, quoted_list};
 use crate::csv::{CsvDecoder, Settings, header};
@@ -13,7 +13,10 @@ use std::sync::Arc;
 /// Infers the columns of `files`, each of which begins with a header unless it is empty.
 pub(super) fn infer(files: &[Vec<Sampled>], settings: &Settings) -> Result<Inferred> {
     let Some(first) = files.iter().flatten().next() else { return Ok(Inferred::default()) };
-    let (names, mut warnings) = column_names(first.bytes, settings).map_err(|error| error.within(&first.place))?;
+    let (mut names, mut warnings) = column_names(first.bytes, settings).map_err(|error| error.within(&first.place))?;
+    for head in files.iter().filter_map(|records| records.first()).filter(|_| settings.allows_missing_columns) {
+        add_names(&mut names, column_names(head.bytes, settings).map_err(|error| error.within(&head.place))?.0);
+    }
     let fields = names.iter().map(|name| Field::new(name, DataType::Utf8, true));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let all: Vec<usize> = (0..names.len()).collect();
@@ -34,7 +37,7 @@ pub(super) fn infer(files: &[Vec<Sampled>], settings: &Settings) -> Result<Infer
     later_names.retain(|name| !names.iter().any(|own| same_name(own, name)));
     if !later_names.is_empty() {
         let later_names = quoted_list(&Vec::from_iter(later_names));
-        warnings.push(format!("{later_names}: left out, as the header of the first file lacks it"));
+        warnings.push(format!("{later_names}: left out, as the header of the first file lacks it; to read it, set 'scan.missing-columns' = 'null'"));
     }
     let mut rows = good_records(rows)?;
     // a short record, such as a line of totals, is a bad one
@@ -45,13 +48,26 @@ pub(super) fn infer(files: &[Vec<Sampled>], settings: &Settings) -> Result<Infer
     let mut columns = Vec::with_capacity(names.len());
     for (column, name) in names.into_iter().enumerate() {
         let texts = rows.iter().filter_map(|row| row[column].as_ref()).filter(|text| text.is_valid(0));
-        let (kind, placeholder) = column_kind(texts.map(|text| text.value(0)));
+        let texts: Vec<&str> = texts.map(|text| text.value(0)).collect();
+        let (kind, placeholder) = column_kind(texts.iter().copied(), settings);
+        if let Some(advice) = settings.advice_on_numbers(&texts) {
+            warnings.push(format!("{name:?}: STRING, as its values have separators; if they are numbers, {advice}"));
+        }
         warnings.extend(placeholder.map(|text| {
             format!("{name:?}: STRING, as the sample has '{text}'; if that stands for NULL, set 'csv.null' = '{text}'")
         }));
         columns.push((name, kind));
     }
     Ok(Inferred::new(columns, warnings))
+}
+
+/// Adds the new names of a `later` header. One that has none of the known names is left to the run, which reports it.
+fn add_names(names: &mut Vec<String>, later: Vec<String>) {
+    let known: BTreeSet<String> = names.iter().map(|name| name.to_lowercase()).collect();
+    let is_known = |name: &String| known.contains(&name.to_lowercase());
+    if later.iter().any(is_known) {
+        names.extend(later.into_iter().filter(|name| !name.is_empty() && !is_known(name)));
+    }
 }
 
 /// The distinct names in the header `record`, and a warning if it repeats some.
@@ -64,7 +80,7 @@ fn column_names(record: &[u8], settings: &Settings) -> Result<(Vec<String>, Vec<
     }
     if record.starts_with(b"sep=") {
         let error = Error::data("its first line is Excel's name of the delimiter, not a header");
-        return Err(error.help("take that line out"));
+        return Err(error.help("set 'csv.skip-lines' = '1', and 'csv.delimiter'"));
     }
     let unnamed = names.iter().filter(|name| name.is_empty()).count();
     if unnamed > 1 && unnamed * 2 > names.len() {
@@ -88,12 +104,12 @@ fn advice(first: &Sampled, names: &[String], record: &Sampled) -> String {
 }
 
 /// The kind of a column with `texts`; and the one word among them that keeps it from being another kind than text, such as `NA`.
-fn column_kind<'a>(texts: impl Iterator<Item = &'a str>) -> (Kind, Option<&'a str>) {
+fn column_kind<'a>(texts: impl Iterator<Item = &'a str>, settings: &Settings) -> (Kind, Option<&'a str>) {
     let mut all = Kind::Null;
     let mut typed = 0;
     let mut words = Vec::new();
     for text in texts {
-        match kind_of(text.trim_ascii()) {
+        match kind_of(text.trim_ascii(), settings) {
             Some(Kind::Null) => {}
             Some(kind) => {
                 all.widen(kind);
@@ -112,11 +128,11 @@ fn column_kind<'a>(texts: impl Iterator<Item = &'a str>) -> (Kind, Option<&'a st
 }
 
 /// The kind of a field; None if it is only text.
-fn kind_of(text: &str) -> Option<Kind> {
+fn kind_of(text: &str, settings: &Settings) -> Option<Kind> {
     match text.as_bytes() {
         [] => Some(Kind::Null),
         [_, _, _, _, b'-', _, _, b'-', _, _] => scalars::date(text).map(|_| Kind::Date),
         _ if text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false") => Some(Kind::Boolean),
-        _ => Kind::of_number(text).or_else(|| Kind::of_timestamp(text)),
+        _ => settings.plain_number(text).and_then(|plain| Kind::of_number(&plain)).or_else(|| Kind::of_timestamp(text)),
     }
 }

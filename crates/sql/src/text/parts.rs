@@ -127,7 +127,8 @@ pub(super) fn parse_options(
         let name = Span::new(at, parser.get_current_token().span.end);
         parser.expect_token(&Token::Eq)?;
         let option = parse_option_value(text, parser, name)?;
-        if options.insert(key.clone(), option).is_some() {
+        let value = option.text.clone();
+        if options.insert(key.clone(), option).is_some_and(|earlier| earlier.text != value) {
             let error = Error::invalid(format!("option '{key}' is given twice"));
             wrong.push(text.error_over(error, name));
         }
