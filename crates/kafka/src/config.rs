@@ -58,7 +58,7 @@ impl Side {
 /// Address and properties of a cluster. Not `Debug`: it holds passwords.
 #[derive(Clone)]
 pub(crate) struct Connection {
-    bootstrap: String,
+    pub(crate) bootstrap: String,
     /// See [`identity`].
     pub(crate) identity: blake3::Hash,
     /// The properties that the user has set, by librdkafka's names.

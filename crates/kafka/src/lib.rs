@@ -74,6 +74,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &sink::keys::KEY_PARTITIONS,
     &sink::COMPRESSION,
     &sink::names::ID_PREFIX,
+    &highwater_connector::catalog::PRODUCER_GROUP,
     &progress::TOPIC,
     &sink::publish::BYTES,
     &create::CREATE,
@@ -113,9 +114,7 @@ impl Connector for KafkaConnector {
     }
 
     fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        let mut sink = KafkaSink::new(table)?;
-        sink.connection.aws_credentials = Some(self.aws_credentials);
-        Ok(Arc::new(sink))
+        Ok(Arc::new(KafkaSink::with_credentials(table, Some(self.aws_credentials))?))
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {

@@ -11,7 +11,12 @@ use std::sync::Arc;
 
 /// METADATA columns that a table of topics may declare, see `docs/reference/connectors/kafka.md`.
 pub const METADATA: &[MetadataSpec] = &[
-    MetadataSpec { name: "topic", data_type: || DataType::Utf8, writable: false, about: "the record's topic" },
+    MetadataSpec {
+        name: "topic",
+        data_type: || DataType::Utf8,
+        writable: true,
+        about: "the record's topic; one that is written must be in `topic` or match `topic-pattern`",
+    },
     MetadataSpec { name: "partition", data_type: || DataType::Int32, writable: false, about: "its partition" },
     MetadataSpec { name: "offset", data_type: || DataType::Int64, writable: false, about: "its offset" },
     MetadataSpec {

@@ -15,7 +15,7 @@ use crate::create::Creation;
 use crate::ids::TopicId;
 use crate::offsets::committed_reader;
 use crate::settings::settings_of;
-use crate::topics::topic_name;
+use crate::topics::{Topics, topic_name};
 use highwater_connector::{Context, OptionSpec, Options, Preset, ShardName, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, PollInterval};
@@ -24,6 +24,7 @@ use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub struct Marker {
     pub last: bool,
     /// Id of the topic to which the records were written.
     pub topic_id: TopicId,
-    /// Name of that topic. None in the markers of earlier releases.
+    /// Name of that topic; empty if each record names its own. None in the markers of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
 }
@@ -70,10 +71,10 @@ impl Marker {
 }
 
 /// The topic for markers that `options` name; none if they name none.
-pub(crate) fn named(options: &Options, written: &str) -> Result<Option<String>> {
+pub(crate) fn named(options: &Options, written: &Topics) -> Result<Option<String>> {
     let Some(text) = options.text(&TOPIC) else { return Ok(None) };
     let name = topic_name(options, &TOPIC, text)?;
-    match name == written {
+    match written.includes(&name) {
         true => Err(options
             .wrong(&TOPIC, "the progress topic cannot be the topic that the table writes")
             .help("name another one, or none")),
@@ -90,6 +91,11 @@ pub(crate) fn default_name(shard: &ShardName) -> String {
         table = format!("{table}-{}", &blake3::hash(shard.table.as_bytes()).to_hex()[..8]);
     }
     format!("highwater.{}.{table}.progress", shard.pipeline)
+}
+
+/// True if `topic` may be the default topic for the markers of some table.
+pub(crate) fn is_default_name(topic: &str) -> bool {
+    topic.contains("highwater.") && topic.ends_with(".progress")
 }
 
 /// The key of a shard's markers.
@@ -131,38 +137,41 @@ impl Progress<'_> {
         Ok(partitions.len())
     }
 
-    /// The last committed marker with this key, from the partition for `shard` or else from another one. No transaction that
-    /// was begun under the key may be open.
-    pub(crate) fn last_marker<C: ClientContext>(
+    /// The last committed marker of each of `keys` that has one, from the partition for `shard` or else from another one. No transaction that
+    /// was begun under these keys may be open.
+    pub(crate) fn last_markers<C: ClientContext>(
         &self,
         cluster: &ClusterClient<C>,
         shard: usize,
         partitions: usize,
-        key: &str,
-    ) -> Result<Option<Marker>> {
+        mut keys: BTreeSet<&str>,
+    ) -> Result<BTreeMap<String, Marker>> {
+        let mut markers: BTreeMap<String, Marker> = BTreeMap::new();
         let own = shard % partitions;
         for partition in std::iter::once(own).chain((0..partitions).filter(|partition| *partition != own)) {
             let partition = i32::try_from(partition).expect("a topic has fewer partitions");
-            let found = self.last_in(cluster, partition, key);
-            if let Some(marker) = found.map_err(|error| error.within(format!("partition {partition}")))? {
-                return Ok(Some(marker));
+            let found = self.last_in(cluster, partition, &keys);
+            markers.extend(found.map_err(|error| error.within(format!("partition {partition}")))?);
+            keys.retain(|key| !markers.contains_key(*key));
+            if keys.is_empty() {
+                break;
             }
         }
-        Ok(None)
+        Ok(markers)
     }
 
-    /// The last committed marker with this key in one partition. The client of `line` must read uncommitted records, too.
+    /// The last committed markers with `keys` in one partition. The client of `cluster` must read uncommitted records, too.
     fn last_in<C: ClientContext>(
         &self,
         cluster: &ClusterClient<C>,
         partition: i32,
-        key: &str,
-    ) -> Result<Option<Marker>> {
+        keys: &BTreeSet<&str>,
+    ) -> Result<BTreeMap<String, Marker>> {
         let (topic, brokers) = (self.topic, self.connection.address(self.context));
         let fetch = |wait| cluster.client.fetch_watermarks(topic, partition, wait);
         let (low, bound) = cluster.request(&brokers, self.context, fetch)?;
         if low >= bound {
-            return Ok(None);
+            return Ok(BTreeMap::new());
         }
         let consumer = Arc::new(committed_reader(self.connection, self.context)?);
         let wrong = |reason: String| Error::internal(format!("librdkafka cannot read it: {reason}"));
@@ -171,7 +180,7 @@ impl Progress<'_> {
         let mut assignment = TopicPartitionList::with_capacity(1);
         let offset = assignment.add_partition_offset(topic, partition, Offset::Offset(low));
         offset.and_then(|()| consumer.assign(&assignment)).map_err(|error| wrong(error.to_string()))?;
-        let (clock, mut position, mut last) = (&self.context.clock, low, None);
+        let (clock, mut position, mut last) = (&self.context.clock, low, BTreeMap::new());
         let start = clock.monotonic();
         let mut interval = PollInterval::default();
         while position < bound {
@@ -179,15 +188,16 @@ impl Progress<'_> {
                 Some(QueueItem::Record(record)) => {
                     position = record.offset() + 1;
                     interval.reset();
-                    if record.key() == Some(key.as_bytes()) {
+                    if let Some(key) = record.key().and_then(|key| keys.get(str::from_utf8(key).ok()?)) {
                         let value = record.value().unwrap_or_default();
-                        last = serde_json::from_slice(value).map_err(|error| {
+                        let marker = serde_json::from_slice(value).map_err(|error| {
                             let error = Error::invalid(format!(
                                 "offset {}: the record is not a progress marker: {error}",
                                 position - 1
                             ));
                             error.help("let nobody else write to this topic")
                         })?;
+                        last.insert((*key).to_owned(), marker);
                     }
                     continue;
                 }

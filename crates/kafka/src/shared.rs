@@ -2,13 +2,14 @@
 //!
 //! It is not a consumer that fetches: a broker answers the requests of a connection in order, so they would wait for its long polls.
 
-use crate::client::{ClientMonitor, ClusterClient, not_created};
+use crate::client::{ClientMonitor, ClusterClient, REQUEST_TIMEOUT, not_created};
 use crate::config::Connection;
+use crate::ids::{TopicId, topic_ids};
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaResult;
+use rdkafka::error::{KafkaError, KafkaResult};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -49,6 +50,12 @@ impl MetadataClient {
         send: impl Fn(&BaseConsumer<ClientMonitor>, Duration) -> KafkaResult<T>,
     ) -> Result<T> {
         self.with_cluster(|cluster| cluster.request(&self.brokers, context, |wait| send(&self.consumer, wait)))
+    }
+
+    /// Requests the ids of `topics` once, over a connection that no produce quota delays.
+    pub(crate) fn ids(&self, topics: &[&str], context: &Context) -> KafkaResult<Vec<Option<TopicId>>> {
+        let response = self.request(context, |consumer, _| Ok(topic_ids(consumer.client(), topics, REQUEST_TIMEOUT)));
+        response.unwrap_or(Err(KafkaError::Canceled))
     }
 
     /// Calls `requests` with the client. If they fail, it may have lost all brokers, and returns to the bootstrap addresses.

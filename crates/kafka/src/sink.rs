@@ -1,8 +1,11 @@
-//! Writes rows to a topic, either as they come, or exactly once: then they are [staged](crate::staged) as final records, and
+//! Writes rows to topics, either as they come, or exactly once: then they are [staged](crate::staged) as final records, and
 //! [published](publish) after the commit of their checkpoint.
 
 mod delays;
+mod destinations;
 mod encode;
+mod group;
+mod history;
 pub(crate) mod keys;
 mod loans;
 pub(crate) mod names;
@@ -14,20 +17,21 @@ mod shard;
 mod watch;
 mod window;
 
-use crate::client::{ClusterClient, Presence};
 use crate::config::{Connection, Side};
 use crate::create::Creation;
-use crate::ids::{TopicId, known_ids, topic_ids};
 use crate::offsets::{has_records, open_transactions};
-use crate::partitioner::{PartitionAssigner, Partitioner};
+use crate::partitioner::Partitioner;
 use crate::progress;
 use crate::record::Layout;
 use crate::staged;
-use crate::topics::{PATTERN, TOPIC, topic_name};
+use crate::topics::{PATTERN, TOPIC, Topics};
 use arrow::datatypes::SchemaRef;
-use delays::Delays;
+use destinations::{Destinations, place_of};
 use encode::Encoder;
+use highwater_connector::aws::CredentialChain;
+use highwater_connector::catalog::PRODUCER_GROUP;
 use highwater_connector::delay::Delay;
+use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard};
 use highwater_connector::pins::{Pinning, Pins, SinkRun};
 use highwater_connector::{
     Changes, Context, Delivery, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
@@ -36,15 +40,15 @@ use highwater_connector::{
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
+use history::Histories;
 use names::Names;
-use producer::{Producers, Tuning, with_cluster};
-use publish::{Histories, TopicPublisher, is_unauthorized};
-use rdkafka::client::ClientContext;
+use producer::Producers;
+use publish::{TopicPublisher, is_unauthorized};
 use shard::{KafkaShard, SharedProducer};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use watch::{Opened, TopicWatch};
 
 pub(crate) const PARTITIONER: OptionSpec = OptionSpec::writing(
     "sink.partitioner",
@@ -64,28 +68,24 @@ pub(crate) const COMPRESSION: OptionSpec = OptionSpec::writing(
 const ACL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A table that writes to a topic.
+/// A table that writes to a topic, or to the one that each row names.
 pub struct KafkaSink {
-    pub(crate) topic: String,
-    pub(crate) connection: Connection,
+    table: String,
+    destinations: Arc<Destinations>,
     partitioner: Partitioner,
-    compression: &'static str,
-    creation: Option<Creation>,
     layout: Layout,
     changes: Changes,
     /// Topic for the progress of exactly-once publishing, if the table names one.
     pub(crate) progress_topic: Option<String>,
     pub(crate) transaction_bytes: usize,
     id_prefix: String,
-    /// The number of partitions for keys, if the table gives one.
-    key_partitions: Option<usize>,
-    /// Empty in a run without checkpoints.
+    /// The producer group that the table asks for.
+    wanted_group: Option<String>,
+    /// Its pinned group, and that name with the brokers' address.
+    group: OnceLock<(String, String)>,
+    /// The pins of [`Names`].
     pins: Mutex<Pins>,
-    watch: Mutex<Weak<TopicWatch>>,
-    /// Held by the first shard of the process while it looks the topic up. After a failure it has the error and its time.
-    opening: Mutex<Option<(Error, Duration)>>,
     shared_producer: Arc<SharedProducer>,
-    delays: Arc<Delays>,
     histories: Histories,
     /// Set after brokers have refused a batch without saying how small it has to be, or which record is bad. From then on
     /// each record is published in a batch of its own.
@@ -95,14 +95,20 @@ pub struct KafkaSink {
 impl KafkaSink {
     /// The sink that `table` describes.
     pub fn new(table: &Table) -> Result<Self> {
+        KafkaSink::with_credentials(table, None)
+    }
+
+    pub(crate) fn with_credentials(table: &Table, aws_credentials: Option<CredentialChain>) -> Result<Self> {
         let options = &table.options;
-        let connection = Connection::read(options, Side::Sink)?;
-        if options.text(&PATTERN).is_some() {
-            let error = options.wrong(&PATTERN, "rows are written to one topic");
-            return Err(error.help("give a table that is written a 'topic' instead"));
+        let mut connection = Connection::read(options, Side::Sink)?;
+        connection.aws_credentials = aws_credentials;
+        let topics = Topics::read(options)?;
+        let layout = Layout::read(table)?;
+        if topics.only().is_none() && layout.topic_column().is_none() {
+            let option = if options.is_given(&PATTERN) { &PATTERN } else { &TOPIC };
+            let error = options.wrong(option, "no column says to which of the topics a row is written");
+            return Err(error.help("declare the column topic STRING METADATA, or give the table one 'topic'"));
         }
-        let topic = topic_name(options, &TOPIC, options.required(&TOPIC)?)?;
-        let layout = Layout::read(table)?.for_topic(&topic);
         let creation = Creation::read(options)?;
         // the records of a PRIMARY KEY replace each other only within one partition
         let is_keyed = !table.primary_key.is_empty();
@@ -119,48 +125,51 @@ impl KafkaSink {
         let compression = options.choice(&COMPRESSION)?;
         layout.writer()?;
         let changes = layout.carries();
-        let progress_topic = progress::named(options, &topic)?;
+        let progress_topic = progress::named(options, &topics)?;
         let transaction_bytes = usize::try_from(options.bytes(&publish::BYTES)?).unwrap_or(usize::MAX);
-        Ok(KafkaSink {
-            topic,
-            connection,
-            partitioner,
-            compression,
+        let wanted_group = options.text(&PRODUCER_GROUP).filter(|group| !group.is_empty()).map(str::to_owned);
+        let destinations = Destinations {
+            has_many: wanted_group.is_some() || topics.only().is_none(),
+            allowed: topics,
+            producers: Producers { connection, compression, delays: Arc::default() },
             creation,
+            hashes_keys: partitioner == Partitioner::Default && layout.writes_keys(),
+            key_partitions: options.if_given(&keys::KEY_PARTITIONS, Options::whole)?,
+            state: Mutex::default(),
+            opening: Mutex::default(),
+        };
+        Ok(KafkaSink {
+            table: table.name.clone(),
+            destinations: Arc::new(destinations),
+            partitioner,
             layout,
             changes,
             progress_topic,
             transaction_bytes,
             id_prefix: names::read_prefix(options)?,
-            key_partitions: options.if_given(&keys::KEY_PARTITIONS, Options::whole)?,
+            wanted_group,
+            group: OnceLock::new(),
             pins: Mutex::default(),
-            watch: Mutex::default(),
-            opening: Mutex::default(),
             shared_producer: Arc::default(),
-            delays: Arc::default(),
             histories: Histories::default(),
             unbatched: Arc::default(),
         })
     }
 
-    fn producers(&self) -> Producers {
-        Producers {
-            connection: self.connection.clone(),
-            compression: self.compression,
-            delays: Arc::clone(&self.delays),
-        }
+    fn producers(&self) -> &Producers {
+        &self.destinations.producers
     }
 
-    /// The watch of the topic, which is started unless a shard holds it.
-    fn watch(&self, context: &Context) -> Result<Arc<TopicWatch>> {
-        let mut shared = lock(&self.watch);
-        if let Some(watch) = shared.upgrade() {
-            return Ok(watch);
-        }
-        let record_bytes = Tuning::read(&self.connection, context)?.record_bytes;
-        let watch = TopicWatch::start(&self.topic, &self.connection, record_bytes, context)?;
-        *shared = Arc::downgrade(&watch);
-        Ok(watch)
+    fn connection(&self) -> &Connection {
+        &self.producers().connection
+    }
+
+    /// The settings in which the tables of a producer group have to agree.
+    fn producer_settings(&self) -> String {
+        format!(
+            "{:?}",
+            (self.connection().identity, self.producers().compression, &self.id_prefix, &self.progress_topic)
+        )
     }
 
     /// The topic that has the markers of `shard`.
@@ -169,76 +178,35 @@ impl KafkaSink {
         self.progress_topic.clone().unwrap_or_else(|| prefix + &progress::default_name(shard))
     }
 
-    /// True if the key of a record decides its partition.
-    fn hashes_keys(&self) -> bool {
-        self.partitioner == Partitioner::Default && self.layout.writes_keys()
-    }
-
-    /// Number of the topic's partitions. A missing topic is created first, if the options ask for that.
-    pub(crate) fn partitions<C: ClientContext>(&self, cluster: &ClusterClient<C>, context: &Context) -> Result<usize> {
-        let presence = match &self.creation {
-            Some(creation) => {
-                creation.create(&self.topic, cluster, &self.connection, context)?;
-                Presence::Known
-            }
-            None => Presence::OnDemand,
+    fn encoder(&self, shard: usize, is_compressed: bool, context: &Context) -> Result<Encoder> {
+        let mut encoder = Encoder {
+            destinations: Arc::clone(&self.destinations),
+            layout: self.layout.clone(),
+            partitioner: self.partitioner,
+            shard,
+            is_compressed,
+            context: context.clone(),
+            by_topic: BTreeMap::new(),
         };
-        Ok(cluster.partitions(&self.topic, presence, &self.connection.address(context), context)?.len())
+        self.destinations.listed().iter().try_for_each(|topic| encoder.add_topic(topic))?;
+        Ok(encoder)
     }
 
-    /// Requests the topic's id and the number of its partitions. Only a producer makes brokers create a topic on demand.
-    fn describe(&self, context: &Context) -> Result<(TopicId, usize)> {
-        let (_, producer) = self.producers().create(context, &[], None)?;
-        with_cluster(&producer, |cluster| {
-            let partitions = self.partitions(cluster, context)?;
-            let brokers = self.connection.address(context);
-            let fetch = || cluster.request(&brokers, context, |wait| topic_ids(cluster.client, &[&self.topic], wait));
-            let id = known_ids(context.clock.as_ref(), fetch)?.pop().flatten();
-            Ok((id.ok_or_else(|| Error::unavailable("not all brokers know it yet"))?, partitions))
-        })
-    }
-
-    fn pin_keys(&self, run: &SinkRun, pins: &mut Pins, context: &Context) -> Result<()> {
-        let (id, partitions) = self.describe(context)?;
-        let name = keys::pin_name(&self.topic, &id);
-        let count = match keys::known(self.key_partitions, pins, &name, partitions)? {
-            Some(count) => count,
-            None if run.is_resumed => keys::infer(&self.topic, partitions, &self.connection, context)?,
-            None => partitions,
-        };
-        pins.insert(name, count.to_string());
-        Ok(())
-    }
-
-    /// Looks the topic up, once for all shards of this process. Those that have waited for a failed attempt get its error.
-    fn open_topic<'a>(&self, watch: &'a TopicWatch, context: &Context) -> Result<&'a Opened> {
+    /// Opens the publisher of `shards`: one of this sink, or those of its group.
+    fn open_publisher(&self, shards: &[(&KafkaSink, &ShardName)], context: &Context) -> Result<TopicPublisher> {
+        let (_, first) = shards.first().ok_or_else(|| Error::internal("a publisher has no shards"))?;
+        let owner = group::owner(self.group.get().map(|(name, _)| name.as_str()), first);
         let start = context.clock.monotonic();
-        let mut failure = lock(&self.opening);
-        if let Some(opened) = watch.opened.get() {
-            return Ok(opened);
+        loop {
+            match TopicPublisher::new(self, &owner, shards, context) {
+                // the right may have been granted a moment ago; a producer that was refused stays refused, so a new one is
+                // made
+                Err(error) if is_unauthorized(&error) && context.clock.monotonic() - start < ACL_TIMEOUT => {
+                    context.clock.sleep(RETRY_PAUSE);
+                }
+                opened => return opened,
+            }
         }
-        if let Some((error, _)) = failure.as_ref().filter(|(_, failed_at)| *failed_at > start) {
-            return Err(error.clone());
-        }
-        let described = self.describe(context);
-        let (id, partitions) =
-            described.inspect_err(|error| *failure = Some((error.clone(), context.clock.monotonic())))?;
-        let known = keys::known(self.key_partitions, &lock(&self.pins), &keys::pin_name(&self.topic, &id), partitions)?;
-        let key_partitions = self.hashes_keys().then(|| known.unwrap_or(partitions));
-        Ok(watch.open(Opened { id, partitions, key_partitions }))
-    }
-
-    fn encoder(&self, shard: usize, context: &Context) -> Result<Encoder> {
-        let watch = self.watch(context)?;
-        let opened = self.open_topic(&watch, context)?;
-        let spread =
-            PartitionAssigner::new(self.partitioner, opened.partitions, shard).with_keys_in(opened.key_partitions);
-        watch.limits().check_table(self.layout.writes_keys())?;
-        Ok(Encoder { watch, writer: self.layout.writer()?, spread, is_compressed: false })
-    }
-
-    fn place(&self) -> String {
-        format!("topic \"{}\"", self.topic)
     }
 }
 
@@ -252,18 +220,28 @@ impl Sink for KafkaSink {
     }
 
     fn deletes_by_key_alone(&self) -> bool {
-        true
+        self.layout.topic_column().is_none()
+    }
+
+    fn writes_events(&self) -> bool {
+        matches!(self.changes, Changes::All | Changes::Paired)
     }
 
     fn embedded(&self) -> bool {
-        self.connection.embedded()
+        self.connection().embedded()
     }
 
     fn open(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let mut encoder = self.encoder(shard, context).map_err(|error| error.within(self.place()))?;
-        encoder.is_compressed = self.compression != "none";
-        let is_pinned = self.hashes_keys() && !lock(&self.pins).is_empty();
-        Ok(Box::new(KafkaShard::new(encoder, self.producers(), &self.shared_producer, is_pinned)?))
+        let encoder = self.encoder(shard, self.producers().compression != "none", context)?;
+        let shared = match &self.wanted_group {
+            Some(group) => SharedProducer::of_group(format!(
+                "{group} {} {}",
+                self.connection().address(context),
+                self.producer_settings()
+            )),
+            None => Arc::clone(&self.shared_producer),
+        };
+        Ok(Box::new(KafkaShard::new(encoder, shared)?))
     }
 
     fn pinning(&self) -> Option<&dyn Pinning> {
@@ -272,8 +250,11 @@ impl Sink for KafkaSink {
 
     fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
         let now = clock.monotonic();
-        let watch = lock(&self.watch).upgrade();
-        self.delays.throttling(now).or_else(|| watch?.missing_replicas(self.delays.is_stalled(now)))
+        let delays = &self.producers().delays;
+        let watches = self.destinations.watches();
+        delays
+            .throttling(now)
+            .or_else(|| watches.iter().find_map(|watch| watch.missing_replicas(delays.is_stalled(now))))
     }
 
     fn staging(&self) -> Option<&dyn Staging> {
@@ -281,11 +262,20 @@ impl Sink for KafkaSink {
     }
 
     fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
-        open_transactions(&self.topic, &self.connection, context)
+        let mut open = Vec::new();
+        for topic in self.destinations.current(context)? {
+            open.extend(open_transactions(&topic, self.connection(), context)?);
+        }
+        Ok(open)
     }
 
     fn has_rows(&self, context: &Context) -> Result<bool> {
-        has_records(&self.topic, &self.connection, context)
+        for topic in self.destinations.current(context)? {
+            if has_records(&topic, self.connection(), context)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -304,45 +294,77 @@ impl Staging for KafkaSink {
     }
 
     fn records(&self) -> SchemaRef {
-        staged::schema()
+        if self.layout.topic_column().is_some() { staged::schema_with_topics() } else { staged::schema() }
     }
 
     fn stager(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {
-        Ok(Box::new(self.encoder(shard, context).map_err(|error| error.within(self.place()))?))
+        Ok(Box::new(self.encoder(shard, false, context)?))
     }
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
-        let start = context.clock.monotonic();
-        loop {
-            match TopicPublisher::new(self, shard, context) {
-                Ok(publisher) => return Ok(Box::new(publisher)),
-                // the right may have been granted a moment ago; a producer that was refused stays refused, so a new one is
-                // made
-                Err(error) if is_unauthorized(&error) && context.clock.monotonic() - start < ACL_TIMEOUT => {
-                    context.clock.sleep(RETRY_PAUSE);
-                }
-                Err(error) => return Err(error),
-            }
+        Ok(Box::new(self.open_publisher(&[(self, shard)], context)?))
+    }
+
+    fn group_member(&self) -> Option<&dyn GroupMember> {
+        self.group.get().map(|_| self as &dyn GroupMember)
+    }
+}
+
+impl GroupMember for KafkaSink {
+    fn group(&self) -> &str {
+        self.group.get().map_or("", |(_, with_address)| with_address)
+    }
+
+    fn group_publisher(&self, shards: &[GroupShard], context: &Context) -> Result<Box<dyn GroupPublisher>> {
+        let settings = self.producer_settings();
+        let mut members = Vec::new();
+        for GroupShard { member, name, .. } in shards {
+            let Some(sink) = member.downcast::<KafkaSink>().filter(|sink| sink.producer_settings() == settings) else {
+                let error = format!(
+                    "tables \"{}\" and \"{}\" share a producer, but have different options for it",
+                    self.table, name.table
+                );
+                return Err(Error::invalid(error).help(
+                    "give all tables of a 'sink.producer-group' the same 'properties.*', 'sink.compression', 'sink.id-prefix' and 'sink.progress-topic'",
+                ));
+            };
+            members.push((sink, name));
         }
+        Ok(Box::new(self.open_publisher(&members, context)?))
     }
 }
 
 impl Pinning for KafkaSink {
     fn pin(&self, run: &SinkRun, pins: &mut Pins, context: &Context) -> Result<()> {
+        let destinations = &self.destinations;
         let is_transactional = run.delivery == Delivery::ExactlyOnce;
-        if self.hashes_keys() {
-            self.pin_keys(run, pins, context).map_err(|error| error.within(self.place()))?;
+        if destinations.hashes_keys {
+            for topic in destinations.current(context)? {
+                destinations.pin_keys(&topic, run, pins, context).map_err(|error| error.within(place_of(&topic)))?;
+            }
         } else if is_transactional && Names::read(pins, &run.first_shard).is_none() {
             // a wrong address or topic is reported as such, and leaves no progress topic behind
-            self.describe(context).map_err(|error| error.within(self.place()))?;
+            for topic in destinations.listed() {
+                destinations.describe(topic, context).map_err(|error| error.within(place_of(topic)))?;
+            }
         }
-        if is_transactional {
-            prefix::pin(self, run, pins, context)?;
+        if !is_transactional {
+            return Ok(());
         }
-        Ok(())
+        if let Some(wanted) = &self.wanted_group {
+            group::pin(wanted, destinations.listed(), run, pins);
+        }
+        let group = group::pinned(&self.table, pins);
+        let former_shards = if group.is_some() { 0 } else { run.former_shards };
+        let run = SinkRun { first_shard: group::owner(group, &run.first_shard), former_shards, ..run.clone() };
+        prefix::pin(self, &run, pins, context)
     }
 
     fn use_pins(&self, pins: &Pins) {
-        lock(&self.pins).clone_from(pins);
+        *lock(&self.pins) = names::pinned_names(pins);
+        self.destinations.use_pins(pins);
+        if let Some(name) = group::pinned(&self.table, pins) {
+            self.group.get_or_init(|| (name.to_owned(), format!("{name} {}", self.connection().bootstrap)));
+        }
     }
 }

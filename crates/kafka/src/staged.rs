@@ -11,7 +11,7 @@
 use crate::metadata::headers_type;
 use crate::record::Records;
 use arrow::array::{
-    Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, Int32Array, Int64Array, MapArray, new_null_array,
+    Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, Int32Array, Int64Array, MapArray, StringArray, new_null_array,
 };
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, SchemaRef};
 use highwater_core::batch::{Batch, from_arrow};
@@ -39,6 +39,23 @@ pub fn schema() -> SchemaRef {
         ]))
     });
     Arc::clone(&SCHEMA)
+}
+
+/// The columns of final records that name their topics.
+pub fn schema_with_topics() -> SchemaRef {
+    static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
+        let mut fields = schema().fields().to_vec();
+        fields.push(Arc::new(Field::new("topic", DataType::Utf8, false)));
+        Arc::new(Schema::new(fields))
+    });
+    Arc::clone(&SCHEMA)
+}
+
+/// Final `records` that all name `topic`.
+pub(crate) fn with_topic(records: &Batch, topic: &str) -> Result<Batch> {
+    let mut columns = records.columns().to_vec();
+    columns.push(Arc::new(StringArray::from_iter_values(std::iter::repeat_n(topic, records.num_rows()))));
+    Batch::try_new(schema_with_topics(), columns).map_err(from_arrow)
 }
 
 /// The final form of `records`.
@@ -79,12 +96,14 @@ pub struct Staged {
     timestamps: Int64Array,
     headers: MapArray,
     has_headers: bool,
+    topics: Option<StringArray>,
 }
 
 impl Staged {
     /// The records of `batch`, which comes from the sink's stager, perhaps via a checkpoint.
     pub fn of(batch: &Batch) -> Result<Self> {
-        let schema = schema();
+        let topics = batch.columns().get(schema().fields().len());
+        let schema = if topics.is_some() { schema_with_topics() } else { schema() };
         let fits = batch.num_columns() == schema.fields().len()
             && batch
                 .columns()
@@ -100,12 +119,19 @@ impl Staged {
             values: batch.column(2).as_binary().clone(),
             timestamps: batch.column(3).as_primitive::<Int64Type>().clone(),
             headers: batch.column(4).as_map().clone(),
+            topics: topics.map(|topics| topics.as_string().clone()),
             has_headers: !batch.column(4).as_map().entries().is_empty(),
         })
     }
 
     pub fn rows(&self) -> usize {
         self.partitions.len()
+    }
+
+    /// The topic of `row`; none if it is the only one of the sink.
+    #[inline]
+    pub fn topic(&self, row: usize) -> Option<&str> {
+        self.topics.as_ref().map(|topics| topics.value(row))
     }
 
     #[inline]

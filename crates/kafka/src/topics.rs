@@ -7,15 +7,15 @@ use rdkafka::client::ClientContext;
 use regex::Regex;
 use std::time::Duration;
 
-// not `Required`: a source may have a pattern instead
+// not `Required`: a table may have a pattern instead
 pub(crate) const TOPIC: OptionSpec = OptionSpec::both(
     "topic",
     Takes::Text,
     Preset::None(""),
-    "the topic; a source accepts several, separated by `;`. A sink's topic must exist, unless `topic.create` or the broker creates it",
+    "the topic, or several separated by `;`, among which a sink's METADATA column `topic` chooses. A sink's topic must exist, unless `topic.create` or the broker creates it",
 );
 
-pub(crate) const PATTERN: OptionSpec = OptionSpec::reading(
+pub(crate) const PATTERN: OptionSpec = OptionSpec::both(
     "topic-pattern",
     Takes::Form("a regular expression"),
     Preset::None(""),
@@ -29,7 +29,7 @@ pub(crate) const DISCOVERY: OptionSpec = OptionSpec::reading(
     "how often to look for new partitions and topics, which are read from their beginning, or `off`; unless it is off, a table with event time also looks before its watermark advances; it does not apply to bounded tables",
 );
 
-/// The topics that a source reads.
+/// The topics that a table reads or may write.
 #[derive(Debug, Clone)]
 pub(crate) enum Topics {
     /// Topics by name.
@@ -129,12 +129,16 @@ pub(crate) fn discovery_interval(options: &Options, bounded: bool) -> Result<Opt
     Ok(interval.filter(|_| !bounded))
 }
 
+/// True if Kafka allows a topic to be called `name`.
+pub(crate) fn is_topic_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && name != "." && name != ".."
+}
+
 /// Checks that `text` is a valid name for a topic.
 pub(crate) fn topic_name(options: &Options, option: &OptionSpec, text: &str) -> Result<String> {
     let name = text.trim();
-    let fits =
-        (1..=249).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
-    match fits && name != "." && name != ".." {
+    match is_topic_name(name) {
         true => Ok(name.to_owned()),
         false => Err(options
             .wrong(option, format!("'{name}' is not a topic's name"))

@@ -7,6 +7,7 @@ mod producing;
 mod publish;
 mod records;
 mod resume;
+mod routing;
 mod security;
 mod sink_changes;
 mod topics;
@@ -155,6 +156,8 @@ fn kcat_suite(bootstrap: &str) {
             ("sink", what_is_written_is_acknowledged_and_there),
             ("formats", keys_and_values_have_formats_of_their_own),
             ("written metadata", records::metadata_is_written),
+            ("routed", routing::rows_reach_their_topics_once_through_kills),
+            ("listed topics", routing::a_row_may_name_only_a_listed_topic),
             ("apart", records::keys_and_values_are_written_apart),
         ],
     );

@@ -87,7 +87,7 @@ pub(super) const PROPERTIES: &[(&str, Rule)] = &[
     ("properties.max.request.size", Maps("properties.message.max.bytes", UNLIMITED)),
     ("properties.buffer.memory", Ignored("each worker buffers 64 MiB, or 'properties.queue.buffering.max.kbytes'")),
     ("properties.max.block.ms", Ignored("while the buffer is full the pipeline reads no more rows")),
-    ("properties.metadata.max.idle.ms", Ignored("a table writes to one topic")),
+    ("properties.metadata.max.idle.ms", Ignored("a sink keeps the metadata of its topics")),
     ("properties.partitioner.class", Refused(PARTITIONER)),
     ("properties.partitioner.ignore.keys", Only("false", PARTITIONER)),
     ("properties.partitioner.*", Ignored("records without a key go to the partitions in turn, batch by batch")),

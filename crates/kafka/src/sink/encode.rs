@@ -1,26 +1,94 @@
-//! Turns rows into records that the topic accepts, each with its partition.
+//! Turns rows into records that their topics accept, each with its partition.
 
+use super::destinations::{Destinations, place_of};
 use super::watch::TopicWatch;
 use crate::limits::{RecordSummary, encoded_bytes};
-use crate::partitioner::PartitionAssigner;
-use crate::record::{Records, RowWriter};
+use crate::partitioner::{PartitionAssigner, Partitioner};
+use crate::record::{Layout, Records, RowWriter};
 use crate::staged::{self, RECORD_BYTES};
-use arrow::array::{Array, BinaryArray};
-use highwater_connector::Stager;
-use highwater_core::batch::Batch;
-use highwater_core::error::Result;
+use arrow::array::{Array, AsArray, BinaryArray};
+use arrow::compute::concat_batches;
+use arrow::datatypes::DataType;
+use highwater_connector::metadata::convert;
+use highwater_connector::{Context, Stager};
+use highwater_core::batch::{Batch, from_arrow, select_rows};
+use highwater_core::error::{Error, Result};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Encodes the rows of one worker.
 pub(super) struct Encoder {
-    pub(super) watch: Arc<TopicWatch>,
-    pub(super) writer: RowWriter,
-    pub(super) spread: PartitionAssigner,
+    pub(super) destinations: Arc<Destinations>,
+    pub(super) layout: Layout,
+    pub(super) partitioner: Partitioner,
+    pub(super) shard: usize,
     /// See [`RecordSummary::is_compressed`].
     pub(super) is_compressed: bool,
+    pub(super) context: Context,
+    pub(super) by_topic: BTreeMap<String, TopicEncoder>,
 }
 
 impl Encoder {
+    /// Looks `topic` up, and prepares for its rows.
+    pub(super) fn add_topic(&mut self, topic: &str) -> Result<()> {
+        let encoder = self.topic_encoder(topic).map_err(|error| error.within(place_of(topic)))?;
+        self.by_topic.insert(topic.to_owned(), encoder);
+        Ok(())
+    }
+
+    fn topic_encoder(&self, topic: &str) -> Result<TopicEncoder> {
+        let watch = self.destinations.watch(topic, &self.context)?;
+        let opened = self.destinations.open(&watch)?;
+        let spread =
+            PartitionAssigner::new(self.partitioner, opened.partitions, self.shard).with_keys_in(opened.key_partitions);
+        watch.limits().check_table(self.layout.writes_keys())?;
+        let writer = self.layout.clone().for_topic(topic).writer()?;
+        Ok(TopicEncoder { watch, writer, spread, is_compressed: self.is_compressed })
+    }
+
+    /// Stages `rows` for the topics in their `column`. The records of each topic keep their order.
+    fn route(&mut self, rows: &Batch, column: usize) -> Result<Batch> {
+        let destinations = Arc::clone(&self.destinations);
+        let topics = convert(rows.column(column), &DataType::Utf8)
+            .map_err(|bad| Error::data(bad.reason).within("metadata 'topic'"))?;
+        let mut rows_of_topics: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for (row, topic) in (0..).zip(topics.as_string::<i32>()) {
+            let topic = topic.or(destinations.allowed.only());
+            let topic =
+                topic.ok_or_else(|| Error::data("its topic is NULL").help("name a default topic with coalesce(…)"))?;
+            rows_of_topics.entry(topic).or_default().push(row);
+        }
+        let mut parts = Vec::new();
+        for (topic, selected) in rows_of_topics {
+            if !self.by_topic.contains_key(topic) {
+                destinations.check_name(topic)?;
+                self.add_topic(topic)?;
+            }
+            let encoder = self.by_topic.get_mut(topic).expect("it was added if it was missing");
+            parts.push(staged::with_topic(&encoder.stage(&select_rows(rows, selected)?)?, topic)?);
+        }
+        concat_batches(&staged::schema_with_topics(), &parts).map_err(from_arrow)
+    }
+}
+
+impl Stager for Encoder {
+    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+        match self.layout.topic_column() {
+            Some(column) => self.route(&rows, column),
+            None => self.by_topic.values_mut().next().expect("such a table lists one topic").stage(&rows),
+        }
+    }
+}
+
+/// Encodes the rows for one topic, which has its own partitions, limits and subjects in a registry.
+pub(super) struct TopicEncoder {
+    watch: Arc<TopicWatch>,
+    writer: RowWriter,
+    spread: PartitionAssigner,
+    is_compressed: bool,
+}
+
+impl TopicEncoder {
     fn check(&self, records: &Records) -> Result<()> {
         if self.worst_case_passes(records) {
             return Ok(());
@@ -47,12 +115,13 @@ impl Encoder {
         };
         self.watch.limits().check(worst, self.watch.context.clock.wall()).is_ok()
     }
-}
 
-impl Stager for Encoder {
-    fn stage(&mut self, rows: Batch) -> Result<Batch> {
-        let checked = self.writer.records(&rows).and_then(|records| self.check(&records).map(|()| records));
-        let records = checked.map_err(|error| error.within(format!("topic \"{}\"", self.watch.topic)))?;
+    fn stage(&mut self, rows: &Batch) -> Result<Batch> {
+        let checked = self
+            .writer
+            .records(rows, self.watch.context.clock.wall())
+            .and_then(|records| self.check(&records).map(|()| records));
+        let records = checked.map_err(|error| error.within(place_of(&self.watch.topic)))?;
         if let Some(partitions) = self.watch.resized() {
             self.spread.grow_to(partitions);
         }

@@ -24,13 +24,13 @@ use std::sync::{Arc, Mutex};
 pub(super) const MARKER: usize = 0;
 const ROW_BITS: u32 = 32;
 
-/// The most at-least-once shards that share a producer. Each has a slot, a number below this one. A publisher has slot 0.
+/// The most at-least-once shards of one table that share a producer. Each has a slot, which is its number there. A publisher has slot 0.
 pub(super) const SLOTS: usize = 4;
 
 /// A batch of which librdkafka has some records, all for one partition.
 pub(super) struct Loan {
     pub(super) records: Arc<Staged>,
-    /// The number of the batch's first record in its checkpoint.
+    /// The number of the batch's first record among those of its publisher.
     pub(super) first_number: u64,
     pub(super) slot: usize,
     /// Lets the lender see by the reference count that its loans have ended.
@@ -47,11 +47,12 @@ struct Ledger {
     open: Vec<Option<(Loan, usize)>>,
     /// The indexes of the gaps in `open`.
     free: Vec<usize>,
-    acknowledged_bytes: [u64; SLOTS],
+    acknowledged_bytes: Vec<u64>,
 }
 
 impl Ledger {
     fn insert(&mut self, loan: Loan, records: usize) -> usize {
+        self.acknowledged_bytes.resize(self.acknowledged_bytes.len().max(loan.slot + 1), 0);
         let index = self.free.pop().unwrap_or_else(|| {
             self.open.push(None);
             self.open.len() - 1
@@ -89,7 +90,7 @@ impl Loans {
 
     /// The [queued bytes](Staged::queued_bytes) of `slot` that were acknowledged since the last call.
     pub(super) fn take_acknowledged(&self, slot: usize) -> u64 {
-        std::mem::take(&mut lock(&self.0).acknowledged_bytes[slot])
+        lock(&self.0).acknowledged_bytes.get_mut(slot).map_or(0, std::mem::take)
     }
 }
 

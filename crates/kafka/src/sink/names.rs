@@ -12,6 +12,8 @@ pub(crate) const ID_PREFIX: OptionSpec = OptionSpec::writing(
     "to write exactly once under prefixed ACLs: the text before the transactional ids, and before the default name of a new table's progress topic",
 );
 
+const PIN_PREFIX: &str = "kafka/names/";
+
 pub(super) fn read_prefix(options: &Options) -> Result<String> {
     let prefix = options.text(&ID_PREFIX).unwrap_or_default();
     if prefix.len() > 100 || !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
@@ -51,6 +53,12 @@ impl Names {
     }
 }
 
+/// The pins that [`Names::read`] needs.
+pub(super) fn pinned_names(pins: &Pins) -> Pins {
+    let names = pins.range(PIN_PREFIX.to_owned()..).take_while(|(name, _)| name.starts_with(PIN_PREFIX));
+    names.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
 fn pin_name(shard: &ShardName) -> String {
-    format!("kafka/names/{}/{}", shard.incarnation, shard.table)
+    format!("{PIN_PREFIX}{}/{}", shard.incarnation, shard.table)
 }

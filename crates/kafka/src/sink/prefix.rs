@@ -22,7 +22,7 @@ pub(super) fn pin(sink: &KafkaSink, run: &SinkRun, pins: &mut Pins, context: &Co
         None => {
             // a progress topic that the ACLs forbid must not be pinned
             let topic = sink.progress_topic(shard, pins);
-            let markers = Progress { topic: &topic, connection: &sink.connection, context };
+            let markers = Progress { topic: &topic, connection: sink.connection(), context };
             let (_, producer) = sink.producers().create(context, &[], None)?;
             let prepared = with_cluster(&producer, |cluster| markers.prepare(cluster, 0));
             prepared.map_err(|error| error.within(format!("progress topic \"{topic}\"")))?;

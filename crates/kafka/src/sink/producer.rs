@@ -169,11 +169,18 @@ pub(super) struct Deliveries {
     clock: Arc<dyn Clock>,
 }
 
+/// A record that librdkafka or a broker has not accepted.
+#[derive(Debug, Clone)]
+pub(super) struct Failure {
+    pub(super) code: Code,
+    pub(super) topic: String,
+    pub(super) partition: i32,
+}
+
 /// Records that brokers have not accepted.
 #[derive(Debug, Default)]
 struct Failures {
-    /// Error and partition of the first one.
-    first: Option<(Code, i32)>,
+    first: Option<Failure>,
     /// The numbers of the records that a broker has rejected permanently.
     refused: Vec<u64>,
 }
@@ -183,9 +190,9 @@ impl Deliveries {
         self.failures.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Error and partition of the first record that was not accepted.
-    pub(super) fn failed(&self) -> Option<(Code, i32)> {
-        self.failures().first
+    /// The first record that was not accepted.
+    pub(super) fn failed(&self) -> Option<Failure> {
+        self.failures().first.clone()
     }
 
     /// The numbers of the records that a broker has rejected permanently.
@@ -242,9 +249,11 @@ impl ProducerContext for Deliveries {
                 let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
                 let mut failures = self.failures();
                 // if one record of a batch is bad, all others fail, too, with a generic code
-                let more_specific = failures.first.is_none_or(|(first, _)| first == Code::InvalidDifferentRecord);
+                let more_specific =
+                    failures.first.as_ref().is_none_or(|first| first.code == Code::InvalidDifferentRecord);
                 if more_specific {
-                    failures.first = Some((code, record.partition()));
+                    failures.first =
+                        Some(Failure { code, topic: record.topic().to_owned(), partition: record.partition() });
                 }
                 let number = (tag != MARKER).then(|| self.loans.on_report(tag, false));
                 if code != Code::InvalidDifferentRecord && is_about_records(code) {

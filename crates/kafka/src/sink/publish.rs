@@ -1,4 +1,4 @@
-//! Publishes the records of committed checkpoints exactly once, in transactions that end with a marker.
+//! Publishes the records of committed checkpoints exactly once, in transactions that end with a marker for each of their shards.
 //!
 //! ```text
 //! open:    init_transactions ─▶ last marker ─▶ ids of both topics        the predecessor is fenced, what it left open is undone
@@ -17,17 +17,20 @@
 
 use super::KafkaSink;
 use super::delays::THROTTLED_BYTES;
+use super::destinations::{Destinations, place_of};
+use super::history::{ShardProgress, TopicIds, lost};
 use super::loans::MARKER;
 use super::names::transactional_id;
 use super::producer::{Deliveries, LINGER, Tuning, poll_events, property, with_cluster};
 use super::queue::SendQueue;
-use super::watch::TopicWatch;
 use super::window::Window;
 use crate::client::{ClusterClient, EndRequests, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
-use crate::ids::{NO_ID, TopicId, known_ids, topic_ids};
+use crate::ids::{NO_ID, known_ids, topic_ids};
 use crate::limits::{is_about_records, limit_lowered, refusal};
 use crate::progress::{self, Marker, Progress};
+use crate::shared::MetadataClient;
 use crate::staged::Staged;
+use highwater_connector::groups::{Backlog, GroupPublisher};
 use highwater_connector::{Context, OptionSpec, Preset, Publisher, RefusedRecords, ShardName, Takes};
 use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
@@ -38,8 +41,8 @@ use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
@@ -72,34 +75,22 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Progress of the shards as this process has last seen it, to detect a cluster that has lost data.
-pub(super) type Histories = Arc<Mutex<BTreeMap<String, History>>>;
-
-/// Publishing progress of a shard, and the ids of the topics.
-#[derive(Debug, Clone)]
-pub(super) struct History {
-    /// The last marker's epoch, and how many records of it are published.
-    reached: (Epoch, u64),
-    written: TopicId,
-    progress: TopicId,
-}
-
-fn histories(shared: &Histories) -> MutexGuard<'_, BTreeMap<String, History>> {
-    shared.lock().expect("nothing panics while it holds this lock")
-}
-
-/// Publishes one shard.
+/// Publishes one shard, or all shards of a [group](super::group).
 pub(super) struct TopicPublisher {
-    topic: String,
+    shards: Vec<ShardProgress>,
+    /// Their topics, in words.
+    label: String,
     progress: String,
-    /// Partition of the progress topic that has this shard's markers.
+    /// Partition of the progress topic that has the markers.
     partition: i32,
     /// An offset that this partition is known to have reached, after the last marker.
     progress_end: i64,
-    key: String,
     producer: BaseProducer<Deliveries>,
-    written_id: TopicId,
-    progress_id: TopicId,
+    /// The progress topic, and the topics of the tables that have only one.
+    ids: TopicIds,
+    /// The topics that records have named since the ids were last checked. Others of them may be deleted.
+    named_ids: TopicIds,
+    metadata: Arc<MetadataClient>,
     ids_fetched_at: Duration,
     bytes_max: usize,
     /// Maximum time for a commit: after a longer one, a second request for it may still be on its way.
@@ -109,19 +100,14 @@ pub(super) struct TopicPublisher {
     deadline: Duration,
     /// Time after which the open transaction is so slow that the producer may have lost all brokers.
     rebootstrap_at: Duration,
-    /// The last marker that is committed.
-    marker: Option<Marker>,
-    /// The last checkpoint that is published completely, as far as markers show; without records there is none.
-    published: Option<Epoch>,
+    open: Option<Transaction>,
     /// True after a failure: it is unknown what was published. Also true while records are being published.
     is_poisoned: bool,
-    /// The checkpoint that is being published, or was last.
-    epoch: Epoch,
-    /// Records that are skipped, by checkpoint, because brokers refuse them permanently.
-    left_out: BTreeMap<Epoch, BTreeSet<u64>>,
-    histories: Histories,
+    /// The shard and the checkpoint of the records that are being published, by the number of the first of them.
+    parts: BTreeMap<u64, (usize, Epoch)>,
+    next_number: u64,
     clock: Arc<dyn Clock>,
-    watch: Arc<TopicWatch>,
+    context: Context,
     window: Window,
     /// It is sent from only while the publisher waits, so that requests are as large as possible.
     queue: SendQueue,
@@ -137,24 +123,33 @@ struct Transaction {
     /// The [queued bytes](Staged::queued_bytes) of all its records, and of the last one.
     queued: u64,
     last_queued: u64,
+    /// The markers with which it ends, by shard.
+    markers: BTreeMap<usize, Marker>,
 }
 
 impl TopicPublisher {
-    /// Fences the shard's earlier publisher and continues after its last marker.
-    pub(super) fn new(sink: &KafkaSink, shard: &ShardName, context: &Context) -> Result<Self> {
-        let number = &shard.shard;
-        let transactional_id = transactional_id(&sink.id_prefix, shard);
-        let watch = sink.watch(context)?;
-        let (mut config, mut producer) =
-            transactional_producer(sink, &transactional_id, watch.limits().topic, context)?;
-        let progress = sink.progress_topic(shard, &lock(&sink.pins));
+    /// Fences the earlier publisher of `owner`, and continues after the last markers of `members`. `sink` has the settings of the producer.
+    pub(super) fn new(
+        sink: &KafkaSink,
+        owner: &ShardName,
+        members: &[(&KafkaSink, &ShardName)],
+        context: &Context,
+    ) -> Result<Self> {
+        let number = &owner.shard;
+        let transactional_id = transactional_id(&sink.id_prefix, owner);
+        let metadata = MetadataClient::of(sink.connection(), context)?;
+        let watch =
+            sink.destinations.allowed.only().map(|topic| sink.destinations.watch(topic, context)).transpose()?;
+        let known_limit = members.iter().filter_map(|(member, _)| member.destinations.batch_limit()).min();
+        let (mut config, mut producer) = transactional_producer(sink, &transactional_id, known_limit, context)?;
+        let progress = sink.progress_topic(owner, &lock(&sink.pins));
         let in_progress = |error: Error| error.within(format!("progress topic \"{progress}\""));
-        let markers = Progress { topic: &progress, connection: &sink.connection, context };
+        let markers = Progress { topic: &progress, connection: sink.connection(), context };
         let partitions = with_cluster(&producer, |cluster| markers.prepare(cluster, *number)).map_err(in_progress)?;
         // with a limit of one byte, each record is a batch of its own
         let most = match sink.unbatched.load(Ordering::Relaxed) {
             true => Some(1),
-            false => watch.read_limits().and_then(|limits| limits.topic),
+            false => watch.and_then(|watch| watch.read_limits()?.topic),
         };
         if most.is_some_and(|most| most < producer.context().batch_bytes) {
             (config, producer) = transactional_producer(sink, &transactional_id, most, context)?;
@@ -166,94 +161,115 @@ impl TopicPublisher {
             poll_events: &poll_events,
         };
         init(&producer, &transactional_id, &cluster, context)?;
-        let key = progress::key(shard);
-        let marker = markers.last_marker(&cluster, *number, partitions, &key).map_err(in_progress)?;
-        let brokers = sink.connection.address(context);
-        let ids = |topics: &[&str]| cluster.request(&brokers, context, |wait| topic_ids(cluster.client, topics, wait));
-        let place = |error: Error| error.within(format!("topic \"{}\"", sink.topic));
-        // a table that names another topic now goes on behind its marker, but has no history in that topic
-        let of_topic = marker.as_ref().filter(|marker| marker.topic.as_ref().is_none_or(|topic| *topic == sink.topic));
-        if of_topic.is_none() {
-            sink.partitions(&cluster, context).map_err(place)?;
-        }
-        let found = known_ids(context.clock.as_ref(), || ids(&[&sink.topic, &progress]))?;
-        let known = || histories(&sink.histories).get(&key).cloned();
-        let [Some(written_id), Some(progress_id)] = &found[..] else {
-            let missing = if found[0].is_none() { &sink.topic } else { &progress };
-            return Err(match of_topic.is_some() || known().is_some() {
-                true => lost(missing, "it is gone"),
-                // nothing was published, so nothing can be lost
-                false => Error::unavailable("the brokers do not know it yet").within(format!("topic \"{missing}\"")),
-            });
-        };
-        if let Some(marker) = of_topic.filter(|marker| marker.topic_id != *written_id) {
-            let reason = format!("it was deleted and created again since checkpoint {} was published", marker.epoch);
-            return Err(lost(&sink.topic, &reason));
+        let keys: Vec<String> = members.iter().map(|(_, shard)| progress::key(shard)).collect();
+        let found = markers.last_markers(&cluster, *number, partitions, keys.iter().map(String::as_str).collect());
+        let mut found = found.map_err(in_progress)?;
+        let shards = members.iter().zip(keys).map(|((member, _), key)| ShardProgress {
+            marker: found.remove(&key),
+            key,
+            destinations: Arc::clone(&member.destinations),
+            histories: Arc::clone(&member.histories),
+            left_out: BTreeMap::new(),
+        });
+        let shards: Vec<ShardProgress> = shards.collect();
+        let brokers = sink.connection().address(context);
+        let ids = find_topics(&shards, &progress, &cluster, &brokers, context)?;
+        for shard in &shards {
+            shard.check(&ids, &progress)?;
+            shard.remember(&ids, &progress);
         }
         let socket_timeout = config.get("socket.timeout.ms").and_then(|millis| millis.parse().ok()).unwrap_or(60_000);
-        let reached = marker.as_ref().map_or((0, 0), |marker| (marker.epoch, marker.rows_done));
-        let history = History { reached, written: written_id.clone(), progress: progress_id.clone() };
-        if let Some(before) = known() {
-            before.check(&history, &sink.topic, &progress)?;
-        }
-        let published = marker.as_ref().and_then(Marker::published);
-        info!(topic = sink.topic, shard = number, published, "kafka: publishes");
+        let published = shards.iter().filter_map(|shard| shard.marker.as_ref()?.published()).max();
+        info!(table = owner.table, shard = number, published, "kafka: publishes");
         let partition = i32::try_from(number % partitions).expect("a topic has fewer partitions");
         let watermarks = |wait| cluster.client.fetch_watermarks(&progress, partition, wait);
         let (_, progress_end) = cluster.request(&brokers, context, watermarks).map_err(in_progress)?;
-        let tuning = Tuning::for_publisher(&sink.connection, context)?;
-        let publisher = TopicPublisher {
-            topic: sink.topic.clone(),
+        let tuning = Tuning::for_publisher(sink.connection(), context)?;
+        let label = match sink.group.get() {
+            Some((name, _)) => format!("the topics of producer group '{name}'"),
+            None => sink.destinations.allowed.describe(),
+        };
+        Ok(TopicPublisher {
+            shards,
             partition,
             progress_end,
-            key,
-            written_id: written_id.clone(),
-            progress_id: progress_id.clone(),
+            ids,
+            named_ids: TopicIds::new(),
+            metadata,
             ids_fetched_at: context.clock.monotonic(),
             bytes_max: sink.transaction_bytes,
             commit_wait: Duration::from_millis(socket_timeout).mul_f64(0.8),
             transaction_timeout: Duration::from_millis(property(&config, "transaction.timeout.ms").unwrap_or(60_000)),
             deadline: Duration::MAX,
             rebootstrap_at: Duration::MAX,
-            marker,
-            published,
+            open: None,
             is_poisoned: false,
-            epoch: 0,
-            left_out: BTreeMap::new(),
-            histories: Arc::clone(&sink.histories),
+            parts: BTreeMap::new(),
+            next_number: 0,
             clock: Arc::clone(&context.clock),
-            queue: SendQueue::new(&watch, tuning),
-            watch,
-            window: Window::new(&sink.topic, tuning, &sink.delays),
+            context: context.clone(),
+            queue: SendQueue::new(tuning, context),
+            window: Window::new(&label, tuning, &sink.producers().delays),
+            label,
             unbatched: Arc::clone(&sink.unbatched),
             progress: progress.clone(),
             producer,
-        };
-        publisher.remember(history);
-        Ok(publisher)
+        })
     }
 
-    fn remember(&self, history: History) {
-        histories(&self.histories).insert(self.key.clone(), history);
+    /// Lets `append` add records to transactions, and commits the last of these.
+    fn transact(&mut self, append: &mut dyn FnMut(&mut Self) -> Result<()>) -> Result<()> {
+        if self.is_poisoned {
+            return Err(Error::unavailable("this publisher has failed before").within(self.place()));
+        }
+        self.is_poisoned = true;
+        self.parts.clear();
+        // events since the last checkpoint: a token to renew, a lost connection
+        poll_events(&self.producer);
+        self.check_topics()?;
+        if let Err(error) = append(self).and_then(|()| self.open.take().map_or(Ok(()), |open| self.commit(open))) {
+            // otherwise the next publisher aborts the transaction, and it comes at once
+            if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced) {
+                self.abort();
+            } else {
+                self.producer.context().delays.note_timeout();
+            }
+            return Err(error);
+        }
+        self.is_poisoned = false;
+        Ok(())
     }
 
-    fn records(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        let started = self.marker.clone().filter(|marker| marker.epoch == epoch);
-        if let Some(marker) = self.marker.as_ref().filter(|marker| !marker.last && marker.epoch < epoch) {
+    /// Adds the `records` that shard `index` has in checkpoint `epoch`, unless they are before its marker. Full transactions are committed.
+    fn append(&mut self, index: usize, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
+        let mut open = self.open.take();
+        let shard = &self.shards[index];
+        let newest = open.as_ref().and_then(|open| open.markers.get(&index)).or(shard.marker.as_ref());
+        if let Some(marker) = newest.filter(|marker| !marker.last && marker.epoch < epoch) {
             warn!(
-                topic = self.topic,
+                topic = shard.topic(),
                 epoch = marker.epoch,
                 rows = marker.rows_done,
                 "kafka: a checkpoint was only partly published, and the rest will not follow"
             );
         }
-        let skip = started.as_ref().map_or(0, |marker| marker.rows_done);
-        let mut chunk = started.map_or(0, |marker| marker.chunk + 1);
-        let (mut seen, mut open) = (0, None::<Transaction>);
-        let left_out = self.left_out.get(&epoch).cloned().unwrap_or_default();
+        let started = newest.filter(|marker| marker.epoch == epoch);
+        let skip = started.map_or(0, |marker| marker.rows_done);
+        let mut marker = Marker {
+            epoch,
+            chunk: started.map_or(0, |marker| marker.chunk + 1),
+            rows_done: skip,
+            last: false,
+            topic_id: shard.topic_id(&self.ids),
+            topic: Some(shard.topic().unwrap_or_default().to_owned()),
+        };
+        let destinations = Arc::clone(&shard.destinations);
+        let left_out = shard.left_out.get(&epoch).cloned().unwrap_or_default();
+        self.parts.insert(self.next_number, (index, epoch));
+        let mut seen = 0;
         for batch in records {
             let staged = Arc::new(Staged::of(&batch?)?);
-            let first_number = seen;
+            let first_number = self.next_number + seen;
             let first = usize::try_from(skip.saturating_sub(seen)).unwrap_or(usize::MAX).min(staged.rows());
             seen += first as u64;
             for row in first..staged.rows() {
@@ -267,25 +283,21 @@ impl TopicPublisher {
                     None => false,
                 };
                 // a full transaction is committed only when another record follows, so that the last one is not empty
-                if let Some(full) = open.take_if(|_| is_full) {
-                    self.commit(
-                        full,
-                        Marker {
-                            epoch,
-                            chunk,
-                            rows_done: seen,
-                            last: false,
-                            topic_id: String::new(),
-                            topic: Some(self.topic.clone()),
-                        },
-                    )?;
-                    chunk += 1;
+                if let Some(mut full) = open.take_if(|_| is_full) {
+                    if seen > skip {
+                        full.markers.insert(index, Marker { rows_done: seen, ..marker.clone() });
+                        marker.chunk += 1;
+                    }
+                    self.commit(full)?;
                 }
                 let open = match &mut open {
                     Some(open) => open,
                     none => none.insert(self.begin()?),
                 };
-                self.queue.push(&staged, row, first_number)?;
+                if let Some(topic) = staged.topic(row) {
+                    self.note_topic(&destinations, topic).map_err(|error| error.within(place_of(topic)))?;
+                }
+                self.queue.push(&destinations, &staged, row, first_number)?;
                 self.window.note_sent(queued);
                 open.bytes += staged.bytes(row);
                 open.rows += 1;
@@ -302,23 +314,26 @@ impl TopicPublisher {
                 "checkpoint {epoch} has {seen} records for this shard, but {skip} of it are published"
             )));
         }
-        if open.is_none() && (skip > 0 || !left_out.is_empty()) {
-            open = Some(self.begin()?);
+        // a checkpoint without records leaves no marker, so a new publisher reports the checkpoint before it
+        if seen > 0 {
+            let open = match &mut open {
+                Some(open) => open,
+                none => none.insert(self.begin()?),
+            };
+            open.markers.insert(index, Marker { rows_done: seen, last: true, ..marker });
         }
-        match open {
-            None => Ok(()),
-            Some(open) => self.commit(
-                open,
-                Marker {
-                    epoch,
-                    chunk,
-                    rows_done: seen,
-                    last: true,
-                    topic_id: String::new(),
-                    topic: Some(self.topic.clone()),
-                },
-            ),
+        self.next_number += seen;
+        self.open = open;
+        Ok(())
+    }
+
+    /// Includes a `topic` that a record names in the next check of the ids.
+    fn note_topic(&mut self, destinations: &Destinations, topic: &str) -> Result<()> {
+        if !self.named_ids.contains_key(topic) && !self.ids.contains_key(topic) {
+            let watch = destinations.watch(topic, &self.context)?;
+            self.named_ids.insert(topic.to_owned(), destinations.open(&watch)?.id.clone());
         }
+        Ok(())
     }
 
     /// Waits until the window admits a record of `queued` bytes. Returns false if `open` is too large or too old to take it.
@@ -362,7 +377,14 @@ impl TopicPublisher {
         self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
         self.rebootstrap_at = self.clock.monotonic() + REQUEST_TIMEOUT;
         self.update_window();
-        Ok(Transaction { started: self.clock.monotonic(), bytes: 0, rows: 0, queued: 0, last_queued: 0 })
+        Ok(Transaction {
+            started: self.clock.monotonic(),
+            bytes: 0,
+            rows: 0,
+            queued: 0,
+            last_queued: 0,
+            markers: BTreeMap::new(),
+        })
     }
 
     /// Hands a marker to librdkafka; waits while its queue is full.
@@ -378,16 +400,17 @@ impl TopicPublisher {
         }
     }
 
-    /// Sends `marker` and commits the open transaction.
-    fn commit(&mut self, open: Transaction, mut marker: Marker) -> Result<()> {
-        marker.topic_id.clone_from(&self.written_id);
-        let value = serde_json::to_vec(&marker).map_err(|error| Error::internal(error.to_string()))?;
+    /// Sends the markers of the `open` transaction and commits it.
+    fn commit(&mut self, open: Transaction) -> Result<()> {
         let progress = self.progress.clone();
-        let key = self.key.clone();
-        let record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
-        self.send_marker(record.key(key.as_bytes()).payload(&value[..]))?;
+        for (index, marker) in &open.markers {
+            let value = serde_json::to_vec(marker).map_err(|error| Error::internal(error.to_string()))?;
+            let key = self.shards[*index].key.clone();
+            let record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
+            self.send_marker(record.key(key.as_bytes()).payload(&value[..]))?;
+        }
         // With records in flight, commit_transaction would wait for at least 100 ms. A flush wakes all threads of librdkafka, so it
-        // is called only when nothing but the marker can be left.
+        // is called only when nothing but markers can be left.
         let mut interval = PollInterval::default();
         while self.window.in_flight() > 0 || self.producer.flush(Duration::ZERO).is_err() {
             self.pause(&mut interval)?;
@@ -402,7 +425,7 @@ impl TopicPublisher {
         if self.clock.monotonic() - open.started < self.transaction_timeout / 4 {
             self.producer.context().delays.note_timely_commit();
         }
-        self.check_marker_offset()?;
+        self.check_marker_offset(open.markers.len())?;
         fail::point("publish.flushed")?;
         let (start, before) = (self.clock.monotonic(), self.end_requests());
         self.producer.commit_transaction(self.commit_wait).map_err(|error| self.failure(error))?;
@@ -412,22 +435,24 @@ impl TopicPublisher {
             return Err(Error::unavailable(error).within(self.place()));
         }
         fail::point("publish.committed")?;
-        debug!(topic = self.topic, epoch = marker.epoch, rows = open.rows, took = ?elapsed, "kafka: published");
-        let reached = (marker.epoch, marker.rows_done);
-        self.remember(History { reached, written: self.written_id.clone(), progress: self.progress_id.clone() });
-        self.marker = Some(marker);
+        debug!(topics = self.label, rows = open.rows, took = ?elapsed, "kafka: published");
+        for (index, marker) in open.markers {
+            self.shards[index].marker = Some(marker);
+            self.shards[index].remember(&self.ids, &progress);
+        }
         self.check_topics()
     }
 
-    /// Fails if the marker that was just delivered has the offset of an earlier record. Committing it would hide the loss from the next publisher.
-    fn check_marker_offset(&mut self) -> Result<()> {
-        let offset = self.producer.context().marker_offset.swap(-1, Ordering::Relaxed);
+    /// Fails if one of the `count` markers that were just delivered has the offset of an earlier record. Committing it would hide the loss from the next publisher.
+    fn check_marker_offset(&mut self, count: usize) -> Result<()> {
+        let last = self.producer.context().marker_offset.swap(-1, Ordering::Relaxed);
+        let offset = last + 1 - count as i64;
         if (0..self.progress_end).contains(&offset) {
             let error =
                 format!("partition {} was truncated from offset {} to {offset}", self.partition, self.progress_end);
             return Err(Error::unavailable(error).within(format!("progress topic \"{}\"", self.progress)));
         }
-        self.progress_end = self.progress_end.max(offset + 1);
+        self.progress_end = self.progress_end.max(last + 1);
         Ok(())
     }
 
@@ -436,8 +461,13 @@ impl TopicPublisher {
         if self.clock.monotonic() - self.ids_fetched_at < IDS_AGE {
             return Ok(());
         }
-        let topics = [self.topic.as_str(), self.progress.as_str()];
-        let fetch = || self.watch.ids(&topics);
+        let (topics, known): (Vec<&str>, Vec<&String>) =
+            self.ids.iter().chain(&self.named_ids).map(|(topic, id)| (topic.as_str(), id)).unzip();
+        // a client that the cluster has refused is replaced
+        if let Ok(client) = MetadataClient::of(&self.shards[0].destinations.producers.connection, &self.context) {
+            self.metadata = client;
+        }
+        let fetch = || self.metadata.ids(&topics, &self.context);
         let found = match known_ids(self.clock.as_ref(), fetch) {
             Ok(found) => found,
             Err(error) => {
@@ -445,23 +475,23 @@ impl TopicPublisher {
                 return Ok(());
             }
         };
-        let known = [&self.written_id, &self.progress_id];
         let other = topics.iter().zip(known).zip(&found).find(|((_, known), found)| found.as_ref() != Some(known));
         match other {
             None => {}
             Some(((topic, _), Some(_))) => return Err(lost(topic, "it was deleted and created again")),
             Some(((topic, _), None)) => return Err(lost(topic, "it is gone")),
         }
+        self.named_ids.clear();
         self.ids_fetched_at = self.clock.monotonic();
         Ok(())
     }
 
     /// Sends queued records, sleeps for a moment and handles librdkafka's events. A poll with so short a timeout would spin.
     fn pause(&mut self, interval: &mut PollInterval) -> Result<()> {
-        let has_sent = self.queue.send(&self.producer, 0).map_err(|(code, _)| {
+        let has_sent = self.queue.send(&self.producer, 0).map_err(|failure| {
             // a delivery report may have the reason
             poll_events(&self.producer);
-            self.failure(KafkaError::MessageProduction(code))
+            self.failure(KafkaError::MessageProduction(failure.code))
         })?;
         let mut linger = Duration::ZERO;
         if has_sent {
@@ -493,14 +523,15 @@ impl TopicPublisher {
     fn check_deliveries(&self) -> Result<()> {
         let deliveries = self.producer.context();
         match deliveries.failed() {
-            Some((code, _)) => Err(self.failure(KafkaError::MessageProduction(code))),
+            Some(failure) => Err(self.failure(KafkaError::MessageProduction(failure.code))),
             None => deliveries.monitor.check(),
         }
     }
 
     fn failure(&self, error: KafkaError) -> Error {
         // the broker's own error for a record is more precise than librdkafka's
-        let reported = self.producer.context().failed().map(|(code, _)| code);
+        let (reported, topic) = self.producer.context().failed().map(|failure| (failure.code, failure.topic)).unzip();
+        let topic = topic.filter(|topic| *topic != self.progress);
         let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
         let codes = [reported, fatal, error.rdkafka_error_code()];
         let batch_bytes = self.producer.context().batch_bytes;
@@ -510,15 +541,17 @@ impl TopicPublisher {
                 ErrorKind::Fenced,
                 "another process publishes this shard, or the broker has aborted a transaction that was open for too long",
             ),
-            Some(code @ Code::MessageSizeTooLarge) => match self.watch.read_limits().and_then(|limits| limits.topic) {
-                Some(most) if most < batch_bytes => limit_lowered(most),
-                None if batch_bytes > 1 => {
-                    self.disable_batching("the topic rejects batches as too large, and its limit is unknown")
+            Some(code @ Code::MessageSizeTooLarge) => {
+                match topic.as_ref().and_then(|topic| self.queue.read_limit(topic)) {
+                    Some(most) if most < batch_bytes => limit_lowered(most),
+                    None if batch_bytes > 1 => {
+                        self.disable_batching("the topic rejects batches as too large, and its limit is unknown")
+                    }
+                    _ => refusal(code).expect("a record that is too large stays so"),
                 }
-                _ => refusal(code).expect("a record that is too large stays so"),
-            },
+            }
             // brokers without topic ids are so old that they may refuse a whole batch without saying for which record
-            Some(code) if is_about_records(code) && batch_bytes > 1 && self.written_id == NO_ID => {
+            Some(code) if is_about_records(code) && batch_bytes > 1 && self.ids[&self.progress] == NO_ID => {
                 self.disable_batching("the broker refuses some records, and does not say which")
             }
             code => code.and_then(refusal).unwrap_or_else(|| {
@@ -530,7 +563,7 @@ impl TopicPublisher {
                 ))
             }),
         };
-        failure.caused_by(error).within(self.place())
+        failure.caused_by(error).within(topic.map_or_else(|| self.place(), |topic| place_of(&topic)))
     }
 
     /// Makes later publishers send each record in a batch of its own, and returns an error with `reason`.
@@ -552,83 +585,90 @@ impl TopicPublisher {
     }
 
     fn place(&self) -> String {
-        format!("topic \"{}\"", self.topic)
+        self.label.clone()
     }
 }
 
-impl Publisher for TopicPublisher {
-    fn published(&self) -> Option<Epoch> {
-        self.published
+impl GroupPublisher for TopicPublisher {
+    fn published(&self, shard: usize) -> Option<Epoch> {
+        self.shards[shard].marker.as_ref()?.published()
     }
 
-    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        if self.is_poisoned {
-            return Err(Error::unavailable("this publisher has failed before").within(self.place()));
-        }
-        (self.is_poisoned, self.epoch) = (true, epoch);
-        // events since the last checkpoint: a token to renew, a lost connection
-        poll_events(&self.producer);
-        self.check_topics()?;
-        if let Err(error) = self.records(epoch, records) {
-            // otherwise the next publisher aborts the transaction, and it comes at once
-            if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced) {
-                self.abort();
-            } else {
-                self.producer.context().delays.note_timeout();
-            }
-            return Err(error);
-        }
-        // a checkpoint without records leaves no marker, so a new publisher reports the checkpoint before it
-        if self.marker.as_ref().is_some_and(|marker| marker.epoch == epoch && marker.last) {
-            self.published = Some(epoch);
-        }
-        self.is_poisoned = false;
-        Ok(())
+    fn publish(&mut self, backlog: &dyn Backlog) -> Result<()> {
+        self.transact(&mut |publisher| {
+            let append =
+                |(epoch, shard): (Epoch, usize)| publisher.append(shard, epoch, &mut backlog.records(epoch, shard));
+            backlog.pending().into_iter().try_for_each(append)
+        })
     }
 
     fn has_lost_marker(&mut self) -> bool {
         poll_events(&self.producer);
-        if self.marker.is_none() {
+        if self.shards.iter().all(|shard| shard.marker.is_none()) {
             return false;
         }
         let watermarks = self.producer.client().fetch_watermarks(&self.progress, self.partition, REQUEST_TIMEOUT);
         watermarks.is_ok_and(|(_, end)| end < self.progress_end)
     }
 
+    fn refused(&self) -> Vec<(usize, RefusedRecords)> {
+        let mut refused: BTreeMap<(usize, Epoch), BTreeSet<u64>> = BTreeMap::new();
+        for number in self.producer.context().refused() {
+            if let Some((first, part)) = self.parts.range(..=number).next_back() {
+                refused.entry(*part).or_default().insert(number - first);
+            }
+        }
+        refused.into_iter().map(|((shard, epoch), numbers)| (shard, RefusedRecords { epoch, numbers })).collect()
+    }
+
+    fn leave_out(&mut self, shard: usize, records: &RefusedRecords) {
+        self.shards[shard].left_out.entry(records.epoch).or_default().extend(&records.numbers);
+    }
+}
+
+impl Publisher for TopicPublisher {
+    fn published(&self) -> Option<Epoch> {
+        GroupPublisher::published(self, 0)
+    }
+
+    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
+        self.transact(&mut |publisher| publisher.append(0, epoch, records))
+    }
+
+    fn has_lost_marker(&mut self) -> bool {
+        GroupPublisher::has_lost_marker(self)
+    }
+
     fn refused(&self) -> Option<RefusedRecords> {
-        let numbers = BTreeSet::from_iter(self.producer.context().refused());
-        (!numbers.is_empty()).then_some(RefusedRecords { epoch: self.epoch, numbers })
+        GroupPublisher::refused(self).pop().map(|(_, records)| records)
     }
 
     fn leave_out(&mut self, records: &RefusedRecords) {
-        self.left_out.entry(records.epoch).or_default().extend(&records.numbers);
+        GroupPublisher::leave_out(self, 0, records);
     }
 }
 
-impl History {
-    /// Fails if the cluster reports less progress `now` than before, or other topics.
-    fn check(&self, now: &History, written: &str, progress: &str) -> Result<()> {
-        if self.written != now.written {
-            return Err(lost(written, "it was deleted and created again"));
+/// Requests the ids of `progress` and of the topics of `shards`. A missing topic is created if it has no history, and the options allow it.
+fn find_topics(
+    shards: &[ShardProgress],
+    progress: &str,
+    cluster: &ClusterClient<Deliveries>,
+    brokers: &str,
+    context: &Context,
+) -> Result<TopicIds> {
+    let by_topic: BTreeMap<&str, &ShardProgress> =
+        shards.iter().filter_map(|shard| Some((shard.topic()?, shard))).collect();
+    let topics = Vec::from_iter(by_topic.keys().copied().chain([progress]));
+    let fetch = || cluster.request(brokers, context, |wait| topic_ids(cluster.client, &topics, wait));
+    // among many topics, one request finds the few that need a closer look
+    let found = if by_topic.len() > 1 { fetch()? } else { vec![None] };
+    for ((topic, shard), id) in by_topic.iter().zip(found) {
+        if id.is_none() && shard.marker_of_topic().is_none() {
+            shard.destinations.partitions(topic, cluster, context).map_err(|error| error.within(place_of(topic)))?;
         }
-        if self.progress != now.progress {
-            return Err(lost(progress, "it was deleted and created again"));
-        }
-        if self.reached > now.reached {
-            let ((epoch, rows), (now, rows_now)) = (self.reached, now.reached);
-            let reason = format!(
-                "it says that checkpoint {now} is published up to record {rows_now}, but earlier it said checkpoint {epoch}, record {rows}"
-            );
-            return Err(lost(progress, &reason));
-        }
-        Ok(())
     }
-}
-
-fn lost(topic: &str, reason: &str) -> Error {
-    Error::invalid(format!("sink history lost: {reason}")).within(format!("topic \"{topic}\"")).help(
-        "it is no longer known what was published; to write everything again, remove the pipeline's checkpoints or rename the pipeline",
-    )
+    let found = known_ids(context.clock.as_ref(), fetch)?;
+    Ok(topics.iter().zip(found).filter_map(|(topic, id)| Some(((*topic).to_owned(), id?))).collect())
 }
 
 /// A producer with the transactional `id`, and its configuration.
@@ -650,7 +690,7 @@ pub(super) fn transactional_producer(
         ("isolation.level", "read_uncommitted"),
     ];
     // only this timeout detects a broker that is gone without closing its connection
-    let socket_timeout = sink.connection.socket_timeout(TRANSACTION_TIMEOUT_MS);
+    let socket_timeout = sink.connection().socket_timeout(TRANSACTION_TIMEOUT_MS);
     defaults.extend(socket_timeout.as_deref().map(|millis| ("socket.timeout.ms", millis)));
     sink.producers().create(context, &defaults, batch_bytes)
 }

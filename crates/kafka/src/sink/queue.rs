@@ -1,18 +1,20 @@
-//! Groups a shard's records by partition, and hands them to librdkafka one request at a time.
+//! Groups a shard's records by topic and partition, and hands them to librdkafka one request at a time.
 //!
 //! An idempotent producer has only one large request in flight for each partition. While further records of that partition are in its queue
 //! for longer than `linger.ms`, librdkafka 2.12 polls for the response in a busy loop, which can cost more than all its other work.
 //! So those records wait here. Only their row numbers are moved.
 
+use super::destinations::Destinations;
 use super::loans::{Loan, produce};
-use super::producer::{Deliveries, Tuning};
+use super::producer::{Deliveries, Failure, Tuning};
 use super::watch::TopicWatch;
 use crate::client::REQUEST_TIMEOUT;
 use crate::staged::Staged;
+use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{BaseProducer, Producer};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +23,72 @@ const PARTITIONS_MAX: usize = 1 << 20;
 
 /// The records of one shard that its window has admitted, and that librdkafka does not have yet.
 pub(super) struct SendQueue {
+    topics: Vec<TopicQueue>,
+    indexes: BTreeMap<String, usize>,
+    /// The index of the last record's topic.
+    current: usize,
+    tuning: Tuning,
+    context: Context,
+}
+
+impl SendQueue {
+    pub(super) fn new(tuning: Tuning, context: &Context) -> Self {
+        SendQueue { topics: Vec::new(), indexes: BTreeMap::new(), current: 0, tuning, context: context.clone() }
+    }
+
+    /// Appends `row` of `records`, whose row 0 has `first_number`, and which the sink with `destinations` has staged.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        destinations: &Destinations,
+        records: &Arc<Staged>,
+        row: usize,
+        first_number: u64,
+    ) -> Result<()> {
+        let topic = records.topic(row).or(destinations.allowed.only()).ok_or_else(|| {
+            Error::invalid("the checkpoint has records from a time when the table had one topic")
+                .help("run the former definition and stop it, so that they are published")
+        })?;
+        if self.topics.get(self.current).is_none_or(|queue| queue.watch.topic != topic) {
+            self.select(destinations, topic)?;
+        }
+        self.topics[self.current].push(records, row, first_number)
+    }
+
+    fn select(&mut self, destinations: &Destinations, topic: &str) -> Result<()> {
+        if !self.indexes.contains_key(topic) {
+            self.topics.push(TopicQueue::new(&destinations.watch(topic, &self.context)?, self.tuning));
+            self.indexes.insert(topic.to_owned(), self.topics.len() - 1);
+        }
+        self.current = self.indexes[topic];
+        Ok(())
+    }
+
+    /// Hands records to `producer` for each partition that is ready for them. Returns true if there was such a partition.
+    ///
+    /// # Errors
+    /// A record that librdkafka does not accept, unless waiting helps.
+    pub(super) fn send(&mut self, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<bool, Failure> {
+        let mut was_ready = false;
+        for queue in &mut self.topics {
+            let sent = queue.send(producer, slot);
+            was_ready |=
+                sent.map_err(|(code, partition)| Failure { code, topic: queue.watch.topic.clone(), partition })?;
+        }
+        Ok(was_ready)
+    }
+
+    pub(super) fn take_bytes(&mut self) -> u64 {
+        self.topics.iter_mut().map(|queue| std::mem::take(&mut queue.bytes)).sum()
+    }
+
+    /// Requests the limit that `topic` has for a batch, if it has had records here.
+    pub(super) fn read_limit(&self, topic: &str) -> Option<usize> {
+        self.topics[*self.indexes.get(topic)?].watch.read_limits()?.topic
+    }
+}
+
+struct TopicQueue {
     watch: Arc<TopicWatch>,
     partitions: Vec<Partition>,
     tuning: Tuning,
@@ -47,14 +115,13 @@ struct Run {
     rows: Vec<u32>,
 }
 
-impl SendQueue {
-    pub(super) fn new(watch: &Arc<TopicWatch>, tuning: Tuning) -> Self {
-        SendQueue { watch: Arc::clone(watch), partitions: Vec::new(), tuning, unknown_since: None, bytes: 0 }
+impl TopicQueue {
+    fn new(watch: &Arc<TopicWatch>, tuning: Tuning) -> Self {
+        TopicQueue { watch: Arc::clone(watch), partitions: Vec::new(), tuning, unknown_since: None, bytes: 0 }
     }
 
-    /// Appends `row` of `records`, whose row 0 has `first_number` in its checkpoint.
     #[inline]
-    pub(super) fn push(&mut self, records: &Arc<Staged>, row: usize, first_number: u64) -> Result<()> {
+    fn push(&mut self, records: &Arc<Staged>, row: usize, first_number: u64) -> Result<()> {
         let index = records.partition(row) as usize;
         if index >= self.partitions.len() {
             if index >= PARTITIONS_MAX {
@@ -71,11 +138,7 @@ impl SendQueue {
         Ok(())
     }
 
-    /// Hands records to `producer` for each partition that is ready for them. Returns true if there was such a partition.
-    ///
-    /// # Errors
-    /// The reason why librdkafka does not accept a record, unless waiting helps, and the record's partition.
-    pub(super) fn send(&mut self, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<bool, (Code, i32)> {
+    fn send(&mut self, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<bool, (Code, i32)> {
         let mut was_ready = false;
         for index in 0..self.partitions.len() {
             if !self.is_ready(index, producer.context()) {
@@ -94,10 +157,6 @@ impl SendQueue {
         }
         self.unknown_since = None;
         Ok(was_ready)
-    }
-
-    pub(super) fn take_bytes(&mut self) -> u64 {
-        std::mem::take(&mut self.bytes)
     }
 
     fn is_ready(&mut self, index: usize, deliveries: &Deliveries) -> bool {

@@ -1,8 +1,7 @@
 //! Follows a topic while it is written: its partitions, its limits and its in-sync replicas.
 
-use crate::client::REQUEST_TIMEOUT;
 use crate::config::Connection;
-use crate::ids::{TopicId, topic_ids};
+use crate::ids::TopicId;
 use crate::limits::{Limits, RecordSummary};
 use crate::settings::settings_of;
 use crate::shared::MetadataClient;
@@ -11,13 +10,16 @@ use highwater_connector::delay::{Delay, DelayKind};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use rdkafka::consumer::Consumer;
-use rdkafka::error::KafkaResult;
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
 /// Pause between two rounds of requests.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The most topics of a round. Further ones take turns, so that the requests do not grow with the number of tables.
+const TOPICS_PER_ROUND: usize = 100;
 
 /// Pause between two requests for settings that could never be read. Brokers log each denied request.
 const DENIED_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +38,7 @@ pub(super) struct Opened {
     pub(super) key_partitions: Option<usize>,
 }
 
-/// The topic of one sink, shared by its shards in this process. Its thread ends after the last of them.
+/// A topic of one sink, shared by its shards in this process.
 pub(super) struct TopicWatch {
     pub(super) topic: String,
     pub(super) context: Context,
@@ -45,6 +47,7 @@ pub(super) struct TopicWatch {
     /// The table's own limit for a record.
     record_bytes: Option<usize>,
     state: Mutex<State>,
+    watcher: Arc<Watcher>,
 }
 
 struct State {
@@ -68,7 +71,7 @@ struct Replicas {
 }
 
 impl TopicWatch {
-    /// Starts the thread. The topic need not exist yet, and its limits are unknown until they are [read](TopicWatch::read_limits).
+    /// Begins to follow a topic. The topic need not exist yet, and its limits are unknown until they are [read](TopicWatch::read_limits).
     pub(super) fn start(
         topic: &str,
         connection: &Connection,
@@ -91,10 +94,9 @@ impl TopicWatch {
             connection: connection.clone(),
             record_bytes,
             state: Mutex::new(state),
+            watcher: Watcher::of(connection)?,
         });
-        let watched = Arc::downgrade(&watch);
-        let spawned = std::thread::Builder::new().name("kafka-sink".into()).spawn(move || follow(&watched));
-        spawned.map_err(|error| Error::unavailable(format!("no thread can be started: {error}")))?;
+        lock(&watch.watcher.watches).push_back(Arc::downgrade(&watch));
         Ok(watch)
     }
 
@@ -155,14 +157,6 @@ impl TopicWatch {
         lock(&self.state).is_recreated
     }
 
-    /// Requests the ids of `topics` once, over a connection that no produce quota delays.
-    pub(super) fn ids(&self, topics: &[&str]) -> KafkaResult<Vec<Option<TopicId>>> {
-        let client = Arc::clone(&lock(&self.state).client);
-        let response =
-            client.request(&self.context, |consumer, _| Ok(topic_ids(consumer.client(), topics, REQUEST_TIMEOUT)));
-        response.unwrap_or(Err(rdkafka::error::KafkaError::Canceled))
-    }
-
     /// Says which partition has too few replicas. While the sink `is_stalled`, any missing replica counts: the minimum may be
     /// unknown, or higher for the progress topic or the transaction log.
     pub(super) fn missing_replicas(&self, is_stalled: bool) -> Option<Delay> {
@@ -188,7 +182,7 @@ impl TopicWatch {
         let metadata =
             client.request(&self.context, |consumer, wait| consumer.fetch_metadata(Some(&self.topic), wait))?;
         let Some(topic) = metadata.topics().iter().find(|topic| !topic.partitions().is_empty()) else { return Ok(()) };
-        let id = self.ids(&[&self.topic]).ok().and_then(|mut ids| ids.pop()?);
+        let id = client.ids(&[&self.topic], &self.context).ok().and_then(|mut ids| ids.pop()?);
         let replicas = topic.partitions().iter().map(|partition| Replicas {
             partition: partition.id(),
             in_sync: partition.isr().len(),
@@ -219,12 +213,47 @@ impl TopicWatch {
     }
 }
 
-fn follow(watch: &Weak<TopicWatch>) {
+/// The thread that refreshes all watches with the same connection. It ends after the last of them.
+struct Watcher {
+    identity: blake3::Hash,
+    watches: Mutex<VecDeque<Weak<TopicWatch>>>,
+}
+
+impl Watcher {
+    fn of(connection: &Connection) -> Result<Arc<Self>> {
+        static RUNNING: Mutex<Vec<Weak<Watcher>>> = Mutex::new(Vec::new());
+        let mut running = lock(&RUNNING);
+        running.retain(|watcher| watcher.strong_count() > 0);
+        if let Some(watcher) =
+            running.iter().filter_map(Weak::upgrade).find(|watcher| watcher.identity == connection.identity)
+        {
+            return Ok(watcher);
+        }
+        let watcher = Arc::new(Watcher { identity: connection.identity, watches: Mutex::default() });
+        let weak = Arc::downgrade(&watcher);
+        let spawned = std::thread::Builder::new().name("kafka-sink".into()).spawn(move || follow(&weak));
+        spawned.map_err(|error| Error::unavailable(format!("no thread can be started: {error}")))?;
+        running.push(Arc::downgrade(&watcher));
+        Ok(watcher)
+    }
+
+    fn next_round(&self) -> Vec<Weak<TopicWatch>> {
+        let mut watches = lock(&self.watches);
+        watches.retain(|watch| watch.strong_count() > 0);
+        let round = Vec::from_iter(watches.iter().take(TOPICS_PER_ROUND).cloned());
+        watches.rotate_left(round.len());
+        round
+    }
+}
+
+fn follow(watcher: &Weak<Watcher>) {
     loop {
         std::thread::sleep(INTERVAL);
-        let Some(watch) = watch.upgrade() else { return };
-        if let Some(Err(error)) = watch.opened.get().map(|opened| watch.refresh(opened)) {
-            debug!(topic = watch.topic, "kafka: the topic's metadata cannot be read now: {error}");
+        let Some(watcher) = watcher.upgrade() else { return };
+        for watch in watcher.next_round().iter().filter_map(Weak::upgrade) {
+            if let Some(Err(error)) = watch.opened.get().map(|opened| watch.refresh(opened)) {
+                debug!(topic = watch.topic, "kafka: the topic's metadata cannot be read now: {error}");
+            }
         }
     }
 }

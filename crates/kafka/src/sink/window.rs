@@ -33,7 +33,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(topic: &str, tuning: Tuning, delays: &Arc<Delays>) -> Self {
+    pub(super) fn new(topics: &str, tuning: Tuning, delays: &Arc<Delays>) -> Self {
         Window {
             sent: 0,
             acknowledged: 0,
@@ -43,7 +43,7 @@ impl Window {
             progressed_at: Duration::ZERO,
             tuning,
             delays: Arc::clone(delays),
-            account: Account::open(Purpose::SinkQueue, format!("the queue for topic \"{topic}\"")),
+            account: Account::open(Purpose::SinkQueue, format!("the queue for {topics}")),
         }
     }
 
