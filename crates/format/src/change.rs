@@ -10,6 +10,8 @@
 //! record ─ Decode ─▶ change ─ opened ─▶ rows with weights          rows with weights ─ closed ─▶ change ─ Encode ─▶ record
 //! ```
 
+pub mod event;
+
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StructArray, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{interleave, take};
@@ -79,7 +81,10 @@ fn sides(changes: &Batch) -> Result<[&StructArray; 2]> {
 /// followed by a row with the same `key` columns becomes one change that replaces it; without a key there are no replacements. Also returns
 /// for each change the index of its row: the added one, or else the retracted one.
 pub fn from_weighted_rows(rows: &Batch, fields: &Fields, key: &[usize]) -> Result<(Batch, UInt32Array)> {
-    let pairs = pairs(rows, fields.len(), key)?;
+    of_pairs(rows, fields, &pairs(rows, rows.columns().get(fields.len()), key, &|_| !key.is_empty())?)
+}
+
+pub(crate) fn of_pairs(rows: &Batch, fields: &Fields, pairs: &[Pair]) -> Result<(Batch, UInt32Array)> {
     let side = |of: fn(&Pair) -> Option<u32>| -> Result<ArrayRef> {
         let picks: UInt32Array = pairs.iter().map(of).collect();
         let columns = rows.columns()[..fields.len()].iter();
@@ -99,13 +104,19 @@ pub fn from_weighted_rows(rows: &Batch, fields: &Fields, key: &[usize]) -> Resul
 
 /// A change, as indexes of its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pair {
-    before: Option<u32>,
-    after: Option<u32>,
+pub(crate) struct Pair {
+    pub before: Option<u32>,
+    pub after: Option<u32>,
 }
 
-fn pairs(rows: &Batch, columns: usize, key: &[usize]) -> Result<Vec<Pair>> {
-    let Some(weights) = rows.columns().get(columns) else {
+/// Pairs each added row that `may_replace` another with the retraction before it, if both have the same `key`.
+pub(crate) fn pairs(
+    rows: &Batch,
+    weights: Option<&ArrayRef>,
+    key: &[usize],
+    may_replace: &dyn Fn(usize) -> bool,
+) -> Result<Vec<Pair>> {
+    let Some(weights) = weights else {
         return Ok((0..rows.num_rows() as u32).map(|row| Pair { before: None, after: Some(row) }).collect());
     };
     let weights = weights.as_primitive_opt::<Int64Type>().ok_or_else(|| Error::internal("a weight is a number"))?;
@@ -125,7 +136,8 @@ fn pairs(rows: &Batch, columns: usize, key: &[usize]) -> Result<Vec<Pair>> {
         let replaces = weight == 1
             && row > 0
             && weights.value(row - 1) == -1
-            && keys.as_ref().is_some_and(|keys| keys.row(row - 1) == keys.row(row));
+            && may_replace(row)
+            && keys.as_ref().is_none_or(|keys| keys.row(row - 1) == keys.row(row));
         match pairs.last_mut() {
             Some(last) if replaces => last.after = at,
             _ => {
@@ -158,7 +170,8 @@ mod tests {
 
     /// Checks the changes that `all` become with `key`, each as the indexes of its rows.
     fn check(all: &[(&str, i64, i64)], key: &[usize], expected: &[(Option<u32>, Option<u32>)]) {
-        let found = pairs(&rows(all), 2, key).unwrap();
+        let rows = rows(all);
+        let found = pairs(&rows, rows.columns().get(2), key, &|_| !key.is_empty()).unwrap();
         assert_eq!(found.iter().map(|pair| (pair.before, pair.after)).collect::<Vec<_>>(), expected);
     }
 

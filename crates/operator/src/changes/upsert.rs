@@ -8,6 +8,7 @@
 //! The first release forwarded changes of `debezium-json` without keeping rows. After a restart from such a checkpoint those rows are
 //! *untracked*: if a key has no row here, the first row of it that is retracted is the one that was forwarded.
 
+mod events;
 mod keys;
 
 use super::stable_positions;
@@ -26,6 +27,7 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::events::event_column;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Position, StablePosition};
 use keys::Keys;
@@ -420,7 +422,9 @@ impl Operator for Upsert {
             let unknown = std::mem::take(&mut changes.unknown);
             push_sliced(take_rows(&rows.project(&self.key).map_err(from_arrow)?, unknown)?, out);
         }
-        if !changes.of_keys.is_empty() {
+        if let Some(event) = event_column(&self.schema).filter(|_| self.every) {
+            self.emit_every_change(&rows, &keys, &changes.before, event, out)?;
+        } else if !changes.of_keys.is_empty() {
             push_sliced(self.changelog(&changes, &rows)?, out);
         }
         if let Some(changed) = &mut self.changed {

@@ -12,6 +12,7 @@ use highwater_core::batch::{Batch, batch_of, from_arrow, select_rows};
 use highwater_core::error::Result;
 use highwater_plan::Position;
 use highwater_plan::copies::source_of;
+use highwater_plan::events::event_column;
 use highwater_plan::operator::MultiInputOperator;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -78,8 +79,12 @@ impl KeptRows {
     /// The rows of `kept` at `places`, with the lacking columns and the weights of `changes`.
     fn completed(&self, changes: &Batch, kept: &Batch, places: Vec<u32>) -> Result<Batch> {
         let places = UInt32Array::from(places);
+        // the new values were found by the snapshot, and not by the row's last change
+        let event = event_column(changes.schema_ref());
         let column = |(number, read): (usize, &ArrayRef)| match kept.columns().get(number) {
-            Some(kept) if !self.lacking.contains(&number) => take(kept, &places, None).map_err(from_arrow),
+            Some(kept) if !self.lacking.contains(&number) && event != Some(number) => {
+                take(kept, &places, None).map_err(from_arrow)
+            }
             _ => Ok(Arc::clone(read)),
         };
         batch_of(

@@ -3,6 +3,7 @@
 mod changes;
 pub(crate) mod dead_letters;
 mod emit;
+mod events;
 pub(super) mod keyed;
 mod sinks;
 pub(super) mod sources;

@@ -501,6 +501,7 @@ impl<'a> Steps<'a> {
             wrong.extend(session.unused_options(read, written, connectors));
             wrong.extend(session.invalid_steps(&plan, written, failed));
             wrong.extend(highwater_plan::copies::check(&plan).err());
+            wrong.extend(plan.check_events().err());
         }
         match Error::join(wrong) {
             Some(error) => Err(error),

@@ -31,6 +31,10 @@ impl Decider<'_> {
             }
             _ => {}
         }
+        // events are history: a new snapshot adds its differences to them, and nothing is written again
+        if self.plan.has_events(id) && !matches!(change, SinkChange::Moved(_)) && !self.follows_new_changelog(id) {
+            return Ok(());
+        }
         let is_outdated = self.is_outdated(id) || matches!(change, SinkChange::Moved(_));
         // rows that were appended are history, whatever the query is now
         if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {

@@ -9,6 +9,7 @@ use crate::planner::windows::assign_windows;
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
+use highwater_plan::events::event_column;
 use highwater_plan::{
     Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Old, RetractionMatching, Route, SourceStep,
     Step, StepId, WindowBounds, net_changes_for,
@@ -54,7 +55,7 @@ impl Planner<'_> {
         let input = Input { from: base, route: Route::Key(key.clone()) };
         self.step(
             format!("newest rows of {name}"),
-            Action::Upsert { key, every: false, stable_positions: Vec::new() },
+            Action::Upsert { key, every: event_column(schema).is_some(), stable_positions: Vec::new() },
             vec![input],
             Arc::clone(schema),
             emit,

@@ -23,6 +23,7 @@ use highwater_connector::{
 use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{nondeterministic_function, over_changelog};
+use highwater_plan::events::{EVENT, event_column, event_field};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{
     Action, BadRecords, Emit, Old, Position, Settings, SourceStep, StepId, TimeAttribute, WhenAllIdle,
@@ -109,7 +110,10 @@ impl Planner<'_> {
         }
         let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
         let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
-        let fields = fields.map(|(_, field)| Arc::clone(field)).chain(place);
+        let event = event_column(&source.schema());
+        columns.extend(event.map(|column| Expr::column(EVENT, column)));
+        let fields =
+            fields.map(|(_, field)| Arc::clone(field)).chain(event.map(|_| Arc::new(event_field()))).chain(place);
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         let time = match &table.time {
             Some((time, watermark)) => {
@@ -363,6 +367,10 @@ impl Planner<'_> {
         self.match_scanned_retractions(&mut stream)?;
         self.scan_stable_positions(&name, &mut stream)?;
         stream.keep_only(self.query.context.carry);
+        if event_column(&stream.rows).is_some() {
+            // a deletion differs from its row in that column, so no step may keep it
+            stream.compact();
+        }
         for filter in &scan.filters {
             self.filter(&mut stream, filter, &scan.projected_schema)?;
         }
@@ -372,7 +380,7 @@ impl Planner<'_> {
 
 /// Those of `options` that can give a record other values. Schemas are left out: they evolve so that old records keep theirs.
 fn format_options(options: &Options) -> Vec<String> {
-    const PREFIXES: [&str; 6] = ["format", "csv.", "json.", "debezium-json.", "raw.", "protobuf.message"];
+    const PREFIXES: [&str; 7] = ["format", "encoding", "csv.", "json.", "debezium-json.", "raw.", "protobuf.message"];
     let decodes = |name: &str| {
         let name = name.trim_start_matches("key.").trim_start_matches("value.");
         PREFIXES.iter().any(|prefix| name.starts_with(prefix))
