@@ -90,7 +90,7 @@ pub(super) fn quoted(name: &str) -> String {
 }
 
 /// The columns of a table. `chain` follows domains, and the elements of an array, down to a base type and its modifier. Of an array of a
-/// domain over an array no such type can be named.
+/// domain over an array no such type can be named. `OFFSET 0` keeps the server from scanning all types for each column.
 pub(super) const COLUMNS: &str = "\
 SELECT n.nspname::text, c.relname::text, a.attname::text, format_type(a.atttypid, a.atttypmod), \
   CASE WHEN base.is_array AND base.is_nested THEN format_type(a.atttypid, -1) \
@@ -101,7 +101,8 @@ JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdroppe
 CROSS JOIN LATERAL (WITH RECURSIVE chain(oid, modifier, is_array, depth) AS (SELECT a.atttypid, a.atttypmod, false, 0 \
   UNION ALL SELECT coalesce(e.oid, t.typbasetype), CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE modifier END, \
     is_array OR t.typtype <> 'd', depth + 1 \
-  FROM chain JOIN pg_type t USING (oid) LEFT JOIN pg_type e ON e.oid = t.typelem AND e.typarray = t.oid \
+  FROM chain CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = chain.oid OFFSET 0) t \
+  LEFT JOIN LATERAL (SELECT oid FROM pg_type WHERE oid = t.typelem AND typarray = t.oid OFFSET 0) e ON true \
   WHERE t.typtype = 'd' OR e.oid IS NOT NULL AND NOT is_array) \
   SELECT *, format_type(oid, -1) LIKE '%[]' AS is_nested FROM chain ORDER BY depth DESC LIMIT 1) AS base \
 WHERE c.oid = to_regclass($1) ORDER BY a.attnum";
