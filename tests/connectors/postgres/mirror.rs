@@ -273,3 +273,31 @@ fn a_copy_that_cannot_be_altered_stops_no_other_and_catches_up_later() {
     sql(&into, "DROP VIEW report");
     run.until(|_| is_mirrored(&from, &into));
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn events_that_wait_for_their_file_keep_their_columns() {
+    let from = database("open_files", "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a')");
+    let folder = folder_with(&format!(
+        "SET 'checkpoint_store' = 'store'; CREATE MIRROR m FROM ('connector' = 'postgres', 'url' = '{from}', 'table-name' = '*')
+         INTO ('connector' = 'file', 'format' = 'debezium-json', 'path' = 'out/{{table}}/');"
+    ));
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| {
+        folder
+            .path()
+            .join("store")
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .any(|own| own.unwrap().path().join("worked").exists())
+    });
+    sql(&from, "ALTER TABLE t DROP v, ADD a int, ADD b int; INSERT INTO t VALUES (2, 3, 4)");
+    drop(run);
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|run| run.log().contains("resuming from a checkpoint"));
+    run.stop();
+    let files = folder.path().join("out/t").read_dir().unwrap();
+    let events: String = files.filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok()).collect();
+    assert!(events.contains(r#""after":{"id":1,"v":"a"}"#), "{events}");
+}

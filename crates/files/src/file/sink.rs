@@ -11,6 +11,7 @@
 //! `sink.append` they stay, and n goes on from the highest number, so that a reader finds the rows in their order. In `raw` NULL is an empty line.
 
 mod append;
+mod changelog;
 pub(super) mod objects;
 mod publish;
 mod used_numbers;

@@ -20,6 +20,7 @@ use highwater_core::fail;
 use highwater_plan::mirrors::Mirror;
 use highwater_plan::{Plan, SinkStep, SourceStep};
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -163,6 +164,11 @@ impl ChangedSchemas {
                     .extend(table.schema.columns.iter().map(|column| SchemaChange::WidenColumn(column.name.clone())));
                 copy.changed_in = self.generation;
                 copy.resync_from = self.generation;
+                for column in manifest.as_deref().map(|manifest| retyped_in_state(manifest, table)).unwrap_or_default()
+                {
+                    copy.pending.insert(SchemaChange::ChangeType(column));
+                    self.resyncs.insert(copy.source.clone(), Resync::Rewrite);
+                }
             }
             self.now.copies.insert(table.step.clone(), copy);
             return Ok(());
@@ -338,6 +344,19 @@ fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename]) -> 
         other => Some(other),
     };
     Difference { changes: difference.changes.into_iter().filter_map(permit).collect(), ..difference }
+}
+
+/// The columns of `table`, outside its key, that its state in `manifest` has with another kind of type.
+fn retyped_in_state(manifest: &Manifest, table: &Planned) -> Vec<String> {
+    let step = format!("newest rows of {}", table.source.table);
+    let state = manifest.steps.iter().find(|state| state.name.split(" #").next() == Some(step.as_str()));
+    let Some(state) = state.filter(|_| table.can_resync()) else { return Vec::new() };
+    let retyped = table.schema.columns.iter().filter(|new| {
+        let old = state.descriptor.columns.iter().find(|old| old.name.eq_ignore_ascii_case(&new.name));
+        !table.schema.key.contains(&new.name)
+            && old.is_some_and(|old| discriminant(&old.data_type) != discriminant(&new.data_type))
+    });
+    retyped.map(|column| column.name.clone()).collect()
 }
 
 /// The names of `table` and its `column` after `renames`.

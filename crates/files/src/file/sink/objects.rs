@@ -59,8 +59,8 @@ impl ObjectSink {
         Ok(Target { files: Arc::clone(&self.files), storage, key, shard, shards, token })
     }
 
-    fn parts(&self, context: &Context) -> Parts {
-        Parts::new(Arc::clone(&self.files) as _, self.files.rolling.clone(), &context.clock)
+    fn parts(&self, layout: Arc<dyn Layout>, context: &Context) -> Parts {
+        Parts::new(layout, self.files.rolling.clone(), &context.clock)
     }
 }
 
@@ -74,6 +74,19 @@ impl Layout for FileSink {
     }
 }
 
+/// The layout for staged records, which have the names and types of the table that staged them.
+struct StagedLayout(Arc<FileSink>);
+
+impl Layout for StagedLayout {
+    fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>> {
+        self.0.distribute(rows)
+    }
+
+    fn writer(&self) -> Result<Box<dyn WriteFile>> {
+        super::changelog::writer(&self.0.format, &self.0.schema, self.0.compression)
+    }
+}
+
 impl Sink for ObjectSink {
     fn single(&self) -> bool {
         self.files.single()
@@ -83,7 +96,11 @@ impl Sink for ObjectSink {
         let target = self.target(shard, shards, unique_token())?;
         let replaced = if self.each_epoch { Vec::new() } else { target.replaced()? };
         let files = DirectFiles { next_number: target.number_after_others()?, target, replaced };
-        Ok(Box::new(UploadShard::new(self.parts(context), Box::new(files), self.each_epoch)))
+        Ok(Box::new(UploadShard::new(
+            self.parts(Arc::clone(&self.files) as _, context),
+            Box::new(files),
+            self.each_epoch,
+        )))
     }
 
     fn changes(&self) -> Changes {
@@ -133,7 +150,11 @@ impl Staging for ObjectSink {
         let target = self.target(shard.shard, context.workers, shard.incarnation.clone())?;
         let files = MarkedFiles::take_over(target, &shard.table)?;
         let published = files.published();
-        Ok(Box::new(UploadPublisher::new(self.parts(context), Box::new(files), published)))
+        Ok(Box::new(UploadPublisher::new(
+            self.parts(Arc::new(StagedLayout(Arc::clone(&self.files))), context),
+            Box::new(files),
+            published,
+        )))
     }
 }
 

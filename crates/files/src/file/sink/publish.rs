@@ -394,7 +394,7 @@ impl FilePublisher {
         let path = self.staging_dir.join(&name);
         step(&path)?;
         let file = File::create_new(&path).map_err(|error| unwritable(&path, error))?;
-        let writer = self.sink.format.writer(&self.sink.schema, self.sink.compression)?;
+        let writer = super::changelog::writer(&self.sink.format, &self.sink.schema, self.sink.compression)?;
         self.open_files
             .insert(directory.to_owned(), TemporaryFile { name, file, writer, buffer: Vec::new(), written: 0 });
         Ok(())
