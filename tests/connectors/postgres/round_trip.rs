@@ -124,7 +124,9 @@ fn copy(from: &str, to: &str) {
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn nested_json_passes_through_a_topic_parquet_and_postgres() {
-    let url = Server::shared().database(&unique("round_trip"));
+    let name = unique("round_trip");
+    Server::shared().sql(&format!("CREATE DATABASE {name}"));
+    let url = Server::shared().database(&name);
     let broker = Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap();
     let address = broker.address();
     for seed in highwater_testkit::seeds(highwater_testkit::depth(2, 50)) {
