@@ -35,7 +35,7 @@ fn a_topic_stays_append_only_and_keeps_its_event_time() {
 
 #[test]
 fn deeply_nested_calls_have_short_names() {
-    let plan = plan_of(&format!("SELECT {}id{} FROM orders", "abs(".repeat(60), ")".repeat(60)));
+    let plan = plan_of(&format!("SELECT {}id{} FROM orders", "abs(".repeat(120), ")".repeat(120)));
     let name = plan.steps.last().unwrap().schema.field(0).name();
     assert!(name.matches("abs").count() <= 4, "{name}");
 }

@@ -5,12 +5,13 @@ use crate::text::dialect::normal;
 use arrow::datatypes::Field;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, DataFusionError, Diagnostic, Result, unqualified_field_not_found};
-use datafusion_expr::Expr;
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion_expr::{Expr, ScalarUDF, lit};
+use highwater_functions::Rowwise;
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, BinaryOperator, Ident, Value};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The key of the number in a field's metadata.
 const NUMBER: &str = "highwater.probe";
@@ -31,6 +32,13 @@ const SHORT: &str = "short";
 
 /// The number of the first [`scope_probe`] for a path. Those for wildcards, which the same query may have, are below it.
 pub(crate) const FIRST_PATH_PROBE: usize = usize::MAX / 2;
+
+/// Returns its second argument, and is named after its first. An alias would not do: each one doubles the time for finding a type.
+static LABELED: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    Rowwise::new("nested", |given| Ok((given.to_vec(), given[1].clone())), |columns, _| Ok(Arc::clone(&columns[1])))
+        .transparent()
+        .planned()
+});
 
 /// Tags `name` with `number`. If it resolves to an outer reference, that carries the tag in its field metadata.
 pub(crate) fn numbered(name: &Ident, number: usize) -> ast::Expr {
@@ -155,7 +163,7 @@ impl ExprPlanner for WrappedNames {
         }
         if operator == SHORT {
             let digest = blake3::hash(expr.left.schema_name().to_string().as_bytes()).to_hex();
-            return Ok(PlannerResult::Planned(expr.left.alias(&digest[..16])));
+            return Ok(PlannerResult::Planned(LABELED.call(vec![lit(&digest[..16]), expr.left])));
         }
         let is_unknown = |column: &Column| !schema.has_column_with_unqualified_name(&column.name);
         Ok(PlannerResult::Planned(match expr.left {

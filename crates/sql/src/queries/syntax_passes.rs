@@ -88,5 +88,7 @@ pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
     let precisions = expressions::precisions_in(value, catalog);
     unnest::wrap_unnest_joins(value, catalog);
     expressions::rewrite_expressions(value, catalog, precisions);
-    deep_calls::shorten_names(value);
+    if !catalog.rules.has(Old::LongNames) {
+        deep_calls::shorten_names(value);
+    }
 }
