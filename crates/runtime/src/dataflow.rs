@@ -443,7 +443,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         followed.extend(&sources);
         let live = followed.iter().filter_map(|source| self.reports.get(source).cloned());
         let past = (self.local.backfill().takers.contains(&id) && !is_sink).then(|| self.past_reports_of(&sources));
-        let reports = self.scope.concatenate(live.chain(past));
+        let mut streams = Vec::from_iter(live.chain(past));
+        let reports = if streams.len() == 1 { streams.remove(0) } else { self.scope.concatenate(streams) };
         let feed = Feed { rows, reports, watermarks: self.watermarks(id, &followed).from(mark) };
         // a sink has nothing to replay, and its corrections come before those rounds
         let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };

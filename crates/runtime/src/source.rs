@@ -188,7 +188,10 @@ pub fn source<'scope>(
                             Event::Closed(report, next) => {
                                 holder.iter_mut().for_each(|holder| holder.close(&held[3]));
                                 let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
-                                reports.activate().session_with_builder(&held[1]).give_iterator(copies);
+                                reports
+                                    .activate()
+                                    .session_with_builder(&held[1])
+                                    .give_container(&mut Vec::from_iter(copies));
                                 held.iter_mut().for_each(|capability| capability.downgrade(&next));
                             }
                         }

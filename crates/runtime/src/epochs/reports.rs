@@ -8,12 +8,16 @@ use crate::steps::{epoch_of, least};
 use highwater_core::time::{Epoch, Report};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use timely::communication::Push;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
-use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::channels::Message;
+use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
+use timely::dataflow::channels::pushers::exchange::Distributor;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use timely::dataflow::operators::{Capability, Exchange};
+use timely::dataflow::operators::{Capability, Operator};
+use timely::progress::Stamp;
 
 /// The workers to which a source sends its own reports. `local` are the workers of its process, out of `workers`.
 pub fn first_receivers(local: &Range<usize>, workers: usize) -> Range<usize> {
@@ -30,7 +34,7 @@ pub fn broadcast<'scope>(
     local: &Range<usize>,
 ) -> Stream<'scope, Epoch, Reports> {
     let workers = reports.scope().peers();
-    let mut reports = reports.exchange(|(worker, _)| *worker);
+    let mut reports = deliver(reports);
     if !has_relays(local, workers) {
         return reports;
     }
@@ -63,9 +67,41 @@ fn relay(reports: Stream<'_, Epoch, Reports>, senders: usize, receivers: Vec<usi
                 let (capability, reports) = entry.remove();
                 running = running.saturating_sub(reports.iter().filter(|report| report.last).count());
                 let copies = receivers.iter().flat_map(|to| reports.iter().map(|report| (*to as u64, report.clone())));
-                output.activate().session_with_builder(&capability).give_iterator(copies);
+                output.activate().session_with_builder(&capability).give_container(&mut Vec::from_iter(copies));
             }
         }
     });
-    stream.exchange(|(worker, _)| *worker)
+    deliver(stream)
+}
+
+/// Sends each report to the worker that it is addressed to.
+fn deliver(reports: Stream<'_, Epoch, Reports>) -> Stream<'_, Epoch, Reports> {
+    reports.unary::<CapacityContainerBuilder<Reports>, _, _, _>(
+        DistributorPact(|_: usize| ByAddress),
+        "deliver",
+        |_, _| {
+            |input, output| {
+                input.for_each_stamp(|capability, batches| output.session(&capability).give_containers(batches))
+            }
+        },
+    )
+}
+
+/// Timely's own exchange would keep a buffer of 8 KiB for each source and each pair of workers.
+struct ByAddress;
+
+impl Distributor<Reports> for ByAddress {
+    fn partition<T: Clone, P: Push<Message<T, Reports>>>(
+        &mut self,
+        reports: &mut Reports,
+        stamp: &Stamp<T>,
+        pushers: &mut [P],
+    ) {
+        while let Some(&(worker, _)) = reports.last() {
+            let others = reports.iter().rposition(|(other, _)| *other != worker).map_or(0, |last| last + 1);
+            Message::push_at(&mut reports.split_off(others), stamp.clone(), &mut pushers[worker as usize]);
+        }
+    }
+
+    fn flush<T: Clone, P: Push<Message<T, Reports>>>(&mut self, _: &Stamp<T>, _: &mut [P]) {}
 }

@@ -252,7 +252,7 @@ pub fn stateful<'scope>(
                     let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
                         return;
                     };
-                    step_deltas.activate().session_with_builder(capability).give(step_delta);
+                    step_deltas.activate().session_with_builder(capability).give_container(&mut vec![step_delta]);
                 }
                 entry.remove();
                 site.finished_until(first.max(epoch + 1));
