@@ -329,9 +329,10 @@ impl Decode for CsvDecoder {
         }
         let columns: Vec<&str> = self.table.fields().iter().map(|column| column.name().as_str()).collect();
         warn_once(format!(
-            "the header names none of the table's columns, so they are read by position: {} are read as {}",
+            "the header names none of the table's columns, so they are read by position: {} are read as {}; {}",
             names.join(", "),
-            columns.join(", ")
+            columns.join(", "),
+            header::title_advice(record)
         ));
         Ok(true)
     }

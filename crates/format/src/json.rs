@@ -42,8 +42,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Limit of nesting for arrays and objects. Deeper ones are refused, because the code that reads and prints them is recursive.
-pub const DEPTH_MAX: usize = 512;
+pub use scan::DEPTH_MAX;
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,11 +3,13 @@
 //! Columns decode their values later, by type: numbers keep all their digits, and fields that no column wants cost no more than this scan.
 //! The scanner checks the structure of objects, arrays and strings. Whether `1-2` is a number is checked by the column that reads it.
 
-use super::DEPTH_MAX;
 use super::field_order::{FieldOrder, LastField};
 use memchr::memchr;
 use std::borrow::Cow;
 use wide::u8x16;
+
+/// Limit of nesting for arrays and objects. Deeper ones are refused, because the code that reads and prints them is recursive.
+pub const DEPTH_MAX: usize = 512;
 
 /// Values that end within this many bytes are scanned with a single bounds check.
 const WINDOW_BYTES: usize = 1 + 6 * 16;

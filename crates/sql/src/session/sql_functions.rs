@@ -13,6 +13,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, ExprSchemable, ident, when};
 use highwater_core::error::{Error, Result};
+use highwater_functions::json::casts::convert_variants;
 use highwater_functions::volatile::{has_part, nondeterministic_function};
 use highwater_plan::expr::{ScalarFunction, from_datafusion};
 use highwater_plan::type_name;
@@ -65,11 +66,12 @@ impl Session<'_> {
         if given == *wanted {
             return Ok(value);
         }
-        if !assignable(&given, wanted) {
+        let (value, converted) = convert_variants(value, &given, wanted, false).map_err(from_datafusion)?;
+        if !assignable(&converted, wanted) {
             let message = format!("the function returns {}, but this is {}", type_name(wanted), type_name(&given));
             return refuse(message, "change RETURNS, or add a CAST");
         }
-        let value = cast_row(value, &given, wanted, &self.catalog);
+        let value = cast_row(value, &converted, wanted, &self.catalog);
         value.and_then(|value| simplify_value(value, scope, &self.catalog)).map_err(from_datafusion)
     }
 }
