@@ -37,7 +37,9 @@ fn count_rows(split: &mut dyn Split) -> Result<u64> {
 fn a_stalled_snapshot_holds_no_lock_and_stays_consistent() {
     let server = Server::turn();
     let mut split = stalled_snapshot(&server, "chunked", ", PRIMARY KEY (a, b)");
-    server.sql("SET lock_wait_timeout = 60; LOCK TABLES chunked WRITE; DELETE FROM chunked ORDER BY a DESC, b DESC LIMIT 5");
+    server.sql(
+        "SET lock_wait_timeout = 60; LOCK TABLES chunked WRITE; DELETE FROM chunked ORDER BY a DESC, b DESC LIMIT 5",
+    );
     assert_eq!(count_rows(split.as_mut()).unwrap(), u64::from(ROWS));
 }
 

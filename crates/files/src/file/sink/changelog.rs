@@ -1,7 +1,7 @@
 //! Writes change events with the columns that they were staged with. After a migration, the unpublished ones have the table's old columns.
 
-use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use highwater_core::batch::{Batch, WEIGHT};
 use highwater_core::error::Result;
 use highwater_format::{FileCompression, FileFormat, Format, WriteFile};
 
@@ -37,8 +37,9 @@ struct ChangelogWriter {
 
 impl WriteFile for ChangelogWriter {
     fn write(&mut self, rows: &Batch) -> Result<()> {
-        if rows.schema_ref().fields() != self.schema.fields() {
-            self.schema = rows.schema();
+        let columns: Fields = rows.schema_ref().fields().iter().filter(|own| own.name() != WEIGHT).cloned().collect();
+        if columns != *self.schema.fields() {
+            self.schema = Schema::new(columns).into();
             let next = self.format.writer(&self.schema, self.compression)?;
             self.earlier.extend(std::mem::replace(&mut self.current, next).finish()?);
         }
