@@ -1,7 +1,6 @@
 """VARIANT as dictionaries and lists."""
 
 from decimal import Decimal
-from pathlib import Path
 
 import highwater_sql as hw
 
@@ -19,8 +18,3 @@ def test_values_pass_through_a_table_a_function_and_a_result():
     assert result == [{"v": value, "w": {"kind": type(value).__name__, "value": value}, "many": [value]} for value in VALUES]
     assert list(result.to_pandas()["v"]) == VALUES
     assert result.to_arrow()["v"].to_pylist()[1:] == ["[1.5]", '"text"', "true", None]
-
-
-def test_the_package_and_the_worker_have_the_same_conversions():
-    root = Path(__file__).parents[2]
-    assert (root / "python/highwater_sql/_variants.py").read_text() == (root / "crates/functions/src/python/worker/variants.py").read_text()

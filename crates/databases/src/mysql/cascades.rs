@@ -1,4 +1,4 @@
-//! Repeats the actions of foreign keys, `CASCADE` and `SET NULL`, whose rows are not in the binary log (ADR 67).
+//! Repeats the actions of foreign keys, `CASCADE` and `SET NULL`, whose rows are not in the binary log (ADR 65).
 //!
 //! ```text
 //! a parent's logged change ─▶ ChildRows ─▶ records of the children, in the same transaction ─▶ their children …
