@@ -375,7 +375,7 @@ fn input_that_is_not_what_it_was_is_refused() {
     refused(&shorter.replace("159", "1590"), [OTHER, ANEW]);
     // of the same length, in a part that is read after the checkpoint, too
     refused(&content.replace("00:00:48", "00:01:48"), ["its watermark was"; 2]);
-    refused(&content.replace("00:00:48\"}\n", "00:00:48\"} "), [OTHER; 2]);
+    refused(&content.replace("00:00:48\"}\n", "00:00:48\"}x"), [OTHER; 2]);
 }
 
 #[test]

@@ -114,13 +114,17 @@ impl PrefixHash {
 
 /// True if a record may begin at byte `position` of `file`: a line, or what follows an object or another array element in JSON.
 pub(crate) fn is_record_start(file: &File, position: u64) -> io::Result<bool> {
-    let mut around = [b'\n', 0];
-    if position > 0 {
-        file.read_exact_at(&mut around[..1], position - 1)?;
-        // the file may end here
-        let _ = file.read_exact_at(&mut around[1..], position);
-    }
-    Ok(matches!(around, [b'\n' | b'}' | b']', _] | [_, b',']))
+    let mut around = [b'\n', b'\n', 0];
+    let before = position.min(2);
+    file.read_exact_at(&mut around[2 - before as usize..2], position - before)?;
+    // the file may end here
+    let _ = file.read_exact_at(&mut around[2..], position);
+    Ok(match around {
+        // An object is consumed with its newline, unless it is broken and ends at a brace that begins a line.
+        [previous, b'}' | b']', b'\n'] => previous.is_ascii_whitespace(),
+        [_, b'\n' | b'}' | b']', _] | [_, _, b','] => true,
+        _ => false,
+    })
 }
 
 /// A file that had `size` bytes when it was listed.
