@@ -360,7 +360,7 @@ fn a_first_pipeline_has_the_columns_of_its_topic() {
         good(folder.path(), &["sql", "visits.sql", "--format", "json", "-c", "SELECT * FROM page_visits LIMIT 1"]);
     assert_eq!(
         shown,
-        "{\"userId\":\"ann\",\"order\":1,\"user\":2,\"at\":\"2026-01-01 12:00:00\",\"page\":{\"path\":\"/\"}}\n"
+        "{\"userId\":\"ann\",\"order\":1,\"user\":2,\"at\":\"2026-01-01 12:00:00+00:00\",\"page\":{\"path\":\"/\"}}\n"
     );
     // a name that is nearly that of another topic
     let (code, _, err) = call(folder.path(), &["init", "near", "--kafka", &broker.address, "--topic", "Page-Visit"]);

@@ -160,7 +160,7 @@ fn nexmark_queries_are_those_of_the_loops() {
 fn each_step_of_each_format_is_measured() {
     let cases = bench(&["formats", "--rows", "2000", "--distinct", "500", "--runs", "1"]);
     let names: Vec<_> = cases.iter().map(|case| case["case"]["variant"].as_str().unwrap()).collect();
-    assert_eq!(names.len(), 13);
+    assert_eq!(names.len(), 15);
     assert!(
         ["json cut", "csv decode", "raw encode", "avro decode", "parquet encode"]
             .iter()

@@ -162,8 +162,9 @@ pub fn write_refused(version: &VersionDigest) {
 /// Ends a supervised process with the request to be [planned again](Error::replan). Any other process gets `reason` back.
 pub fn exit_to_replan(reason: Error) -> Error {
     if std::env::var_os(REPLAN_ENV).is_none() {
-        return reason
-            .help("start the pipeline again; with a 'checkpoint_store' and without --no-restart that is automatic");
+        return reason.help(
+            "start the pipeline again; with a 'checkpoint_store' that is automatic, unless restarts are turned off",
+        );
     }
     tracing::info!("{reason}; the pipeline is planned again");
     write(REPLAN_ENV, &reason.to_string());
