@@ -49,7 +49,7 @@ pub struct Dialect {
     pub digest: fn(&[&str]) -> String,
     /// Quotes a text.
     pub quote: fn(&str) -> String,
-    /// An expression that changes whenever a row is written, or NULL.
+    /// The SQL expression for a row's MVCC version, such as `xmin`. It is `NULL` if the server exposes none.
     pub row_version: &'static str,
     /// True if `(a, b) > (1, 2)` uses an index.
     pub compares_rows: bool,

@@ -100,7 +100,13 @@ impl<T: Send + 'static> Membership<T> {
     pub fn admit(&self, other: &Self) -> Result<()> {
         let gathering = lock(&self.current).upgrade();
         let thread = gathering.as_ref().and_then(|gathering| gathering.thread.get());
-        *lock(&thread.ok_or_else(|| Error::unavailable("the other tables are not being read yet"))?.admits) = true;
+        *lock(
+            &thread
+                .ok_or_else(|| {
+                    Error::unavailable("the table cannot join the replication stream, which has not started yet")
+                })?
+                .admits,
+        ) = true;
         other.assign(gathering.as_ref());
         Ok(())
     }

@@ -172,7 +172,7 @@ impl ChildRows {
         find(&lock(&self.entries).by_foreign_key, hash(key, values)).map(split).collect()
     }
 
-    /// The rows whose foreign key number `key` has values that no row of `parent` has at `positions`.
+    /// The rows that violate the foreign key with index `key`. It references the columns of `parent` at `positions`.
     pub(super) fn orphans(&self, key: usize, parent: &ChildRows, positions: &[usize]) -> Vec<Values> {
         let mut known = Vec::from_iter(
             lock(&parent.entries).by_primary_key.iter().map(|(_, row)| hash(key, &project(&split(row), positions))),

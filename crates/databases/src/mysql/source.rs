@@ -197,7 +197,7 @@ fn list_keyed(conn: &mut Conn, sources: &[&MysqlSource], context: &Context) -> R
 }
 
 fn begin_snapshot(conn: &mut Conn) -> Result<()> {
-    // Slow sinks may leave the connection idle for long. MySQL and MariaDB each run one of the comments.
+    // Backpressure may stall a snapshot, so timeouts are lifted. `/*!` is an executable comment for MySQL, and `/*M!` for MariaDB.
     let statements = [
         "SET wait_timeout = 86400 /*!50708 , max_execution_time = 0 */ /*M! , max_statement_time = 0 */",
         "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",

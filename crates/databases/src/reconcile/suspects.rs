@@ -228,7 +228,7 @@ impl Watched<'_> {
                 key.join(", "),
                 humantime::format_duration(settings.wait)
             ))
-            .help("see whether the pipeline runs and the table is not set aside, or wait longer"));
+            .help("check that the pipeline is running and still copies this table, and compare again when it has caught up"));
         }
         let mut to_repair = Vec::new();
         self.suspects.retain(|key, suspect| {

@@ -82,8 +82,8 @@ impl Destinations {
         }
         let state = lock(&self.state);
         if state.watches.len() >= TOPICS_MAX && !state.watches.contains_key(topic) {
-            return Err(Error::data(format!("the rows name more than {TOPICS_MAX} topics"))
-                .help("check the column that names them"));
+            return Err(Error::data(format!("one sink cannot write to more than {TOPICS_MAX} topics"))
+                .help("give the METADATA column topic fewer distinct values"));
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use tracing::warn;
 /// Time limit for publishing the records that an earlier generation left.
 const RECOVERY_WAIT: Duration = Duration::from_secs(120);
 
-/// Pause between two such attempts.
+/// Backoff between attempts to publish the records of an earlier generation.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Maximum number of shards that are published at the same time. Opening a publisher mostly waits for its target.

@@ -71,7 +71,7 @@ pub fn publisher<'scope>(
         committed: checkpoints.beginning.first.checked_sub(1),
         reached: checkpoints.beginning.published(&site.local.plan.steps[site.id].name, shard),
     };
-    // a checkpoint that is taken before the target has answered must not forget how far it was
+    // Report the restored progress first, because a checkpoint may be taken before the target answers.
     outbox.borrow_mut().published.insert(shard as u32, shard_publisher.reached);
     let watches_marker = sink.staging().is_some_and(|staging| staging.watches_marker());
     let thread = checkpoints.threads.assign("publish", step);

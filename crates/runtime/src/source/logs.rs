@@ -85,7 +85,7 @@ impl Progress {
         self.unpolled_chunks.as_ref().is_some_and(|chunks| chunks.load(SeqCst) == 0)
     }
 
-    /// The offset before which no record is left to poll. It also moves while an idle split is not polled.
+    /// The split's frontier in the log: all records before this offset have been polled. That of an idle split advances without polling.
     fn passed(&self) -> u64 {
         // read first, because a chunk is counted before this offset passes it
         let fetched = self.log.fetched.get();

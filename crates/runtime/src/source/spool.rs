@@ -40,7 +40,8 @@ impl Spool {
     fn read_batch(&mut self) -> Result<Option<(Batch, usize)>> {
         let Some((range, refused)) = self.batches.pop_front() else { return Ok(None) };
         self.refused = refused;
-        let unreadable = || Error::unavailable("the scratch file of the snapshot cannot be read");
+        let unreadable =
+            || Error::unavailable("cannot read the temporary file that buffers the snapshot on the local disk");
         let bytes = self.content.read(range).map_err(|error| unreadable().caused_by(error))?;
         let mut reader = StreamReader::try_new(bytes.as_slice(), None).map_err(from_arrow)?;
         let rows = reader.next().ok_or_else(unreadable)?.map_err(from_arrow)?;

@@ -120,7 +120,7 @@ impl Child<'_> {
         };
         let mut found = HashMap::new();
         for rows in rows.chunks(KEYS_MAX) {
-            // with a parameter the statement is prepared, so that values have the same form as in a snapshot
+            // The parameter forces a prepared statement, so values arrive in the binary protocol, as those of a snapshot do.
             let statement = format!("{select} ({}) LIMIT ?", Vec::from_iter(rows.iter().map(tuple)).join(", "));
             for row in query::<Row>(conn, &statement, (KEYS_MAX,))? {
                 let encode = |position: usize| {

@@ -142,7 +142,7 @@ impl Scheduler {
             checked_at: now,
             is_finished: false,
         };
-        // A checkpoint that is taken before the target has answered must not forget how far it was.
+        // Report the restored progress first, because a checkpoint may be taken before the target answers.
         scheduler.report(&published);
         site.local.control.add_publisher();
         Ok(scheduler)
