@@ -91,8 +91,18 @@ class Project:
         self.wait_for(has_ended)
 
 
+@pytest.fixture(scope="session")
+def without_pandas(tmp_path_factory):
+    """A folder that hides pandas from a process that has it on its path."""
+    folder = tmp_path_factory.mktemp("without_pandas")
+    (folder / "pandas.py").write_text("raise ModuleNotFoundError('the tests hide pandas')")
+    return folder
+
+
 @pytest.fixture
-def project(tmp_path):
+def project(tmp_path, without_pandas, monkeypatch):
+    # Workers need only pyarrow. It imports pandas if it can, which is two thirds of the cost of starting one.
+    monkeypatch.setenv("PYTHONPATH", str(without_pandas), prepend=os.pathsep)
     project = Project(tmp_path)
     yield project
     for job in project.jobs:

@@ -277,6 +277,10 @@ fn every_query_says_the_same_with_its_state_on_disk() {
         let (found, on_disk) = run(&with(0), &table, Shape::Threads(rng.random_range(1..3)));
         assert_same(&found, &expected, sql);
         assert_eq!(on_disk.late_rows(), in_memory.late_rows(), "{sql}");
+        // Restarts cost most, so outside of a soak a third of the queries get them.
+        if !query.is_multiple_of(depth(3, 1)) {
+            return;
+        }
         let budgets: [u64; 7] = std::array::from_fn(|_| [0, 0, 5000, 1 << 30][rng.random_range(0..4)]);
         let text_of = |life: u32| with(budgets[life as usize % budgets.len()]);
         let (found, _) = run_in_changing_lives(rng, &table, &text_of, &mut |rng| rng.random_range(1..4), &|_| {
