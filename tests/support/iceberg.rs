@@ -62,7 +62,7 @@ impl Request {
     }
 }
 
-/// Starts a server that lives until the test program ends, and returns its URL.
+/// Starts a server that lives until the test program ends, and returns its URL. Its status 429 asks for a pause of 20 seconds.
 pub fn proxy(answer: impl Fn(Request) -> (u16, String) + Send + Sync + 'static) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, answer) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(answer));
@@ -70,7 +70,7 @@ pub fn proxy(answer: impl Fn(Request) -> (u16, String) + Send + Sync + 'static) 
         let (answer, request) = (Arc::clone(&answer), Request { method, path: uri.to_string(), headers, body });
         async move {
             let (status, body) = tokio::task::spawn_blocking(move || answer(request)).await.unwrap();
-            (StatusCode::from_u16(status).unwrap(), body)
+            (StatusCode::from_u16(status).unwrap(), (status == 429).then_some([("retry-after", "20")]), body)
         }
     };
     listener.set_nonblocking(true).unwrap();

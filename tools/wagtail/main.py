@@ -3,12 +3,12 @@
 import argparse
 import os
 import random
-import signal
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -19,6 +19,8 @@ from django.conf import settings
 from django.db import connections
 from django.db.migrations.executor import MigrationExecutor
 
+from lakes import Lakes
+from pipeline import Pipeline
 from rows import differing_tables, write_some_rows
 
 TOOLS = Path(__file__).resolve().parent.parent
@@ -34,40 +36,26 @@ BUSY_TABLES = {"auth_user", "django_session", "taggit_tag"}
 CATCH_UP_SECONDS = 300
 
 
-class Mirror:
-    """`highwater run`, which is started again only after this script has killed it."""
+class Database:
+    """Copies in PostgreSQL or MySQL, with the same methods as `Lakes`."""
 
-    def __init__(self, program: Path, folder: Path) -> None:
-        self.program = program
-        self.folder = folder
-        self.kills = 0
-        self.start()
+    write = staticmethod(write_some_rows)
+    lagging = differing = staticmethod(differing_tables)
 
-    def start(self) -> None:
-        command = [str(self.program), "run", "mirror.sql", "--log", "info", "--workers", str(1 + self.kills % 2)]
-        with (self.folder / "log").open("a") as log:
-            self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    def __init__(self, kind: str, url: str) -> None:
+        self.options = f"'connector' = '{kind}', 'url' = '{url}/copies', 'table-name' = '{{table}}'"
 
-    def kill(self) -> None:
-        """Kills the supervisor and the pipeline's process."""
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGSTOP)
-            subprocess.run(["pkill", "-KILL", "-P", str(self.process.pid)], check=False)
-            self.process.kill()
-        self.process.wait()
-        self.kills += 1
+    def destinations(self) -> dict[str, str]:
+        return {"site": self.options}
 
-    def expect_running(self) -> None:
-        if self.process.poll() is not None:
-            sys.exit(f"The mirror has ended. See {self.folder}/log")
 
-    def catch_up(self) -> None:
-        deadline = time.monotonic() + CATCH_UP_SECONDS
-        while differing := differing_tables():
-            self.expect_running()
-            if time.monotonic() > deadline:
-                sys.exit(f"These copies differ: {', '.join(differing)}. See {self.folder}/log")
-            time.sleep(1)
+def catch_up(mirror: Pipeline, find_differing: Callable[[], list[str]]) -> None:
+    deadline = time.monotonic() + CATCH_UP_SECONDS
+    while differing := find_differing():
+        mirror.expect_running()
+        if time.monotonic() > deadline:
+            sys.exit(f"These copies differ: {', '.join(differing)}. See {mirror.log}")
+        time.sleep(1)
 
 
 def start_server(kind: str, folder: Path) -> str:
@@ -82,7 +70,8 @@ def django_database(url: str, name: str) -> dict[str, Any]:
     return {"ENGINE": engine, "HOST": address.hostname, "PORT": address.port, "USER": address.username, "NAME": name}
 
 
-def set_up(source: str, target: str, folder: Path) -> None:
+def set_up(source: str, target: str, folder: Path) -> dict[str, str]:
+    """Starts the servers, and returns their URLs by kind."""
     urls = {kind: start_server(kind, folder) for kind in {source, target}}
     # Each server has a database with the name of its kind, from which the others are created.
     databases = {kind: django_database(url, kind) for kind, url in urls.items()}
@@ -92,29 +81,32 @@ def set_up(source: str, target: str, folder: Path) -> None:
     for kind, name in (source, "site"), (target, "copies"):
         connections[kind].cursor().execute(f"CREATE DATABASE {name}")
     django.setup()
-    (folder / "mirror.sql").write_text(
-        f"""SET 'pipeline.name' = 'site'; SET 'checkpoint_store' = 'store';
-        CREATE MIRROR site FROM ('connector' = '{source}', 'url' = '{urls[source]}/site', 'table-name' = '*')
-        INTO ('connector' = '{target}', 'url' = '{urls[target]}/copies', 'table-name' = '{{table}}');"""
-    )
+    return urls
 
 
-def write_continuously(turn: threading.Lock, chance: random.Random) -> None:
+def write_definition(path: Path, source: str, url: str, copies: Database | Lakes) -> None:
+    tables = f"'connector' = '{source}', 'url' = '{url}/site', 'table-name' = '*'"
+    mirrors = [f"CREATE MIRROR {name} FROM ({tables}) INTO ({options});" for name, options in copies.destinations().items()]
+    path.write_text("\n".join(["SET 'pipeline.name' = 'site'; SET 'checkpoint_store' = 'store';", *mirrors]))
+
+
+def write_continuously(copies: Database | Lakes, turn: threading.Lock, chance: random.Random) -> None:
     while True:
         with turn:
-            write_some_rows(chance, BUSY_TABLES)
+            copies.write(chance, BUSY_TABLES)
         time.sleep(0.2)
 
 
-def replay(mirror: Mirror, chance: random.Random, compared_share: float) -> None:
+def replay(mirror: Pipeline, copies: Database | Lakes, chance: random.Random, compared_share: float) -> None:
     turn = threading.Lock()
-    threading.Thread(target=write_continuously, args=(turn, random.Random(chance.random())), daemon=True).start()
+    threading.Thread(target=write_continuously, args=(copies, turn, random.Random(chance.random())), daemon=True).start()
 
     def after_migration(action: str, migration: object = None, _fake: bool = False) -> None:
         if action != "apply_success":
             return
         mirror.expect_running()
-        write_some_rows(chance)
+        with turn:
+            copies.write(chance)
         event = "applied"
         if chance.random() < 0.06:
             event = "killed after"
@@ -123,35 +115,45 @@ def replay(mirror: Mirror, chance: random.Random, compared_share: float) -> None
         elif chance.random() < compared_share:
             event = "equal after"
             with turn:
-                mirror.catch_up()
+                catch_up(mirror, copies.lagging)
         print(event, migration)
 
     executor = MigrationExecutor(connections["default"], after_migration)
     executor.migrate(executor.loader.graph.leaf_nodes())
     turn.acquire()
-    mirror.catch_up()
+    catch_up(mirror, copies.lagging)
     for _ in range(10):
-        write_some_rows(chance)
-    mirror.catch_up()
+        copies.write(chance)
+    catch_up(mirror, copies.differing)
     tables = connections["default"].introspection.table_names()
     print(f"All {len(tables)} copies equal their tables, after {mirror.kills} kills.")
+    if isinstance(copies, Lakes):
+        copies.report()
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="the highwater program")
     parser.add_argument("source", choices=["postgres", "mysql"])
-    parser.add_argument("target", choices=["postgres", "mysql"])
+    parser.add_argument("target", choices=["postgres", "mysql", "lakes"], help="lakes are Iceberg and Delta, beside Spark")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--compare", type=float, default=0.3, help="the share of migrations after which the copies must catch up")
+    parser.add_argument("--retention", type=int, default=120, help="the seconds of history that Spark leaves in lakes")
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="highwater-wagtail-"))
     folder.chmod(0o755)
     print(f"seed {arguments.seed}, log in {folder}")
-    set_up(arguments.source, arguments.target, folder)
-    mirror = Mirror(arguments.program.resolve(), folder)
+    program, source, target = arguments.program.resolve(), arguments.source, arguments.target
+    urls = set_up(source, source if target == "lakes" else target, folder)
+    copies: Database | Lakes
+    if target == "lakes":
+        copies = Lakes(program, folder, arguments.retention, random.Random(arguments.seed))
+    else:
+        copies = Database(target, urls[target])
+    write_definition(folder / "mirror.sql", source, urls[source], copies)
+    mirror = Pipeline(program, folder / "mirror.sql")
     try:
-        replay(mirror, random.Random(arguments.seed), arguments.compare)
+        replay(mirror, copies, random.Random(arguments.seed), arguments.compare)
     finally:
         mirror.kill()
 

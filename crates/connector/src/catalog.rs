@@ -49,6 +49,9 @@ pub const PRODUCER_GROUP: OptionSpec = OptionSpec::writing(
     "the name of a group of tables that share one producer and one progress topic, or `''` for none; an exactly-once table stays in the group that it began with",
 );
 
+/// In the metadata of the schema of [`Sample::Columns`](crate::Sample::Columns): the names of the table's key columns, one on each line.
+pub const SAMPLED_KEY: &str = "highwater.key";
+
 /// Chooses tables by their schema, their name, and whether that name alone finds them.
 pub type TableFilter<'a> = &'a dyn Fn(&str, &str, bool) -> bool;
 

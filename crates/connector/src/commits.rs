@@ -63,3 +63,8 @@ pub trait Committer: Send {
     /// [interval](SharedCommits::interval) without one. Errors are logged.
     fn maintain(&mut self) -> Result<()>;
 }
+
+/// The time between two calls of [`Committer::maintain`] while a sink with this [interval](SharedCommits::interval) commits nothing.
+pub fn maintenance_interval(commit_interval: Option<Duration>) -> Duration {
+    commit_interval.unwrap_or(Duration::MAX).clamp(Duration::from_secs(5), Duration::from_secs(60))
+}

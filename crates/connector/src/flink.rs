@@ -8,6 +8,9 @@
 //! An option that the table's connector declares by exactly this name is never translated.
 
 mod kafka;
+mod lakes;
+
+pub use lakes::instead_of_catalog;
 
 use crate::{CONNECTOR, ConnectorSpec, NamedOption, OptionText, Takes};
 use highwater_core::error::Error;
@@ -72,8 +75,12 @@ const CONNECTORS_REFUSED: &[(&str, &str)] = &[
     ("oracle-cdc", DEBEZIUM),
     ("sqlserver-cdc", DEBEZIUM),
     ("mongodb-cdc", DEBEZIUM),
-    ("elasticsearch", SINK_CONNECTOR),
-    ("opensearch", SINK_CONNECTOR),
+    ("elasticsearch", "write 'connector' = 'python', 'sink' = 'elasticsearch', with 'arg.url' and 'arg.index'"),
+    ("opensearch", "write 'connector' = 'python', 'sink' = 'opensearch', with 'arg.url' and 'arg.index'"),
+    ("clickhouse", "write 'connector' = 'python', 'sink' = 'clickhouse', with 'arg.url' and 'arg.table'"),
+    ("mqtt", "write 'connector' = 'python', and 'source' = 'mqtt' or 'sink' = 'mqtt'"),
+    ("websocket", "write 'connector' = 'python', 'source' = 'websocket', with 'arg.url'"),
+    ("sse", "write 'connector' = 'python', 'source' = 'sse', with 'arg.url'"),
     ("mongodb", SINK_CONNECTOR),
     ("hbase", SINK_CONNECTOR),
     ("kinesis", "bring the stream into a topic, or read files of it by connector 'file'"),
@@ -334,7 +341,7 @@ impl Translated {
         let applies = |target: &str| {
             is_declared(declared, target) && (!name.starts_with("properties.") || is_declared(declared, name))
         };
-        let Some((rule, target)) = rule(bare, part).filter(|(_, target)| applies(target)) else {
+        let Some((rule, target)) = rule(bare, part, spec.name).filter(|(_, target)| applies(target)) else {
             self.options.insert(name.to_owned(), option);
             return;
         };
@@ -395,7 +402,7 @@ impl Translated {
 }
 
 /// The rule for option `bare` with the prefix `part`, and the full name of the option that it becomes; an empty one if it becomes none.
-fn rule(bare: &str, part: &str) -> Option<(Rule, String)> {
+fn rule(bare: &str, part: &str, connector: &str) -> Option<(Rule, String)> {
     if let Some(format) = bare.strip_suffix(".ignore-parse-errors") {
         let lenient = if matches!(format, "json" | "csv") { IGNORE_PARSE_ERRORS } else { SKIPPING };
         return Some((Maps("on_error", lenient), "on_error".to_owned()));
@@ -405,7 +412,8 @@ fn rule(bare: &str, part: &str) -> Option<(Rule, String)> {
         Some(avro) if avro.starts_with("avro-confluent.") => avro,
         _ => bare,
     };
-    let own = OPTIONS.iter().chain(kafka::PROPERTIES).filter(|_| part.is_empty());
+    let of_lakes = lakes::OPTIONS.iter().filter(|_| matches!(connector, "iceberg" | "delta"));
+    let own = OPTIONS.iter().chain(kafka::PROPERTIES).chain(of_lakes).filter(|_| part.is_empty());
     let (pattern, rule) = own.chain(FORMAT_OPTIONS).find(|(pattern, _)| star(pattern, bare).is_some())?;
     let target = match rule {
         Renamed(name) | Maps(name, _) | Defaults(name, _) => {

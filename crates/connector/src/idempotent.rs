@@ -152,7 +152,8 @@ fn write_chunk(writer: &mut dyn Writer, chunk: Collected) -> Result<Vec<Refused>
     Ok(writer.write(&records)?.into_iter().map(|(row, error)| Refused { number: numbers[row], error }).collect())
 }
 
-fn changed_definition() -> Error {
+/// The error for staged records whose columns are not those of the table.
+pub fn changed_definition() -> Error {
     Error::invalid("the checkpoint has records of an earlier definition of the table, with other columns")
         .help("run that definition and end it with `highwater stop`, then change it")
 }

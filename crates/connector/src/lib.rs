@@ -167,6 +167,21 @@ pub trait Source: Send + Sync {
     fn phase(&self, split: &str) -> Phase {
         self.wrapped().map_or(Phase::Any, |source| source.phase(split))
     }
+    /// True if the splits are the files of a table's [commits](Source::commit_of), and epochs are to end between commits. Each search must
+    /// then find whole commits, and each split must end.
+    fn keeps_commits_whole(&self) -> bool {
+        self.wrapped().is_some_and(Source::keeps_commits_whole)
+    }
+    /// Identifies the commit of the split called `split`. The splits of a commit are listed one after the other.
+    fn commit_of(&self, split: &str) -> Option<i64> {
+        self.wrapped()?.commit_of(split)
+    }
+    /// Allows the source to skip files without a row in `ranges`. Called before a run lists or opens splits. If the run `is_recorded` in
+    /// checkpoints, such files must still be listed, and [`Source::reopen`] must read them for queries that are added later.
+    #[doc(hidden)]
+    fn restrict(&self, ranges: &ColumnRanges, is_recorded: bool) {
+        self.wrapped().into_iter().for_each(|source| source.restrict(ranges, is_recorded));
+    }
     /// The transaction log that the source reads, if it has one. Epochs then end at commits: see [`Split::log_progress`].
     fn log(&self) -> Option<log::Log<'_>> {
         self.wrapped()?.log()

@@ -19,6 +19,7 @@ use highwater_core::time::Micros;
 use std::borrow::Cow;
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -200,6 +201,7 @@ pub struct Options {
     /// Defaults that replace those of the declared options, by full name or, for formats, by the name without `key.` and `value.`.
     presets: BTreeMap<String, String>,
     table_name: Option<String>,
+    folder: PathBuf,
     /// Names of the options that were read. Clones share them.
     accessed: Rc<RefCell<BTreeSet<String>>>,
     /// True for settings of the pipeline, which messages do not call options.
@@ -229,6 +231,16 @@ impl Options {
     /// same where a hint changes the options.
     pub fn table_name(&self) -> Option<&str> {
         self.table_name.as_deref()
+    }
+
+    /// Sets the [folder of their definition](Options::folder).
+    pub fn with_folder(self, folder: &Path) -> Self {
+        Options { folder: folder.to_owned(), ..self }
+    }
+
+    /// The folder of the definition, to which the paths of code are relative.
+    pub fn folder(&self) -> &Path {
+        &self.folder
     }
 
     /// Settings of the pipeline. Messages call them settings, not options.
@@ -481,6 +493,11 @@ impl Options {
         let absent = declared.iter().filter(needed).filter(|option| !self.given.contains_key(&*option.name));
         errors.extend(absent.filter(|option| !suggestion.contains(&*option.name)).map(missing));
         errors
+    }
+
+    /// Keeps option `name` from being reported as [unused](Options::unused). Returns true if nothing has read it.
+    pub fn allow_unused(&self, name: &str) -> bool {
+        self.accessed.borrow_mut().insert(name.to_owned())
     }
 
     /// An error for each given option that was never read, though the table is used on its side: with the other options

@@ -97,6 +97,18 @@ pub trait Evolution {
     /// Applies `changes` in order. Called on worker 0, which may wait, before the sink is opened. A crash repeats the call, so changes
     /// that were made already, and those of a table or column that is missing, must be skipped.
     fn apply(&self, changes: &[SchemaChange]) -> Result<()>;
+    /// The name by which changes refer to this target, if that is not its option `table-name`.
+    fn target_name(&self) -> Option<String> {
+        None
+    }
+    /// False if a renamed table starts a new copy, and leaves the old one like that of a dropped table.
+    fn renames_tables(&self) -> bool {
+        true
+    }
+    /// False if a column cannot keep its values when it is widened in this way. It then gets [`SchemaChange::ChangeType`].
+    fn can_widen(&self, _from: &DataType, _to: &DataType) -> bool {
+        true
+    }
 }
 
 /// What it takes to correct the rows of a copy, from the cheapest to the most thorough.

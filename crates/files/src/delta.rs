@@ -8,7 +8,13 @@
 //! loses a race needs to look at the commits in between, not at a new snapshot. Module `lake` has what is the same for Iceberg.
 
 #[cfg(feature = "delta")]
+mod alter;
+#[cfg(feature = "delta")]
 mod change_feed;
+#[cfg(feature = "delta")]
+mod change_files;
+#[cfg(feature = "delta")]
+mod checkpoint;
 #[cfg(feature = "delta")]
 mod cleanup;
 #[cfg(feature = "delta")]
@@ -24,9 +30,19 @@ mod log;
 #[cfg(feature = "delta")]
 mod properties;
 #[cfg(feature = "delta")]
+mod pruning;
+#[cfg(feature = "delta")]
 mod read;
 #[cfg(feature = "delta")]
 mod rewrite;
+#[cfg(feature = "delta")]
+mod rollback;
+#[cfg(feature = "delta")]
+mod row_ids;
+#[cfg(feature = "delta")]
+mod scan;
+#[cfg(feature = "delta")]
+mod schema;
 #[cfg(feature = "delta")]
 mod sink;
 #[cfg(feature = "delta")]
@@ -44,6 +60,7 @@ use sink::sink_of_rows;
 pub use source::{columns, source};
 
 use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
 use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
 use crate::{file, storage};
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
@@ -112,7 +129,21 @@ const CHANGE_FEED: OptionSpec = OptionSpec::reading(
     "whether `scan.follow` reads updates and deletes too, as a changelog",
 );
 
+const PARTITION_ZONE: OptionSpec = OptionSpec::reading(
+    "scan.partition.time-zone",
+    Takes::Form("time zone"),
+    Preset::Is("UTC"),
+    "the writer's time zone, for values of `timestamp` partitions that have none in the log",
+);
+
 const UPSERT: OptionSpec = upsert_option("false");
+
+const PROPERTIES: OptionSpec = OptionSpec::writing(
+    "delta.*",
+    Takes::Text,
+    Preset::None(""),
+    "a property of a new table, such as `delta.logRetentionDuration`",
+);
 
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] =
@@ -159,8 +190,13 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &SKIP_CHANGES,
     &IGNORE_CHANGES,
     &CHANGE_FEED,
+    &crate::lake::split::WHOLE_COMMITS,
+    &PARTITION_ZONE,
     &file::PARTITION,
+    &AUTO_CREATE,
+    &RENAMED_FROM,
     &UPSERT,
+    &PROPERTIES,
     &ROLLING_BYTES,
     &ROLLING_INTERVAL,
     &OPEN_MAX,

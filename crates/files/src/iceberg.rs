@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! catalog ─▶ metadata: schemas, partition specs, snapshots ─▶ manifest list ─▶ manifests ─▶ data files, and delete files
-//! source: the files of a snapshot, then those that later ones append ─▶ a split for each, without its deleted rows
+//! source: the files of a snapshot, then those that later ones change ─▶ a split for each, without its deleted rows
 //! sink:   Parquet files ─▶ manifests ─▶ a snapshot, if the table is still at its parent; markers are table properties
 //! ```
 //! Module `lake` has what is the same for Delta. docs/adr/0039 says why the format is implemented here.
 
+#[cfg(feature = "iceberg")]
+mod alter;
 #[cfg(feature = "iceberg")]
 mod catalog;
 #[cfg(feature = "iceberg")]
@@ -23,11 +25,17 @@ mod options;
 #[cfg(feature = "iceberg")]
 mod partition;
 #[cfg(feature = "iceberg")]
+mod properties;
+#[cfg(feature = "iceberg")]
+mod pruning;
+#[cfg(feature = "iceberg")]
 mod read;
 #[cfg(feature = "iceberg")]
 mod references;
 #[cfg(feature = "iceberg")]
 mod retention;
+#[cfg(feature = "iceberg")]
+mod rollback;
 #[cfg(feature = "iceberg")]
 mod rows;
 #[cfg(feature = "iceberg")]

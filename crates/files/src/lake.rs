@@ -8,12 +8,20 @@
 //! ```
 //! A format implements the traits below. Fencing, retries after a lost race, upserts and the choice of files to compact are here, once.
 
+pub mod binding;
+pub mod changes;
 pub mod columns;
 mod committer;
 mod compaction;
+mod current_layout;
 pub mod deletion_vectors;
+pub mod evolution;
+pub mod fields;
 mod key_index;
 pub mod parquet_file;
+pub mod pruning;
+pub mod read_schema;
+pub mod removal;
 mod signature;
 pub mod sink;
 pub mod split;
@@ -25,8 +33,10 @@ pub use signature::Signature;
 use crate::file::upload::{Layout, Part};
 use crate::storage::Storage;
 use arrow::array::ArrayRef;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use columns::Columns;
+use evolution::DeclaredTable;
+use highwater_connector::schema_change::SchemaChange;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Micros};
@@ -43,6 +53,9 @@ pub const ORPHAN_AGE: Micros = 72 * HOUR;
 /// Time between searches for such files, each of which lists the whole table.
 pub const ORPHAN_INTERVAL: Micros = 24 * HOUR;
 
+/// The end of the name of the marker that counts the committers of a shard.
+pub const OWNER_SUFFIX: &str = "/owner";
+
 /// Numbers of rows in a data file, from 0.
 pub type Positions = RoaringTreemap;
 
@@ -55,11 +68,24 @@ pub trait TableFormat: Send + Sync + 'static {
     type File: DataFile;
     /// The mechanism of exactly once, for EXPLAIN.
     const HOW: &'static str;
-    /// The layout of the table, or the one that it will have after [`TableFormat::open`].
+    fn declared(&self) -> &DeclaredTable;
+    /// The layout that the table will have after [`TableFormat::open`]. Its new fields may then get other ids.
+    fn expected_layout(&self, clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<Self::File>>>;
+    /// The layout of the table as it is.
     fn layout(&self, clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<Self::File>>>;
+    /// False if a mirror's column cannot keep its values in this change of type.
+    fn can_widen(&self, _from: &DataType, _to: &DataType) -> bool {
+        true
+    }
+    /// Applies a mirror's `changes`, if the table exists.
+    fn migrate(&self, changes: &[SchemaChange], clock: &Arc<dyn Clock>) -> Result<()>;
+    /// The name by which another copy of the same mirror can [drop](TableFormat::drop_copy) the table.
+    fn copy_name(&self) -> String;
+    /// Drops the table called `name`. False if it is in another catalog or store.
+    fn drop_copy(&self, name: &str, clock: &Arc<dyn Clock>) -> Result<bool>;
     /// True if the table exists and has data files.
     fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool>;
-    /// Opens the table for commits with these `markers`, and creates it if there is none.
+    /// Opens the table for commits with these `markers`, after it is created or altered to fit the declaration.
     fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<Self::File>>>;
 }
 
@@ -85,6 +111,8 @@ pub trait TableLayout<F>: Layout {
     fn check(&self, rows: &Batch) -> Result<()>;
     /// Columns that are equal for the `rows` of one partition; none without partitions.
     fn partition_keys(&self, rows: &Batch) -> Result<Vec<ArrayRef>>;
+    /// The size of data files that the table's properties ask for.
+    fn target_bytes(&self) -> Option<u64>;
     /// Uploads `part` as a new data file.
     fn store(&self, part: &mut Part) -> Result<F>;
     /// The store and the key of a temporary file beside the data files. `token` makes its name unique.
@@ -95,12 +123,12 @@ pub trait TableLayout<F>: Layout {
 pub trait TableLog<F>: Send {
     /// Adds the table's place to `error`.
     fn locate(&self, error: Error) -> Error;
-    /// The layout as it was when the table was opened.
+    /// The layout for new files.
     fn layout(&self) -> Arc<dyn TableLayout<F>>;
     /// Moves to the latest version.
     ///
     /// # Errors
-    /// If the table was replaced, or files of the layout no longer fit.
+    /// If the table was replaced, or files of an earlier layout no longer fit.
     fn refresh(&mut self) -> Result<()>;
     /// True if an attempt at the commit with `id` has succeeded, although [`TableLog::try_commit`] did not say so.
     fn has_commit(&mut self, id: &str) -> bool;
@@ -112,6 +140,8 @@ pub trait TableLog<F>: Send {
     fn files(&mut self) -> Result<Vec<F>>;
     /// True if the data of `file` is in the store.
     fn exists(&self, file: &F) -> Result<bool>;
+    /// Deletes the data of `file`, which no version has.
+    fn discard(&self, file: &F) -> Result<()>;
     /// Reads the `columns`, which are the table's, of all rows of `file`, with the deleted ones.
     fn read(&self, file: &F, columns: &SchemaRef, consume: Consumer) -> Result<()>;
     fn deleted_rows(&self, file: &F) -> Result<Positions>;
@@ -124,7 +154,9 @@ pub trait TableLog<F>: Send {
 
     /// True if this sink compacts files at all.
     fn compacts(&self) -> bool;
-    /// True if `file` is Highwater's own, and can be rewritten.
+    /// True if `file` can be rewritten without its deleted rows, whoever wrote it.
+    fn may_rewrite(&self, file: &F) -> bool;
+    /// True if `file` is Highwater's own, and may also be merged with others.
     fn may_compact(&self, file: &F) -> bool;
     /// Removes expired versions and the files that nothing refers to, as far as that is due.
     fn clean_up(&mut self) -> Result<()>;
@@ -136,6 +168,13 @@ pub struct Deleted<F> {
     /// The number of its rows.
     pub rows: u64,
     pub positions: Positions,
+}
+
+/// The rows of a data file that upserts add to a table, or delete from it.
+pub struct RowChange<F> {
+    pub file: F,
+    pub rows: Positions,
+    pub is_added: bool,
 }
 
 /// A change of a table.
@@ -150,11 +189,13 @@ pub struct Commit<F> {
     pub removed: Vec<F>,
     /// Files that get other deletes: as they are, and as they will be.
     pub updated: Vec<(F, F)>,
+    /// The effect of upserts, for a change feed.
+    pub row_changes: Vec<RowChange<F>>,
     pub markers: Vec<(String, i64)>,
 }
 
 impl<F> Commit<F> {
-    fn new(id: &str) -> Self {
+    pub fn new(id: &str) -> Self {
         Commit {
             id: id.to_owned(),
             is_compaction: false,
@@ -162,6 +203,7 @@ impl<F> Commit<F> {
             added: Vec::new(),
             removed: Vec::new(),
             updated: Vec::new(),
+            row_changes: Vec::new(),
             markers: Vec::new(),
         }
     }
@@ -197,9 +239,23 @@ pub fn invalid_property(name: &str, value: &str, expected: &str) -> String {
     )
 }
 
+/// The warning for a property that the definition sets, and an existing table has otherwise.
+pub fn differing_property(name: &str, declared: &str, stored: Option<&str>) -> String {
+    format!("{name} is {declared} in the definition, but {} in the table", stored.map_or("not set", str::trim))
+}
+
 /// Parses a Boolean table property. Spark accepts any case.
 pub fn parse_flag(text: &str) -> Option<bool> {
     text.trim().to_ascii_lowercase().parse().ok()
+}
+
+/// Reports that `table` has lost commits of the sink. `event` completes "the table".
+pub fn warn_of_rollback(table: &str, event: &str) {
+    warn!(
+        table,
+        "the table {event}, which undid changes that this pipeline had written; they are not written again unless you start the \
+        pipeline from a savepoint before them, or reprocess its input"
+    );
 }
 
 /// The error of a reader or writer that finds another table in the place of its own.

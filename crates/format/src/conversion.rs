@@ -26,7 +26,7 @@ use variants::VariantConversion;
 pub(crate) const UNION: &str = "highwater.union";
 
 /// Metadata key of 16 bytes that are a UUID.
-pub(crate) const UUID: &str = "highwater.uuid";
+pub const UUID: &str = "highwater.uuid";
 
 /// Metadata key of the name that messages give a field's type, where the Arrow type would mislead.
 pub(crate) const TYPE_NAME: &str = "highwater.type";
@@ -160,7 +160,8 @@ impl Conversion {
                 if converted.null_count() > column.logical_null_count()
                     && let Some(row) = (0..column.len()).find(|row| converted.is_null(*row) && has_value(*row))
                 {
-                    let reason = format!("{} does not fit {}", display_value(column, row), type_name(to));
+                    let kind = if self.to.metadata().contains_key(UUID) { "UUID".to_owned() } else { type_name(to) };
+                    let reason = format!("{} does not fit {kind}", display_value(column, row));
                     return Err(self.refuse(row, &reason));
                 }
                 converted

@@ -131,7 +131,13 @@ impl JsonDecoder {
             }
         }
         if let Some(mismatch) = first {
-            return Err(BadRecord { index: range.start + mismatch.row, reason: explain(&mismatch) });
+            let mut reason = explain(&mismatch);
+            if self.parts.iter().any(|part| part.is_inferred && mismatch.path.first() == Some(&part.name)) {
+                reason.push_str(
+                    " (the sample had no such value: raise the setting 'inference_sample', or declare the columns)",
+                );
+            }
+            return Err(BadRecord { index: range.start + mismatch.row, reason });
         }
         if let Some(bad) = bad {
             return Err(bad);

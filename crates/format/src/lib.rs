@@ -56,8 +56,8 @@ mod variant_columns;
 
 pub use column_mapping::Missing;
 pub use column_mapping::with_field_names;
-pub use conversion::display_value;
 pub use conversion::scalar::ScalarConversion;
+pub use conversion::{UUID, display_value};
 pub use file_format::FileFormat;
 pub use lines::FileCompression;
 pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};

@@ -6,17 +6,17 @@
 //! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
 //! about a third smaller than with snappy, and every current reader knows it.
 
+mod logical_types;
 mod pages;
 mod sizes;
 mod thrift;
-mod variants;
 mod watched_file;
 
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types};
 use crate::conversion::{UUID, with_metadata};
 use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
 use crate::panics::{Failure, guarded};
-use crate::ranges::{ColumnRanges, ValueRange};
+use crate::ranges::{Bound, ColumnRanges, ValueSet, have_same_bounds};
 use crate::variant::binary::encoded_type;
 use crate::variant_columns::{to_stored, with_variants_as};
 use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelector};
@@ -53,6 +53,24 @@ pub struct Settings {
     pub compression: Compression,
     /// Size of a row group, in encoded bytes.
     pub group_bytes: u64,
+}
+
+impl Settings {
+    /// These settings in the form of the Parquet library.
+    #[doc(hidden)]
+    pub fn properties(&self) -> WriterPropertiesBuilder {
+        let compression = match self.compression {
+            Compression::None => Codec::UNCOMPRESSED,
+            Compression::Snappy => Codec::SNAPPY,
+            Compression::Gzip => Codec::GZIP(GzipLevel::default()),
+            Compression::Zstd => Codec::ZSTD(ZstdLevel::default()),
+        };
+        WriterProperties::builder()
+            .set_created_by(concat!("highwater ", env!("CARGO_PKG_VERSION")).into())
+            .set_compression(compression)
+            .set_max_row_group_bytes(Some(usize::try_from(self.group_bytes).unwrap_or(usize::MAX)))
+            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX))
+    }
 }
 
 /// The compression of pages.
@@ -106,6 +124,11 @@ impl Footer {
         self.metadata.metadata().file_metadata().num_rows().max(0) as u64
     }
 
+    /// The number of rows in row group `group`.
+    pub fn rows_in(&self, group: usize) -> u64 {
+        self.metadata.metadata().row_group(group).num_rows().max(0) as u64
+    }
+
     /// The stored size of each row group, in bytes.
     pub fn group_bytes(&self) -> Vec<u64> {
         let bytes = |group: &::parquet::file::metadata::RowGroupMetaData| group.compressed_size().max(0) as u64;
@@ -135,30 +158,30 @@ impl Footer {
     }
 
     /// The range of the table's `column` in row group `group`. None without statistics, or if reading converts its values.
-    fn range_of(&self, column: &FieldRef, group: usize) -> Option<ValueRange> {
+    fn range_of(&self, column: &FieldRef, group: usize) -> Option<ValueSet> {
         let table = Arc::new(Schema::new(vec![Arc::clone(column)]));
         let root = *ColumnMapping::new(&self.columns, &table, Missing::Null).ok()?.reads().first()?;
-        let (stored, declared) = (self.columns[root].data_type(), column.data_type());
-        if stored != declared && !(stored.is_signed_integer() && declared.is_signed_integer()) {
+        let stored = self.columns[root].data_type();
+        if stored.is_nested() || !have_same_bounds(stored, column.data_type()) {
             return None;
         }
         let schema = self.metadata.parquet_schema();
         let leaf = (0..schema.num_columns()).find(|leaf| schema.get_column_root_idx(*leaf) == root)?;
-        let (min, max) = match self.metadata.metadata().row_group(group).columns().get(leaf)?.statistics()? {
+        let statistics = self.metadata.metadata().row_group(group).columns().get(leaf)?.statistics()?;
+        let (min, max) = match statistics {
             Statistics::Int32(values) => (i64::from(*values.min_opt()?), i64::from(*values.max_opt()?)),
             Statistics::Int64(values) => (*values.min_opt()?, *values.max_opt()?),
             _ => return None,
         };
-        // a timestamp's declared precision may drop its fraction of a second
-        let margin = if matches!(declared, DataType::Timestamp(..)) { 1_000_000 } else { 0 };
-        (min <= max).then(|| ValueRange { min: min.saturating_sub(margin), max: max.saturating_add(margin) })
+        let [min, max] = [min, max].map(|bound| Some(Bound::Number(bound.into())));
+        Some(ValueSet::of_statistics(min, max, statistics.null_count_opt() != Some(0)))
     }
 
     /// True if no row of row group `group` is within `ranges`.
-    fn excludes(&self, ranges: &ColumnRanges, group: usize) -> bool {
-        ranges.iter().any(|(column, needed)| {
-            self.range_of(column, group).is_some_and(|stored| stored.intersect(*needed).is_empty())
-        })
+    pub fn excludes(&self, ranges: &ColumnRanges, group: usize) -> bool {
+        ranges
+            .iter()
+            .any(|(column, needed)| self.range_of(column, group).is_some_and(|stored| needed.is_disjoint(&stored)))
     }
 }
 
@@ -232,10 +255,6 @@ impl ParquetReader {
         Ok(ParquetReader { file, footer, fit, columns, groups, open: None, group: 0, before: 0, read: 0 })
     }
 
-    fn rows_of(&self, group: usize) -> u64 {
-        self.footer.metadata.metadata().row_group(group).num_rows().max(0) as u64
-    }
-
     /// Opens the next row group and skips its first `skip` rows; false if there is none.
     fn open_next(&mut self, skip: u64) -> Result<bool> {
         let Some(group) = self.groups.next() else { return Ok(false) };
@@ -245,7 +264,7 @@ impl ParquetReader {
         let chunks = Chunks { file: self.file.clone(), chunk_bytes };
         let metadata = &self.footer.metadata;
         let pages = CheckedGroup { file: Arc::new(chunks), metadata: metadata.metadata(), group };
-        let (rows, skip) = (self.rows_of(group) as usize, skip as usize);
+        let (rows, skip) = (self.footer.rows_in(group) as usize, skip as usize);
         let selection = (skip > 0).then(|| vec![RowSelector::skip(skip), RowSelector::select(rows - skip)].into());
         let types = metadata.parquet_schema().columns().iter().any(is_int96).then(|| metadata.schema().fields());
         let open = guarded(|| {
@@ -264,7 +283,7 @@ impl ReadRows for ParquetReader {
             if self.groups.is_empty() {
                 return Err(too_few(rows - rest, rows));
             }
-            let available = self.rows_of(self.groups.start);
+            let available = self.footer.rows_in(self.groups.start);
             if available > rest {
                 self.open_next(rest)?;
                 break;
@@ -277,15 +296,15 @@ impl ReadRows for ParquetReader {
 
     fn skip_outside(&mut self, ranges: &ColumnRanges) -> u64 {
         let mut skipped = 0;
-        if self.open.is_some() && self.read < self.rows_of(self.group) {
+        if self.open.is_some() && self.read < self.footer.rows_in(self.group) {
             if !self.footer.excludes(ranges, self.group) {
                 return 0;
             }
-            skipped = self.rows_of(self.group) - self.read;
+            skipped = self.footer.rows_in(self.group) - self.read;
             self.open = None;
         }
         while !self.groups.is_empty() && self.footer.excludes(ranges, self.groups.start) {
-            skipped = skipped.saturating_add(self.rows_of(self.groups.start));
+            skipped = skipped.saturating_add(self.footer.rows_in(self.groups.start));
             self.groups.start += 1;
         }
         skipped
@@ -306,7 +325,7 @@ impl ReadRows for ParquetReader {
             let group = format!("row group {}", self.group);
             let next = guarded(|| open.next().transpose().map_err(ParquetError::from));
             let Some(rows) = next.map_err(|error| self.file.failure().unwrap_or(error).within(group.clone()))? else {
-                let promised = self.rows_of(self.group);
+                let promised = self.footer.rows_in(self.group);
                 if self.read != promised {
                     let wrong = format!("it ends after {} of {promised} rows", self.read);
                     return Err(Error::data(wrong).within(group));
@@ -340,21 +359,16 @@ pub struct ParquetWriter {
 impl ParquetWriter {
     /// Makes a writer for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<ParquetWriter> {
+        ParquetWriter::with_properties(schema, settings.properties())
+    }
+
+    /// As [`ParquetWriter::new`], with [properties](Settings::properties) that the caller has adjusted.
+    #[doc(hidden)]
+    pub fn with_properties(schema: &SchemaRef, properties: WriterPropertiesBuilder) -> Result<ParquetWriter> {
         refuse_types("parquet", schema, |data_type| {
             matches!(data_type, DataType::Interval(IntervalUnit::MonthDayNano))
                 .then_some("write a number of seconds or days")
         })?;
-        let compression = match settings.compression {
-            Compression::None => Codec::UNCOMPRESSED,
-            Compression::Snappy => Codec::SNAPPY,
-            Compression::Gzip => Codec::GZIP(GzipLevel::default()),
-            Compression::Zstd => Codec::ZSTD(ZstdLevel::default()),
-        };
-        let properties = WriterProperties::builder()
-            .set_created_by(concat!("highwater ", env!("CARGO_PKG_VERSION")).into())
-            .set_compression(compression)
-            .set_max_row_group_bytes(Some(usize::try_from(settings.group_bytes).unwrap_or(usize::MAX)))
-            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX));
         let stored = with_variants_as(schema, &encoded_type());
         let writer = new_writer(&stored, properties.clone())?;
         Ok(ParquetWriter { declared: Arc::clone(schema), schema: stored, writer, undecided: Some(properties) })
@@ -369,7 +383,7 @@ impl ParquetWriter {
 
 fn new_writer(schema: &SchemaRef, properties: WriterPropertiesBuilder) -> Result<ArrowWriter<Vec<u8>>> {
     let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-    variants::parquet_schema(schema)
+    logical_types::parquet_schema(schema)
         .and_then(|types| {
             ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options.with_parquet_schema(types))
         })

@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, Int64Array, ListArray, UInt32Array};
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_core::error::Result;
 use highwater_core::time::{Micros, Watermark};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Adds the result of a call over updating rows as their last column. The result is kept while rows have its arguments, so a retraction
@@ -113,11 +114,21 @@ impl Action {
 
     /// True if it spends its time in an external function of any kind.
     pub fn runs_external_code(&self) -> bool {
+        !self.external_functions().is_empty()
+    }
+
+    /// The names of the external functions of any kind that it calls.
+    pub fn external_functions(&self) -> BTreeSet<String> {
         match self {
-            Action::KeptResults(spec) => !spec.keeps_versions(),
-            Action::Keyed(_) => true,
-            Action::PreAggregate(spec) | Action::Aggregate(spec) => spec.calls.iter().any(|call| call.is_external()),
-            _ => self.calls_external(),
+            Action::Transform(stages) => {
+                stages.iter().flat_map(Stage::expressions).flat_map(Expr::external_functions).collect()
+            }
+            Action::KeptResults(spec) => spec.call.external_functions().into_iter().collect(),
+            Action::Keyed(spec) => [spec.function.name.clone()].into(),
+            Action::PreAggregate(spec) | Action::Aggregate(spec) => {
+                spec.calls.iter().filter_map(|call| call.external_function()).collect()
+            }
+            _ => BTreeSet::new(),
         }
     }
 

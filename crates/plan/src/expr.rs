@@ -5,6 +5,7 @@
 
 mod accumulators;
 mod aggregate;
+mod allowed_ranges;
 mod canonical;
 mod comparison;
 mod conjunctions;
@@ -192,16 +193,26 @@ impl Expr {
         self.find_call(|call| ScalarFunction::as_external(call.fun()).map(drop)).is_some()
     }
 
+    /// The names of the external functions that it calls.
+    pub(crate) fn external_functions(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        self.find_call(|call| {
+            names.push(ScalarFunction::as_external(call.fun())?.name().to_owned());
+            None::<()>
+        });
+        names
+    }
+
     /// The [concurrency](ScalarFunction::concurrency) of an asynchronous function that it calls.
     pub fn concurrency(&self) -> Option<usize> {
         self.find_call(|call| ScalarFunction::as_external(call.fun())?.concurrency())
     }
 
     /// The first answer of `test` for one of its calls.
-    fn find_call<T>(&self, test: impl Fn(&ScalarFunctionExpr) -> Option<T>) -> Option<T> {
+    fn find_call<T>(&self, mut test: impl FnMut(&ScalarFunctionExpr) -> Option<T>) -> Option<T> {
         let mut found = None;
         let look = |part: &Arc<dyn PhysicalExpr>| {
-            found = part.downcast_ref::<ScalarFunctionExpr>().and_then(&test);
+            found = part.downcast_ref::<ScalarFunctionExpr>().and_then(&mut test);
             Ok(found.is_some())
         };
         deep::with_stack(&self.0, || self.0.exists(look)).ok().and(found)
@@ -525,6 +536,11 @@ impl AggregateCall {
     /// True for an [external](AggregateFunction::external) function.
     pub fn is_external(&self) -> bool {
         AggregateFunction::is_external(self.function.fun())
+    }
+
+    /// The name of its function, if that is an external one.
+    pub(crate) fn external_function(&self) -> Option<String> {
+        self.is_external().then(|| self.function.fun().name().to_owned())
     }
 
     /// The column of the result.

@@ -176,6 +176,10 @@ pub struct Settings {
     pub temporal_filters: bool,
     /// True if tables without declared columns get the types that 0.3.0 inferred.
     pub legacy_inference: bool,
+    /// The number of records from which columns are inferred, if it is not the default.
+    pub inference_sample: Option<usize>,
+    /// The file with the packages that Python must have, relative to the definition.
+    pub python_requirements: Option<String>,
 }
 
 /// Handling of a row for which an expression fails, as a cast or a division may.
@@ -234,6 +238,8 @@ impl Default for Settings {
             expression_errors: ExpressionErrors::Fail,
             temporal_filters: false,
             legacy_inference: false,
+            inference_sample: None,
+            python_requirements: None,
         }
     }
 }

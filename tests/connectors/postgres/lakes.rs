@@ -107,6 +107,57 @@ fn the_copies_have_the_rows_of_the_database() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and Iceberg"]
+fn the_copies_follow_migrations() {
+    let url = database(
+        "migrated_lake",
+        "CREATE TABLE a (id int PRIMARY KEY, old text, code text, price numeric(4, 1), gone int);
+        INSERT INTO a VALUES (1, 'x', 'one', 1.5, 0), (2, 'y', 'two', 2.5, 0);
+        CREATE TABLE b (id int PRIMARY KEY, name text); INSERT INTO b VALUES (1, 'p'), (2, 'q');
+        CREATE TABLE c (id int PRIMARY KEY, opens time); INSERT INTO c VALUES (1, '08:15:30')",
+    );
+    let iceberg = format!("'iceberg', 'uri' = '{}', 'catalog-database' = 'migrated', 'catalog-table'", catalog());
+    let mirrors = [("i", iceberg.as_str()), ("d", "'delta', 'path'")].map(|(name, target)| {
+        format!(
+            "CREATE MIRROR {name} FROM ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = 'public.*')
+            INTO ('connector' = {target} = '{{table}}', 'sink.rolling.interval' = '0 s', 'on-drop' = 'drop');"
+        )
+    });
+    let settings =
+        "SET 'pipeline.name' = 'migrated'; SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms';";
+    let folder = folder_with(&format!("{settings} {}", mirrors.concat()));
+    let expected = |table: &str| sorted(&sql(&url, &format!("SELECT * FROM {table}")));
+    let in_iceberg =
+        |table: &str| try_java("rows", &format!("migrated.{table}"), &[]).map(|rows| sorted(&rows.join("\n")));
+    let run_until_copied = |tables: [&str; 3]| {
+        let mut run = Program::run(folder.path(), "--workers 1", None);
+        run.until(|_| tables.iter().all(|table| in_iceberg(table) == Ok(expected(table))));
+        for table in tables {
+            run.until(|_| {
+                _ = std::fs::remove_file(folder.path().join(format!("{table}.csv")));
+                let is_open = folder.path().join(format!("{table}/_delta_log/{:020}.json", 1)).exists();
+                is_open && read_delta(folder.path(), table) == expected(table)
+            });
+        }
+        run.stop();
+    };
+    run_until_copied(["a", "b", "c"]);
+    // The checkpoint then has records with the old columns, which the tables lack.
+    sql(&url, "INSERT INTO a VALUES (3, 'z', 'three', 3.5, 0)");
+    Program::run(folder.path(), "--workers 1", Some("publish.begun@1:kill")).dies();
+    sql(
+        &url,
+        "ALTER TABLE a RENAME old TO new;
+        ALTER TABLE a ALTER id TYPE bigint, ALTER code TYPE int USING length(code), ALTER price TYPE numeric(9, 3), DROP gone, ADD n int DEFAULT 7;
+        DELETE FROM a WHERE id = 2; INSERT INTO a VALUES (3000000000, 'w', 4, 1234.567, 8);
+        DELETE FROM b WHERE id = 1; ALTER TABLE b DROP id, ADD PRIMARY KEY (name);
+        ALTER TABLE c RENAME TO d",
+    );
+    run_until_copied(["a", "b", "d"]);
+    assert!(in_iceberg("c").is_err() && !folder.path().join(format!("c/_delta_log/{:020}.json", 0)).exists());
+}
+
+#[test]
 #[ignore = "slow, needs PostgreSQL and Iceberg and Python"]
 fn pyiceberg_and_deltalake_read_the_rows_of_the_database() {
     let run = |command: &mut Command| {

@@ -145,7 +145,6 @@ fn unsupported_tables_are_refused_also_by_a_running_writer() {
         (r#""configuration":{"#, r#""configuration":{"delta.constraints.a":"id > 0","#, "CHECK constraints"),
         (r#"metadata\":{"#, r#"metadata\":{\"delta.generationExpression\":\"1\""#, "generated columns"),
         ("long", "date", "column \"id\" is declared as BIGINT, but is DATE"),
-        ("kind", "sort", "the table has no column \"kind\""),
     ] {
         let lake = Lake::new();
         let mut publisher = lake.table.publisher(1, 0).unwrap();
@@ -155,8 +154,8 @@ fn unsupported_tables_are_refused_also_by_a_running_writer() {
     }
     let lake = Lake::new();
     assert_refused(lake.table.with("partition.by", "kind").write(0..1), "partitioned by (), not by (kind)");
-    lake.commit(2, &[protocol(&[], &["rowTracking", "domainMetadata"])]);
-    assert_refused(lake.table.write(0..1), "the feature rowTracking");
+    lake.commit(2, &[protocol(&[], &["futureFeature"])]);
+    assert_refused(lake.table.write(0..1), "the feature futureFeature");
     assert_ids(lake.table.read(), 0..10);
     lake.commit(2, &[protocol(&["futureFeature"], &["futureFeature"])]);
     assert_refused(lake.table.read(), "futureFeature");

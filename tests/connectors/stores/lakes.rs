@@ -1,12 +1,19 @@
 //! Iceberg and Delta tables that are written with shared commits: upserts, maintenance, and Iceberg's catalogs and source.
 
 mod catalog;
+mod catalog_products;
+mod catalog_sql;
+mod changelogs;
+mod evolution;
 mod following;
 mod maintenance;
 mod ownership;
 mod pipelines;
+mod properties;
 mod retention;
+mod skipping;
 mod upserts;
+mod whole_commits;
 
 use super::*;
 use crate::support::iceberg::{java, proxy};
@@ -76,6 +83,26 @@ impl Definition {
 
     fn lake_source(&self) -> Arc<dyn Source> {
         Builtin::default().source(&self.lake_table(), &[0, 1, 2]).unwrap()
+    }
+
+    /// The table as a source that follows its commits, with or without their updates and deletes.
+    fn followed(&self, with_changes: bool) -> Definition {
+        let [follow, interval, changes] = match self.0["connector"].as_str() {
+            "delta" => ["scan.follow", "scan.follow.interval", "readChangeFeed"],
+            _ => ["streaming", "monitor-interval", "streaming-changelog"],
+        };
+        self.with(follow, "true").with(interval, "10 ms").with(changes, &with_changes.to_string())
+    }
+
+    /// Writes the rows of `query` in one commit. The query may read the numbers below `count` as column `i` of table `g`.
+    fn insert_select(&self, columns: &str, count: usize, query: &str) {
+        use crate::support::pipeline::{Shape, run_with};
+        let text = format!(
+            "CREATE TABLE g (i BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '{count}', 'fields.i.kind' = 'sequence');
+             CREATE TABLE t {columns} WITH ({}); INSERT INTO t {query};",
+            self.sql()
+        );
+        run_with(&text, &Builtin::default(), Shape::Threads(1)).1.unwrap();
     }
 
     /// Its rows as Highwater reads them.
@@ -176,7 +203,10 @@ impl Run {
             for round in rounds {
                 let own = Vec::from_iter(round.iter().copied().filter(|(id, _)| *id as usize % self.shards == shard));
                 let records = changes(&own).project(&Vec::from_iter(0..staging.records().fields().len())).unwrap();
-                writer.write(&records).unwrap();
+                // As in a pipeline, rows come in batches. Parquet does not split the first batch of a row group.
+                for start in (0..own.len().max(1)).step_by(1024) {
+                    writer.write(&records.slice(start, (own.len() - start).min(1024))).unwrap();
+                }
                 writer.close_files().unwrap();
             }
             Committable { shard, epoch: self.epoch, content: writer.prepare().unwrap() }

@@ -103,14 +103,26 @@ class Oracle(unittest.TestCase):
         self.same(rows(ours("t")), theirs("t"))
         self.assertCountEqual(ours("t", columns="later")["later"].to_pylist(), [None, 1.5])
 
-    def test_reads_column_mapping(self):
+    def test_reads_and_writes_column_mapping(self):
         write_deltalake("t", sample(0, 20), partition_by=["city"], configuration={"delta.columnMapping.mode": "name"})
         self.same(rows(ours("t")), rows(sample(0, 20)))
-        self.assertRaisesRegex(RuntimeError, "column mapping", append, "t", sample(0, 1))
+        append("t", sample(20, 40))
+        self.same(theirs("t"), rows(sample(0, 40)))
+
+    def test_widens_and_renames_columns(self):
+        append("t", sample(0, 20), ", 'partition.by' = 'city'")
+        wider = sample(0, 40).rename_columns({"small": "large"})
+        wider = wider.set_column(3, "large", wider["large"].cast(pa.int64()))
+        append("t", wider.slice(20), ", 'sink.renamed-from.large' = 'small'")
+        self.same(theirs("t"), rows(wider))
+        self.assertEqual(DeltaTable("t").schema().fields[3].type.type, "long")
 
     def test_writes_checkpoints_and_statistics_that_skip_no_match(self):
         settings = CHECKPOINTS + "SET 'checkpoint_interval' = '1 epochs'; SET 'tick' = '5 rows';"
-        append("t", sample(0, 100), ", 'sink.rolling.interval' = '0s'", settings)
+        append("t", sample(0, 20), ", 'sink.rolling.interval' = '0s'", settings)
+        # Epochs can share a commit, so only separate runs are sure to reach version 10.
+        for start in range(20, 100, 10):
+            append("t", sample(start, start + 10))
         for commit in sorted(glob.glob("t/_delta_log/*.json"))[:10]:
             os.remove(commit)
         expected, table = rows(sample(0, 100)), DeltaTable("t")

@@ -27,6 +27,15 @@ struct Bucket {
     fault: Option<Fault>,
     /// Headers without which a write is denied, as by a bucket policy.
     policy: Vec<(&'static str, &'static str)>,
+    denies_lists_and_deletes: bool,
+}
+
+/// A directory in a bucket whose objects can only be written and read.
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+pub(super) fn without_lists_and_deletes() -> Definition {
+    let (bucket, table) = Bucket::start();
+    bucket.lock().unwrap().denies_lists_and_deletes = true;
+    table
 }
 
 fn error((status, code): (u16, &str)) -> Response {
@@ -78,6 +87,9 @@ impl Bucket {
         };
         let is_allowed = self.policy.iter().all(is_sent);
         match (method.as_str(), self.objects.get(&key)) {
+            _ if self.denies_lists_and_deletes && (key.is_empty() || method == Method::DELETE) => {
+                error((403, "AccessDenied"))
+            }
             ("GET", _) if key.is_empty() => self.list(&decoded(uri.query().unwrap())).into_response(),
             ("GET" | "HEAD", None) => error((404, "NoSuchKey")),
             ("GET", Some(content)) if header("range").is_some() => {

@@ -13,8 +13,8 @@ pub struct Server {
 }
 
 pub fn shared(kind: &str) -> &'static Server {
-    static SERVERS: [OnceLock<Option<Server>>; 4] = [const { OnceLock::new() }; 4];
-    let index = ["s3", "hdfs", "azure", "gs"].iter().position(|known| *known == kind).unwrap();
+    static SERVERS: [OnceLock<Option<Server>>; 6] = [const { OnceLock::new() }; 6];
+    let index = ["s3", "hdfs", "azure", "gs", "tables", "nessie"].iter().position(|known| *known == kind).unwrap();
     // A start fails if another process takes one of its ports.
     let server = SERVERS[index].get_or_init(|| (0..3).find_map(|_| start(kind))).as_ref();
     server.unwrap_or_else(|| panic!("`tools/stores/store.sh {kind}` does not start"))
@@ -22,7 +22,8 @@ pub fn shared(kind: &str) -> &'static Server {
 
 fn start(kind: &str) -> Option<Server> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/stores/store.sh"));
-    let mut script = command.arg(kind).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    command.arg(kind).args((kind == "nessie").then(|| &shared("s3").locations[0]));
+    let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let Some(line) = BufReader::new(script.stdout.take().unwrap()).lines().next() else {
         script.wait().unwrap();
         return None;

@@ -64,7 +64,11 @@ public class Catalog extends HttpServlet {
         }
         case "/files" -> table.newScan().filter(filter).planFiles().forEach(task -> out.println(task.file().location()));
         case "/snapshots" -> table.snapshots().forEach(one -> out.println(one.snapshotId() + "\t" + one.operation()));
+        case "/alter" -> {
+          for (var change : request.getParameter("changes").split("; ")) alter(table, change.split(" "));
+        }
         case "/compact" -> compact(table);
+        case "/upsert" -> upsert(table, Long.parseLong(request.getParameter("id")), Long.parseLong(request.getParameter("n")));
         case "/expire" -> table.expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
         case "/manifests" -> table.rewriteManifests().clusterBy(file -> 0).commit();
         case "/rollback" -> table.manageSnapshots().rollbackTo(Long.parseLong(snapshot)).commit();
@@ -76,6 +80,22 @@ public class Catalog extends HttpServlet {
       response.setStatus(500);
       error.printStackTrace(out);
     }
+  }
+
+  /** Commits one change of the schema or the partitions. Its words are a verb, a column, and perhaps an argument. */
+  static void alter(Table table, String[] words) {
+    var column = words[1];
+    var dot = column.lastIndexOf('.');
+    PendingUpdate<?> update = switch (words[0]) {
+      case "add" -> table.updateSchema().addColumn(dot < 0 ? null : column.substring(0, dot), column.substring(dot + 1), Types.fromPrimitiveString(words[2]));
+      case "rename" -> table.updateSchema().renameColumn(column, words[2]);
+      case "drop" -> table.updateSchema().deleteColumn(column);
+      case "default" -> table.updateSchema().updateColumnDefault(column, Expressions.lit(Long.parseLong(words[2])));
+      case "partition" -> table.updateSpec().addField(column);
+      case "bucket" -> table.updateSpec().addField(Expressions.bucket(column, 1000));
+      default -> throw new IllegalArgumentException("there is no such change");
+    };
+    update.commit();
   }
 
   /** The values of a row with tabs between them. A row may have further ones that its deletes needed. */
@@ -117,6 +137,17 @@ public class Catalog extends HttpServlet {
     }
     write(table, rows).forEach(rewrite::addFile);
     rewrite.commit();
+  }
+
+  /** Replaces the row with an id as Flink does, by an equality delete. */
+  static void upsert(Table table, long id, long n) throws IOException {
+    var key = table.schema().select("id");
+    var writers = new GenericFileWriterFactory.Builder(table).equalityFieldIds(new int[] {key.findField("id").fieldId()}).equalityDeleteRowSchema(key).build();
+    var keys = writers.newEqualityDeleteWriter(newFiles(table, FileFormat.PARQUET).newOutputFile(), table.spec(), null);
+    keys.write(GenericRecord.create(key).copy("id", id));
+    keys.close();
+    var row = GenericRecord.create(table.schema()).copy("id", id, "n", n);
+    table.newRowDelta().addDeletes(keys.toDeleteFile()).addRows(write(table, List.of(row)).get(0)).commit();
   }
 
   /** Creates a table with all three kinds of deletes, whose columns and partitions have changed. */

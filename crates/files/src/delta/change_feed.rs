@@ -1,24 +1,21 @@
 //! Reads commits as changes, by the rules of Delta's change data feed.
 //!
 //! A commit with `cdc` files has its changes there. Of any other they follow from its `add` and `remove` actions, so the table need not have
-//! the feed enabled: a file that a writer has rewritten then retracts and adds its unchanged rows, too.
+//! the feed enabled.
 
 use super::log::{Action, DataFile, Log, Remove};
 use super::read::{Projection, Selection, deleted_rows, keys_of, read_rows};
 use crate::file::partition::unescape;
 use crate::lake::Consumer;
-use arrow::array::{ArrayRef, StructArray, new_null_array};
-use highwater_core::batch::{Batch, batch_of, from_arrow};
+use crate::lake::changes::{ChangedFile, changed_files};
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::HashMap;
-use std::sync::Arc;
 
 /// The changes that one split reads from its file.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Change {
-    retracts: bool,
+    pub retracts: bool,
     rows: Rows,
 }
 
@@ -40,6 +37,11 @@ impl Change {
         *self == Change::default()
     }
 
+    /// True if the rows are those of the version before the commit, and so have its schema.
+    pub fn is_of_earlier_version(&self) -> bool {
+        self.retracts && self.rows != Rows::OfFeed
+    }
+
     pub fn read(&self, log: &Log, projection: &Projection, file: &DataFile, consume: Consumer) -> Result<()> {
         let mut positions = deleted_rows(log, file.deletion_vector.as_ref())?;
         let selection = match &self.rows {
@@ -54,16 +56,7 @@ impl Change {
             Rows::OfFeed if self.retracts => Selection::OfTypes(["delete", "update_preimage"]),
             Rows::OfFeed => Selection::OfTypes(["insert", "update_postimage"]),
         };
-        read_rows(log, projection, file, &selection, &mut |rows| consume(self.changes_of(rows)?))
-    }
-
-    fn changes_of(&self, rows: Batch) -> Result<Batch> {
-        let schema = highwater_format::change::schema(rows.schema_ref());
-        let (row, columns, count) = rows.into_parts();
-        let present: ArrayRef =
-            Arc::new(StructArray::try_new_with_length(row.fields().clone(), columns, None, count).map_err(from_arrow)?);
-        let absent = new_null_array(present.data_type(), count);
-        batch_of(schema, if self.retracts { vec![present, absent] } else { vec![absent, present] }, count)
+        read_rows(log, projection, file, &selection, consume)
     }
 }
 
@@ -80,21 +73,19 @@ pub(super) fn changes(log: &Log, actions: Vec<Action>) -> Result<Vec<(DataFile, 
         return Ok(side(true).chain(side(false)).collect());
     }
     let removed: Vec<DataFile> = removed.into_iter().map(|remove| removed_file(log, remove)).collect::<Result<_>>()?;
-    Ok(only_in(&removed, &added, true).into_iter().chain(only_in(&added, &removed, false)).collect())
-}
-
-/// The rows of `files` that `others`, the files on the other side of a commit, do not have.
-fn only_in(files: &[DataFile], others: &[DataFile], retracts: bool) -> Vec<(DataFile, Change)> {
-    let vectors: HashMap<String, _> =
-        others.iter().map(|other| (unescape(&other.path), &other.deletion_vector)).collect();
-    let change = |file: &DataFile| {
-        let rows = match vectors.get(&unescape(&file.path)) {
-            Some(vector) => Rows::DeletedBy((*vector).clone()?),
+    let change = |ChangedFile { file, other, retracts }: ChangedFile<DataFile>| {
+        let rows = match other {
+            Some(other) => Rows::DeletedBy(other.deletion_vector.clone()?),
             None => Rows::Present,
         };
         Some((file.clone(), Change { retracts, rows }))
     };
-    files.iter().filter_map(change).collect()
+    Ok(changed_files(&removed, &added, |file| unescape(&file.path)).into_iter().filter_map(change).collect())
+}
+
+/// The changes that add all rows of `files`, or retract them.
+pub(super) fn whole_files(files: Vec<DataFile>, retracts: bool) -> Vec<(DataFile, Change)> {
+    files.into_iter().map(|file| (file, Change { retracts, rows: Rows::Present })).collect()
 }
 
 /// The file of `remove`, whose size and partition are optional in the log.

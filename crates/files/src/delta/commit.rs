@@ -1,30 +1,32 @@
 //! The log of a table that is written. A commit is its next version, created only if absent; markers are `txn` actions.
 
-use super::cleanup;
+use super::cleanup::Cleanup;
 use super::files::{self, TableFile};
 use super::layout::{Declaration, DeltaLayout};
 use super::log::{Action, Listing, Log, parse_lines};
-use super::properties::{self, MARKER_RETENTION, Retention};
-use super::read::{deleted_rows, is_vacuumed};
+use super::properties::{self, AUTO_COMPACT, DELETION_VECTORS, MARKER_RETENTION, Retention};
+use super::read::{deleted_rows, is_vacuumed, keys_of};
 use super::rewrite::rewrite;
+use super::rollback::RollbackDetector;
+use super::schema::CHANGE_DATA_FEED;
+use super::{alter, change_files, checkpoint, row_ids};
 use crate::file::partition::unescape;
-use crate::lake::{Commit, Consumer, Deleted, ORPHAN_INTERVAL, Positions, TableLayout, TableLog, Warnings, replaced};
+use crate::lake::columns::outdated_files;
+use crate::lake::evolution::{ALTER_ATTEMPTS_MAX, too_many_races};
+use crate::lake::fields::id_of;
+use crate::lake::{Commit, Consumer, Deleted, Positions, TableLayout, TableLog, Warnings, replaced, warn_of_rollback};
 use crate::storage::unique_token;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{FieldRef, Fields, Schema, SchemaRef};
 use bytes::Bytes;
-use delta_kernel::actions::Protocol;
-use delta_kernel::table_configuration::TableConfiguration;
 use delta_kernel::table_features::TableFeature;
-use delta_kernel::{KernelResult, Snapshot, SnapshotRef, Version};
+use delta_kernel::{Snapshot, SnapshotRef, Version};
+use highwater_connector::schema_change::SchemaChange;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{Clock, Micros};
+use highwater_core::time::Clock;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tracing::warn;
-
-/// Number of commits between checkpoints of the log, unless the table has `delta.checkpointInterval`.
-const CHECKPOINT_INTERVAL: u64 = 10;
 
 /// See the module.
 pub(super) struct DeltaLog {
@@ -46,12 +48,11 @@ pub(super) struct DeltaLog {
     /// The commits whose outcome was unknown, by id, and whether the log has shown them since.
     doubtful: HashMap<String, bool>,
     warnings: Warnings,
-    next_cleanup: Micros,
-    next_vacuum: Micros,
+    cleanup: Cleanup,
 }
 
 impl DeltaLog {
-    /// Opens the table, and creates it if there is none.
+    /// Opens the table, after it is created or altered to fit the declaration.
     pub fn open(
         declaration: &Arc<Declaration>,
         markers: &[String],
@@ -59,15 +60,16 @@ impl DeltaLog {
         clock: &Arc<dyn Clock>,
     ) -> Result<DeltaLog> {
         let log = Log::open(&declaration.location)?;
-        let snapshot = match log.latest()? {
+        let snapshot = match load(&log, declaration, needs_markers && !markers.is_empty())? {
             Some(snapshot) => snapshot,
             None => {
                 create_table(&log, declaration, clock.wall() / 1000)?;
                 log.latest()?.ok_or_else(|| log.locate(Error::unavailable("another writer is creating the table")))?
             }
         };
+        let snapshot = alter_table(&log, snapshot, declaration, &[], clock)?;
         let mut opened = DeltaLog {
-            layout: Arc::new(declaration.layout(Some(&snapshot)).map_err(|error| log.locate(error))?),
+            layout: Arc::new(declaration.layout(&snapshot, None).map_err(|error| log.locate(error))?),
             warnings: Warnings::new(log.storage.url(&log.directory)),
             log,
             declaration: Arc::clone(declaration),
@@ -79,11 +81,26 @@ impl DeltaLog {
             markers: markers.iter().map(|name| (name.clone(), None)).collect(),
             files: None,
             doubtful: HashMap::new(),
-            next_cleanup: 0,
-            next_vacuum: 0,
+            cleanup: Cleanup::new(&declaration.properties),
         };
         opened.reset_to(snapshot)?;
+        opened.report_rollback(opened.rollbacks().detect_since_last_commit(opened.version)?);
         Ok(opened)
+    }
+
+    fn rollbacks(&self) -> RollbackDetector<'_> {
+        RollbackDetector { log: &self.log, markers: &self.markers, signature: &self.layout.signature }
+    }
+
+    fn report_rollback(&self, event: Option<String>) {
+        if let Some(event) = event {
+            warn_of_rollback(&self.log.storage.url(&self.log.directory), &event);
+        }
+    }
+
+    /// Rewritten rows would lose their ids, so such a table is only appended to.
+    fn tracks_rows(&self) -> bool {
+        self.layout.definition.has_feature("rowTracking")
     }
 
     fn check_id(&self, snapshot: &Snapshot) -> Result<()> {
@@ -96,21 +113,30 @@ impl DeltaLog {
     /// Resumes from `snapshot`, if the table can still take this writer's files.
     fn reset_to(&mut self, snapshot: SnapshotRef) -> Result<()> {
         self.check_id(&snapshot)?;
-        let layout = self.declaration.layout(Some(&snapshot)).map_err(|error| self.log.locate(error))?;
-        if !layout.is_same(&self.layout) {
-            let error = Error::invalid("the Delta table's schema has changed in columns that the pipeline writes")
-                .help("start the pipeline again");
-            return Err(self.log.locate(error));
+        let former = self.layout.columns().binding.as_ref();
+        let layout = self.declaration.layout(&snapshot, Some(former)).map_err(|error| self.log.locate(error))?;
+        if !layout.accepts_files_of(&self.layout) {
+            return Err(self.log.locate(outdated_files()));
         }
+        let columns = layout.columns();
+        self.declaration.table.warn_of_differences(
+            &columns.binding,
+            columns.table.fields(),
+            &layout.definition.partitioning(),
+        );
         if self.needs_markers {
             check_marker_retention(&snapshot).map_err(|error| self.log.locate(error))?;
         }
         for (id, version) in &mut self.markers {
             *version = self.log.kernel.call(|engine| snapshot.get_app_id_version(id, engine))?;
         }
-        Retention::of(&snapshot).warnings.iter().for_each(|warning| self.warnings.log(warning));
+        Retention::of(&snapshot, &self.declaration.properties)
+            .warnings
+            .iter()
+            .for_each(|warning| self.warnings.log(warning));
         self.version = snapshot.version();
         self.files = None;
+        self.layout = Arc::new(layout);
         self.table = snapshot;
         Ok(())
     }
@@ -136,23 +162,7 @@ impl DeltaLog {
         files.extend(added.map(|file| (unescape(&file.path), TableFile::new(file))));
     }
 
-    /// Writes a checkpoint of the log if one is due, and then deletes expired entries.
-    fn maintain_log(&mut self) -> Result<()> {
-        let interval = self.table.table_properties().checkpoint_interval.map_or(CHECKPOINT_INTERVAL, u64::from);
-        if !self.version.is_multiple_of(interval) {
-            return Ok(());
-        }
-        let snapshot = self.log.snapshot(Some(self.version))?;
-        let retention = Retention::of(&snapshot).log;
-        self.log.kernel.call(|engine| snapshot_for_checkpoint(&snapshot)?.checkpoint(engine, None))?;
-        let now = self.clock.wall();
-        if let Some(retention) = retention.filter(|_| now >= self.next_cleanup) {
-            self.next_cleanup = cleanup::delete_expired(&self.log, retention, now)?;
-        }
-        Ok(())
-    }
-
-    fn content_of(&self, commit: &Commit<TableFile>) -> Bytes {
+    fn content_of(&self, commit: &Commit<TableFile>) -> Result<Bytes> {
         let now_ms = self.clock.wall() / 1000;
         let txn =
             |(id, version): &(String, i64)| json!({"txn": {"appId": id, "version": version, "lastUpdated": now_ms}});
@@ -160,9 +170,18 @@ impl DeltaLog {
         let added = commit.added.iter().chain(commit.updated.iter().map(|(_, new)| new));
         let mut actions: Vec<Value> = commit.markers.iter().map(txn).collect();
         actions.extend(removed.map(|file| file.remove_action(now_ms, !commit.is_compaction)));
-        actions.extend(added.map(|file| file.add_action(now_ms, !commit.is_compaction)));
+        if self.tracks_rows() && !commit.added.is_empty() {
+            actions.extend(row_ids::add_actions(&self.log, self.version, &commit.added, now_ms)?);
+        } else {
+            actions.extend(added.map(|file| file.add_action(now_ms, !commit.is_compaction)));
+        }
+        let only_inserts = commit.only_appends() && commit.added.iter().all(|file| file.add.deletion_vector.is_none());
+        if !only_inserts && !commit.is_compaction && properties::is_enabled(&self.table, CHANGE_DATA_FEED) {
+            let key = &self.declaration.key;
+            actions.extend(change_files::write(&self.log, &self.table, &self.layout, key, &commit.row_changes)?);
+        }
         let operation = if commit.is_compaction { "OPTIMIZE" } else { "STREAMING UPDATE" };
-        commit_content(operation, !commit.is_compaction && !self.declaration.upserts, &commit.id, now_ms, &actions)
+        Ok(commit_content(operation, !commit.is_compaction && !self.declaration.upserts, &commit.id, now_ms, &actions))
     }
 }
 
@@ -189,6 +208,7 @@ impl TableLog<TableFile> for DeltaLog {
         for version in self.version + 1..=versions.last().copied().unwrap_or(0) {
             let missing = || self.log.locate(Error::unavailable(format!("the log has no version {version}")));
             let actions = self.log.commit(version)?.ok_or_else(missing)?;
+            self.report_rollback(self.rollbacks().detect(version, &actions));
             if actions.iter().any(Action::alters_table) {
                 self.reset_to(self.log.snapshot(Some(version))?)?;
             }
@@ -206,7 +226,7 @@ impl TableLog<TableFile> for DeltaLog {
     }
 
     fn try_commit(&mut self, commit: &Commit<TableFile>) -> Result<bool> {
-        let (key, content) = (self.log.commit_key(self.version + 1), self.content_of(commit));
+        let (key, content) = (self.log.commit_key(self.version + 1), self.content_of(commit)?);
         self.doubtful.insert(commit.id.clone(), false);
         if !self.log.storage.create(&key, content.clone())? {
             return Ok(false);
@@ -217,8 +237,9 @@ impl TableLog<TableFile> for DeltaLog {
             self.log.storage.check_conditional_writes(&key, content)?;
         }
         // A failure only leaves readers a longer log.
-        if let Err(error) = self.maintain_log() {
-            warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log, or clean it up");
+        if let Err(error) = checkpoint::write_if_due(&self.log, &self.table, &self.declaration.properties, self.version)
+        {
+            warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log");
         }
         Ok(true)
     }
@@ -238,8 +259,16 @@ impl TableLog<TableFile> for DeltaLog {
         is_vacuumed(&self.log, &file.add).map(|is_gone| !is_gone)
     }
 
+    fn discard(&self, file: &TableFile) -> Result<()> {
+        keys_of(&self.log, &file.add.path, None)?.iter().try_for_each(|key| self.log.storage.delete(key))
+    }
+
     fn read(&self, file: &TableFile, columns: &SchemaRef, consume: Consumer) -> Result<()> {
-        files::read(&self.log, &self.table, file, columns, consume)
+        let table = self.layout.columns().table.fields();
+        let with_present_name =
+            |column: &FieldRef| Arc::clone(table.iter().find(|now| id_of(now) == id_of(column)).unwrap_or(column));
+        let columns: Fields = columns.fields().iter().map(with_present_name).collect();
+        files::read(&self.log, &self.table, file, &Arc::new(Schema::new(columns)), consume)
     }
 
     fn deleted_rows(&self, file: &TableFile) -> Result<Positions> {
@@ -248,8 +277,7 @@ impl TableLog<TableFile> for DeltaLog {
 
     fn can_delete_rows(&self) -> bool {
         let features = self.table.table_configuration().protocol().writer_features().unwrap_or_default();
-        features.contains(&TableFeature::DeletionVectors)
-            && properties::is_enabled(&self.table, "delta.enableDeletionVectors")
+        features.contains(&TableFeature::DeletionVectors) && properties::is_enabled(&self.table, DELETION_VECTORS)
     }
 
     fn write_deletes(&self, files: &[Deleted<TableFile>]) -> Result<Vec<TableFile>> {
@@ -261,55 +289,64 @@ impl TableLog<TableFile> for DeltaLog {
     }
 
     fn compacts(&self) -> bool {
-        properties::is_enabled(&self.table, "delta.autoOptimize.autoCompact")
+        // Without the property, only files with many deleted rows are rewritten.
+        let is_unset = properties::values(&self.table, AUTO_COMPACT).next().is_none();
+        properties::is_enabled(&self.table, AUTO_COMPACT) || (is_unset && self.declaration.upserts)
+    }
+
+    fn may_rewrite(&self, _file: &TableFile) -> bool {
+        !self.tracks_rows()
     }
 
     fn may_compact(&self, file: &TableFile) -> bool {
         self.layout.signature.is_in(&file.add.path)
+            && properties::is_enabled(&self.table, AUTO_COMPACT)
+            && self.may_rewrite(file)
     }
 
     fn clean_up(&mut self) -> Result<()> {
         let now = self.clock.wall();
-        if now < self.next_vacuum || Retention::of(&self.table).files.is_none() {
+        if !self.cleanup.is_due(now) {
             return Ok(());
         }
-        self.next_vacuum = now + ORPHAN_INTERVAL;
-        cleanup::vacuum(&self.log, &self.layout.signature, now)
+        self.refresh()?;
+        self.cleanup.run(&self.log, &self.table, &self.layout.signature, now)
     }
 }
 
-/// `snapshot` without the features that only restrict the values of new rows. Delta Kernel writes no checkpoint of a table with these, and
-/// writer versions 3 to 6 imply them. A checkpoint copies its protocol and metadata from the log, so the table keeps both as they are.
-fn snapshot_for_checkpoint(snapshot: &Snapshot) -> KernelResult<SnapshotRef> {
-    use TableFeature::{CheckConstraints, GeneratedColumns, IdentityColumns};
-    let table = snapshot.table_configuration();
-    let protocol = table.protocol();
-    let protocol = match protocol.writer_features() {
-        Some(features) => {
-            let kept =
-                features.iter().filter(|own| !matches!(own, CheckConstraints | GeneratedColumns | IdentityColumns));
-            let readers = protocol.reader_features().map(<[_]>::to_vec);
-            Protocol::try_new(
-                protocol.min_reader_version(),
-                protocol.min_writer_version(),
-                readers,
-                Some(kept.cloned()),
-            )?
-        }
-        // the reader version 2 is for column mapping, which a table that is written does not use
-        None => Protocol::try_new(1, 2, None::<Vec<TableFeature>>, None::<Vec<TableFeature>>)?,
+/// The latest snapshot; none if the table is to be created.
+pub(super) fn load(log: &Log, declaration: &Declaration, needs_markers: bool) -> Result<Option<SnapshotRef>> {
+    let snapshot = if declaration.table.alters { log.latest()? } else { Some(log.snapshot(None)?) };
+    let checked = match &snapshot {
+        Some(snapshot) if needs_markers => check_marker_retention(snapshot),
+        Some(_) => Ok(()),
+        None => declaration.table.check_not_dropped(),
     };
-    let table = TableConfiguration::try_new(
-        properties::metadata_for_checkpoint(snapshot)?,
-        protocol,
-        snapshot.table_root().clone(),
-        snapshot.version(),
-    )?;
-    Ok(Arc::new(Snapshot::new(snapshot.log_segment().clone(), table)?))
+    checked.map(|()| snapshot).map_err(|error| log.locate(error))
+}
+
+/// Alters the table of `snapshot` until it fits the declaration after a mirror's `changes`, and returns its new snapshot.
+pub(super) fn alter_table(
+    log: &Log,
+    mut snapshot: SnapshotRef,
+    declaration: &Declaration,
+    changes: &[SchemaChange],
+    clock: &Arc<dyn Clock>,
+) -> Result<SnapshotRef> {
+    for _ in 0..ALTER_ATTEMPTS_MAX {
+        let actions =
+            alter::next_actions(log, &snapshot, declaration, changes, clock).map_err(|error| log.locate(error))?;
+        let Some(first) = actions.first() else { return Ok(snapshot) };
+        let operation = if first["remove"].is_object() { "DELETE" } else { "UPDATE SCHEMA" };
+        let content = commit_content(operation, false, &unique_token(), clock.wall() / 1000, &actions);
+        log.storage.create(&log.commit_key(snapshot.version() + 1), content)?;
+        snapshot = log.snapshot(None)?;
+    }
+    Err(log.locate(too_many_races()))
 }
 
 /// Refuses a table whose `txn` markers expire.
-pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
+fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
     match properties::values(snapshot, MARKER_RETENTION).next().is_some() {
         false => Ok(()),
         true => Err(Error::invalid(format!(
@@ -334,7 +371,8 @@ fn create_table(log: &Log, declaration: &Declaration, now_ms: i64) -> Result<()>
             .help("a new table would not have their rows, and VACUUM would delete them: choose an empty directory, or convert them with CONVERT TO DELTA");
         return Err(log.locate(error));
     }
-    let content = commit_content("CREATE TABLE", true, &unique_token(), now_ms, &declaration.creation(now_ms));
+    let content =
+        commit_content("CREATE TABLE", true, &unique_token(), now_ms, &declaration.creation(now_ms)?.actions());
     match log.storage.create(&log.commit_key(0), content.clone())? {
         true => log.storage.check_conditional_writes(&log.commit_key(0), content),
         false => Ok(()),

@@ -4,40 +4,45 @@ use super::PATH;
 use super::files::TableFile;
 use super::log::{DataFile, PartitionValues};
 use super::properties;
+use super::schema::{TableDefinition, physical_schema, struct_type};
 use super::statistics::{StatisticsColumns, statistics};
 use crate::file::PARTITION;
-use crate::file::partition::{NULL, Partition, unescape};
+use crate::file::partition::{NAME_BYTES_MAX, NULL, Partition, unescape};
+use crate::file::sink::Rolling;
 use crate::file::upload::{Layout, Part};
-use crate::lake::columns::{Columns, entry_fields};
+use crate::lake::binding::Binding;
+use crate::lake::columns::Columns;
+use crate::lake::evolution::{AUTO_CREATE, DeclaredTable, SchemaEditor};
+use crate::lake::fields::id_of;
 use crate::lake::{Signature, TableLayout, parse_flag};
 use crate::storage::{Location, Storage};
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use delta_kernel::Snapshot;
-use delta_kernel::engine::arrow_conversion::TryFromKernel;
-use delta_kernel::schema::StructType;
 use highwater_connector::Table;
-use highwater_core::batch::variant::{has_variant, is_variant};
-use highwater_core::batch::{Batch, from_arrow, type_name};
+use highwater_connector::schema_change::SchemaChange;
+use highwater_core::batch::variant::has_variant;
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_format::WriteFile;
-use highwater_format::declared::{column_called, same_name, with_names};
+use highwater_format::declared::{column_called, with_names};
 use highwater_format::parquet::{ParquetWriter, Settings};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Table features that require nothing of this writer, or nothing unless [`check_writable`] finds them in use.
 const WRITER_FEATURES: &[&str] = &[
     "appendOnly",
     "changeDataFeed",
     "checkConstraints",
+    "clustering",
     "columnMapping",
     "deletionVectors",
     "domainMetadata",
     "generatedColumns",
     "identityColumns",
     "invariants",
+    "rowTracking",
     "timestampNtz",
     "typeWidening",
     "v2Checkpoint",
@@ -55,19 +60,25 @@ const COLUMN_RULES: &[(&str, &str)] = &[
     ("delta.identity.", "identity columns"),
 ];
 
+/// The property that lets a sink rewrite all files to widen a column. Tables that Highwater creates have it.
+const REWRITES: &str = "highwater.rewriteToWiden";
+
 /// The table as its definition declares it.
 pub(super) struct Declaration {
     pub location: Location,
     /// True if rows replace each other by key.
     pub upserts: bool,
-    /// The names of the columns by which they do.
-    key: Vec<String>,
-    /// The columns under their declared names.
-    columns: SchemaRef,
+    /// The indexes of the columns by which they do.
+    pub key: Vec<usize>,
+    pub table: DeclaredTable,
+    /// True if `sink.auto-create` is set explicitly, as in a mirror. That allows any change that rewrites the table.
+    allows_rewrites: bool,
+    pub rolling: Rolling,
     /// Delta's schema for these columns.
     schema: Value,
     partition_columns: Vec<String>,
     parquet: Settings,
+    pub properties: properties::Declared,
 }
 
 impl Declaration {
@@ -81,35 +92,32 @@ impl Declaration {
             partition_columns.extend(indexes.map(|index| columns.field(index).name().clone()));
         }
         let schema = struct_type(columns.fields())?;
-        let key: Vec<String> = key.iter().map(|index| columns.field(*index).name().clone()).collect();
         let declaration = Declaration {
             location,
             upserts: !key.is_empty(),
-            key,
-            columns,
+            properties: properties::Declared::of(options, !key.is_empty())?,
+            key: key.to_vec(),
+            table: DeclaredTable::of(table, partition_columns.join(", ").to_lowercase())?,
+            allows_rewrites: options.is_given(&AUTO_CREATE) && options.flag(&AUTO_CREATE)?,
+            rolling: Rolling::of_uploads(options, true)?,
             schema,
             partition_columns,
             parquet: options.parquet_settings("")?,
         };
-        declaration.layout(None)?;
+        declaration.expected_layout(&declaration.creation(0)?)?;
         Ok(declaration)
     }
 
-    /// The actions that create the table.
-    pub fn creation(&self, now_ms: i64) -> [Value; 2] {
+    /// The table that is created.
+    pub fn creation(&self, now_ms: i64) -> Result<TableDefinition> {
         let schema = self.schema.to_string();
         let mut features = Vec::from_iter(schema.contains("\"timestamp_ntz\"").then_some("timestampNtz"));
-        if self.columns.fields().iter().any(|field| has_variant(field.data_type())) {
+        if self.table.columns.fields().iter().any(|field| has_variant(field.data_type())) {
             features.push("variantType");
         }
-        let mut configuration = json!({
-            "delta.autoOptimize.autoCompact": "true",
-            "delta.deletedFileRetentionDuration": "interval 7 days",
-            "delta.logRetentionDuration": "interval 30 days",
-        });
-        if self.upserts {
+        let configuration = json!(self.properties.with_defaults(self.upserts));
+        if configuration[properties::DELETION_VECTORS] == "true" {
             features.push("deletionVectors");
-            configuration["delta.enableDeletionVectors"] = json!("true");
         }
         let protocol = if features.is_empty() {
             json!({"minReaderVersion": 1, "minWriterVersion": 2})
@@ -125,65 +133,143 @@ impl Declaration {
             "configuration": configuration,
             "createdTime": now_ms,
         });
-        [json!({"protocol": protocol}), json!({"metaData": metadata})]
+        let mut table = TableDefinition::created(protocol, metadata)?;
+        let binding = self.table.bind(&Binding::default(), &table.fields()?);
+        table.set_property(&self.table.property(), &binding.to_json());
+        table.set_property(REWRITES, "true");
+        Ok(table)
     }
 
-    /// The layout of files in the table of `snapshot`, or in the table that [`Declaration::creation`] makes.
-    pub fn layout(&self, snapshot: Option<&Snapshot>) -> Result<DeltaLayout> {
-        let Some(snapshot) = snapshot else {
-            let schema =
-                serde_json::from_str(&self.schema.to_string()).map_err(|error| Error::invalid(error.to_string()))?;
-            return self.fit(&schema, &self.partition_columns);
-        };
+    /// The table of `snapshot`, if it can be written.
+    pub fn definition(&self, snapshot: &Snapshot) -> Result<TableDefinition> {
         check_writable(snapshot)?;
+        let mut table = TableDefinition::of(snapshot)?;
         if self.upserts {
-            check_replaceable(snapshot)?;
+            check_replaceable(snapshot, &table)?;
         }
-        let stored = snapshot.table_configuration().metadata().partition_columns();
-        let (declared, actual) = (self.partition_columns.join(", "), stored.join(", "));
-        if !declared.is_empty() && declared.to_lowercase() != actual.to_lowercase() {
-            return Err(Error::invalid(format!("the table is partitioned by ({actual}), not by ({declared})"))
-                .help("leave PARTITIONED BY out"));
-        }
-        Ok(DeltaLayout {
-            signature: Signature::of(snapshot.table_configuration().metadata().id()),
-            statistics_columns: StatisticsColumns::of(snapshot),
-            ..self.fit(&snapshot.schema(), stored)?
-        })
+        table.may_rewrite = (self.allows_rewrites || table.is_enabled(REWRITES)) && !table.has_feature("rowTracking");
+        Ok(table)
     }
 
-    fn fit(&self, schema: &StructType, partition_columns: &[String]) -> Result<DeltaLayout> {
-        let all = Schema::try_from_kernel(schema).map_err(from_arrow)?;
-        let columns = Columns::fit(&self.columns, all.fields(), |field| partition_columns.contains(field.name()))?;
-        let partition = match partition_columns {
-            [] => Partition::default(),
-            names => Partition::parse(&names.join(";"), &columns.table)?,
-        };
-        let is_key = |name: &&String| self.key.iter().any(|key| same_name(key, name));
+    fn stored_binding(&self, table: &TableDefinition) -> Result<Binding> {
+        let fields = table.fields()?;
+        let before_mapping = || fields.iter().map(|field| Field::clone(field).with_name(id_of(field))).collect();
+        Ok(self.table.stored_binding(table.property(&self.table.property()), before_mapping))
+    }
+
+    /// A new property fails the open transactions of other writers, so a table gets one only if it can rename columns.
+    fn store_binding(&self, table: &mut TableDefinition, binding: &Binding) {
+        if table.has_column_mapping() || table.property(&self.table.property()).is_some() {
+            table.set_property(&self.table.property(), &binding.to_json());
+        }
+    }
+
+    /// The `present` table after the declared renames and a mirror's `changes`.
+    pub fn migrated(&self, present: &TableDefinition, changes: &[SchemaChange]) -> Result<TableDefinition> {
+        let former = self.stored_binding(present)?;
+        let mut table = present.clone();
+        self.table.migrate(&mut table, &former, changes)?;
+        if table != *present {
+            let binding = former.renew(self.table.columns.fields(), &table.fields()?);
+            self.store_binding(&mut table, &binding);
+        }
+        Ok(table)
+    }
+
+    /// The `present` table with the declared fields, types and partitions.
+    pub fn extended(&self, present: &TableDefinition) -> Result<TableDefinition> {
+        let former = self.stored_binding(present)?;
+        let mut table = present.clone();
+        self.table.extend(&mut table, &former)?;
+        let fields = table.fields()?;
+        let binding = self.table.bind(&former, &fields);
+        if self.table.changes_partitioning(&former, &table.partitioning()) {
+            let error = self.table.partitioning_error(&table.partitioning()).help("leave PARTITIONED BY out");
+            if table.has_feature("clustering") || table.has_feature("rowTracking") {
+                return Err(error);
+            }
+            if !self.allows_rewrites {
+                return Err(
+                    error.help("leave PARTITIONED BY out, or set 'sink.auto-create' = 'true' to rewrite the table")
+                );
+            }
+            let stored_name = |name: &String| {
+                let link = binding.links.iter().find(|link| link.name == *name)?;
+                Some(fields[link.find(&fields)?].name().clone())
+            };
+            table.partition_columns =
+                self.partition_columns.iter().map(stored_name).collect::<Option<_>>().ok_or(error)?;
+            table.needs_rewrite = true;
+        }
+        self.store_binding(&mut table, &binding);
+        Ok(table)
+    }
+
+    /// A layout that checks and routes the rows for a `table` that is not committed yet.
+    pub fn expected_layout(&self, table: &TableDefinition) -> Result<DeltaLayout> {
+        self.fit(table, self.columns(table, &self.stored_binding(table)?)?, &self.key)
+    }
+
+    /// The layout of files in the table of `snapshot`. A running sink passes its `former` binding.
+    pub fn layout(&self, snapshot: &Snapshot, former: Option<&Binding>) -> Result<DeltaLayout> {
+        let table = self.definition(snapshot)?;
+        let columns = self.columns(&table, former.unwrap_or(&self.stored_binding(&table)?))?;
+        Ok(self.fit(&table, columns, &self.key)?.with_settings_of(snapshot))
+    }
+
+    /// The layout that writes rows with all `columns` of `snapshot` into the table `next`.
+    pub fn layout_for_rewrite(
+        &self,
+        snapshot: &Snapshot,
+        columns: &Fields,
+        next: &TableDefinition,
+    ) -> Result<DeltaLayout> {
+        let fields = next.fields()?;
+        let columns = Columns::fit(columns, Binding::default().renew(columns, &fields), &fields, &|_| Ok(None))?;
+        Ok(self.fit(next, columns, &[])?.with_settings_of(snapshot))
+    }
+
+    fn columns(&self, table: &TableDefinition, former: &Binding) -> Result<Columns> {
+        let fields = table.fields()?;
+        Columns::fit(self.table.columns.fields(), self.table.bind(former, &fields), &fields, &|_| Ok(None))
+    }
+
+    fn fit(&self, table: &TableDefinition, columns: Columns, key: &[usize]) -> Result<DeltaLayout> {
+        let names = &table.partition_columns;
+        let partition_columns = columns.of_partitions(names.iter().map(String::as_str))?;
+        let partition =
+            if names.is_empty() { Partition::default() } else { Partition::parse(&names.join(";"), &columns.table)? };
+        let key = columns.of_key(key)?.table;
+        let physical = physical_schema(columns.table.fields());
         Ok(DeltaLayout {
-            partitioning_keys: partition_columns.iter().filter(is_key).cloned().collect(),
+            definition: table.clone(),
+            partitioning_keys: names.iter().filter(|name| key.index_of(name).is_ok()).cloned().collect(),
             location: self.location.clone(),
-            stored: partition.rest(&columns.table),
-            partition_columns: columns.select(partition_columns.iter().map(String::as_str))?,
+            stored: partition.rest(&physical),
+            physical,
+            partition_columns,
             columns,
             partition,
             parquet: self.parquet.clone(),
             signature: Signature::of(""),
             statistics_columns: StatisticsColumns::default(),
+            target_bytes: None,
         })
     }
 }
 
 /// Refuses a table whose rows cannot be replaced.
-fn check_replaceable(snapshot: &Snapshot) -> Result<()> {
-    for name in ["delta.appendOnly", "delta.enableChangeDataFeed"] {
-        // A value that cannot be parsed may have been meant as true.
-        if properties::values(snapshot, name).any(|text| parse_flag(text) != Some(false)) {
-            return Err(Error::invalid(format!("upserts into a table with {name} are not supported"))
-                .help("unset that property of the table, or write to another one"));
-        }
-    }
-    Ok(())
+fn check_replaceable(snapshot: &Snapshot, table: &TableDefinition) -> Result<()> {
+    // A value that cannot be parsed may have been meant as true.
+    let obstacle = if properties::values(snapshot, "delta.appendOnly").any(|text| parse_flag(text) != Some(false)) {
+        "delta.appendOnly"
+    } else if table.has_feature("rowTracking") {
+        "the feature rowTracking"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!("upserts into a table with {obstacle} are not supported"))
+        .help("remove that from the table, or write to another one"))
 }
 
 /// Refuses a table whose rules for writers are not implemented here.
@@ -199,8 +285,6 @@ fn check_writable(snapshot: &Snapshot) -> Result<()> {
         (*name).to_owned()
     } else if properties.keys().any(|key| key.starts_with("delta.constraints.")) {
         "CHECK constraints".to_owned()
-    } else if properties.get("delta.columnMapping.mode").is_some_and(|mode| mode != "none") {
-        "column mapping".to_owned()
     } else {
         return Ok(());
     };
@@ -208,49 +292,13 @@ fn check_writable(snapshot: &Snapshot) -> Result<()> {
         .help("drop that from the table, or write to another one"))
 }
 
-fn struct_type(fields: &Fields) -> Result<Value> {
-    let field = |field: &Arc<Field>| {
-        let kind =
-            delta_type(field.data_type()).map_err(|error| error.about(format!("column \"{}\"", field.name())))?;
-        Ok(json!({"name": field.name(), "type": kind, "nullable": field.is_nullable(), "metadata": {}}))
-    };
-    Ok(json!({"type": "struct", "fields": fields.iter().map(field).collect::<Result<Vec<_>>>()?}))
-}
-
-fn delta_type(data_type: &DataType) -> Result<Value> {
-    use DataType as T;
-    Ok(match data_type {
-        T::Boolean => json!("boolean"),
-        T::Int8 => json!("byte"),
-        T::Int16 | T::UInt8 => json!("short"),
-        T::Int32 | T::UInt16 => json!("integer"),
-        T::Int64 | T::UInt32 | T::UInt64 => json!("long"),
-        T::Float32 => json!("float"),
-        T::Float64 => json!("double"),
-        T::Decimal128(precision, scale) => json!(format!("decimal({precision},{scale})")),
-        T::Utf8 => json!("string"),
-        T::Binary => json!("binary"),
-        T::Date32 => json!("date"),
-        T::Timestamp(_, Some(_)) => json!("timestamp"),
-        T::Timestamp(_, None) => json!("timestamp_ntz"),
-        _ if is_variant(data_type) => json!("variant"),
-        T::Struct(fields) => struct_type(fields)?,
-        T::List(item) => json!({"type": "array", "elementType": delta_type(item.data_type())?, "containsNull": true}),
-        T::Map(entries, _) => {
-            let [key, value] = entry_fields(entries).map(|field| delta_type(field.data_type()));
-            json!({"type": "map", "keyType": key?, "valueType": value?, "valueContainsNull": true})
-        }
-        other => {
-            return Err(Error::invalid(format!("Delta has no type for {}", type_name(other)))
-                .help("CAST it to STRING or a number"));
-        }
-    })
-}
-
 /// Turns declared rows into those of the table's files.
 pub(super) struct DeltaLayout {
     location: Location,
+    pub definition: TableDefinition,
     columns: Columns,
+    /// The same columns under the names that files and the log use.
+    physical: SchemaRef,
     /// The written columns that are stored in files, and the others.
     stored: SchemaRef,
     partition_columns: Columns,
@@ -260,12 +308,29 @@ pub(super) struct DeltaLayout {
     pub parquet: Settings,
     pub signature: Signature,
     statistics_columns: StatisticsColumns,
+    target_bytes: Option<u64>,
 }
 
 impl DeltaLayout {
-    /// True if the files of `other` have the same columns and partitions.
-    pub fn is_same(&self, other: &DeltaLayout) -> bool {
-        (&self.columns.table, &self.stored) == (&other.columns.table, &other.stored)
+    fn with_settings_of(self, snapshot: &Snapshot) -> DeltaLayout {
+        DeltaLayout {
+            signature: Signature::of(snapshot.table_configuration().metadata().id()),
+            statistics_columns: StatisticsColumns::of(snapshot, self.columns.table.fields()),
+            target_bytes: properties::target_bytes(snapshot),
+            ..self
+        }
+    }
+
+    /// True if files of the `earlier` layout can still be added to the table.
+    pub fn accepts_files_of(&self, earlier: &DeltaLayout) -> bool {
+        let [new, old] =
+            [self, earlier].map(|layout| layout.partition_columns.table.fields().iter().map(|field| id_of(field)));
+        new.eq(old) && self.columns.accepts_files_of(&earlier.columns, self.definition.has_type_widening())
+    }
+
+    /// The indexes of the table's columns that are stored in files.
+    pub fn stored_columns(&self) -> Vec<usize> {
+        (0..self.physical.fields().len()).filter(|column| !self.partition.has(*column)).collect()
     }
 
     /// Converts `rows`. It refuses a key that would be read as NULL, whose row no later change of that key would find.
@@ -285,7 +350,7 @@ impl DeltaLayout {
 
     /// Uploads `part`, which has the columns `stored`, into the directory of its partition.
     pub fn upload(&self, part: &mut Part, stored: &Schema, partition_values: PartitionValues) -> Result<TableFile> {
-        let name = format!("{}{}", part.partition, self.signature.new_name("part", "parquet"));
+        let name = format!("{}{}", ascii_directory(&part.partition), self.signature.new_name("part", "parquet"));
         let stats = Some(statistics(part, stored, &self.statistics_columns)?);
         part.upload(&self.location.connect()?, &format!("{}{name}", self.location.directory()))?;
         let file =
@@ -296,7 +361,7 @@ impl DeltaLayout {
     /// The values in the name of a partition's `directory`, as the log has them.
     fn partition_values(&self, directory: &str) -> Result<PartitionValues> {
         let value = |(name, text): (&str, &str)| {
-            let field = self.columns.table.field_with_name(&unescape(name)).map_err(from_arrow)?;
+            let field = self.physical.field_with_name(&unescape(name)).map_err(from_arrow)?;
             let value = match (text, field.data_type()) {
                 (NULL, _) if field.is_nullable() => None,
                 (NULL, _) => {
@@ -315,7 +380,7 @@ impl DeltaLayout {
 
 impl Layout for DeltaLayout {
     fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>> {
-        self.partition.distribute(&self.convert(rows)?, &self.columns.table)
+        self.partition.distribute(&self.convert(rows)?, &self.physical)
     }
 
     fn writer(&self) -> Result<Box<dyn WriteFile>> {
@@ -329,7 +394,7 @@ impl TableLayout<TableFile> for DeltaLayout {
     }
 
     fn check(&self, rows: &Batch) -> Result<()> {
-        let directories = self.partition.directories(&self.convert(rows)?, &self.columns.table)?;
+        let directories = self.partition.directories(&self.convert(rows)?, &self.physical)?;
         directories.keys().try_for_each(|directory| {
             Partition::check_length(directory).and(self.partition_values(directory).map(drop))
         })
@@ -337,6 +402,10 @@ impl TableLayout<TableFile> for DeltaLayout {
 
     fn partition_keys(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
         Ok(self.partition_columns.convert(rows)?.columns().to_vec())
+    }
+
+    fn target_bytes(&self) -> Option<u64> {
+        self.target_bytes
     }
 
     fn store(&self, part: &mut Part) -> Result<TableFile> {
@@ -348,16 +417,25 @@ impl TableLayout<TableFile> for DeltaLayout {
     }
 }
 
-/// Escapes only the characters that Java's URIs escape in a path. delta-rs fails to compact a file whose path has `%2B` for `+`. Spark's VACUUM
-/// compares paths as text, and deletes a file of the table whose path has `%C3%BC` for `ü`.
+/// `directory` in ASCII, with its names cut to the maximum length. Readers take partition values from the log.
+///
+/// No spelling of `ü` in the log suits all engines, because they compare paths as text. With `%C3%BC` Spark's VACUUM deletes the file,
+/// and with `ü` a compaction by delta-rs duplicates its rows.
+fn ascii_directory(directory: &str) -> String {
+    let escape = |name: &str| {
+        let mut name = percent_encoded(name, |byte| byte.is_ascii());
+        name.truncate(NAME_BYTES_MAX);
+        name + "/"
+    };
+    directory.split_terminator('/').map(escape).collect()
+}
+
+/// Escapes only the characters that Java's URIs escape in a path. delta-rs fails to compact a file whose path has `%2B` for `+`.
 fn url_encoded(path: &str) -> String {
-    let is_plain = |c: char| {
-        c.is_ascii_alphanumeric()
-            || "-._~/=!$&()+,;@".contains(c)
-            || !(c.is_ascii() || c.is_whitespace() || c.is_control())
-    };
-    let encode = |c: char| {
-        if is_plain(c) { c.to_string() } else { c.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect() }
-    };
-    path.chars().map(encode).collect()
+    percent_encoded(path, |byte| byte.is_ascii_alphanumeric() || b"-._~/=!$&()+,;@".contains(&byte))
+}
+
+fn percent_encoded(text: &str, is_plain: impl Fn(u8) -> bool) -> String {
+    let encode = |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    text.bytes().map(encode).collect()
 }

@@ -91,7 +91,7 @@ pub(super) struct DataFile {
     pub partition_values: PartitionValues,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_vector: Option<Value>,
-    /// JSON. Only a writer needs it.
+    /// JSON. The names of splits leave it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stats: Option<String>,
 }

@@ -1,46 +1,85 @@
 //! Reads one data file as rows of the declared columns.
 //!
-//! With column mapping a field is found by its id, or else by its physical name. Partition values come from the log.
+//! A field is found by its physical name, or by its id if that is the mode of column mapping. Partition values come from the log.
 
 use super::engine::ROOT;
 use super::log::{DataFile, Log};
 use crate::file::partition::unescape;
-use crate::lake::parquet_file::{Matching, ParquetFile, PositionCursor, repeated, stored_fields};
+use crate::lake::parquet_file::{Matching, ParquetFile, PositionCursor, repeated, stored_field, stored_fields};
+use crate::lake::pruning::Conditions;
 use crate::lake::{Consumer, Positions};
+use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options, filter_record_batch};
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use chrono::NaiveDateTime;
 use delta_kernel::Snapshot;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
-use delta_kernel::table_features::Operation;
+use delta_kernel::table_features::{ColumnMappingMode, Operation};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::ColumnMapping;
+use highwater_format::ranges::ValueSet;
 use highwater_format::{Missing, with_field_names};
 use serde_json::Value;
 use std::sync::Arc;
 use url::Url;
+
+/// The columns of one version of a table.
+pub(super) struct TableColumns {
+    pub logical: Fields,
+    /// The same columns as files have them.
+    pub physical: Fields,
+    matching: Matching,
+    /// The zone of timestamp partitions without one, if it is not UTC.
+    pub zone: Option<Tz>,
+}
+
+impl TableColumns {
+    /// Refuses a table that cannot be read.
+    pub fn new(log: &Log, snapshot: &Snapshot, zone: Option<Tz>) -> Result<TableColumns> {
+        let table = snapshot.table_configuration();
+        log.kernel.call(|_| table.ensure_operation_supported(Operation::Scan))?;
+        Ok(TableColumns {
+            logical: Schema::try_from_kernel(snapshot.schema().as_ref()).map_err(from_arrow)?.fields,
+            physical: Schema::try_from_kernel(table.physical_schema().as_ref()).map_err(from_arrow)?.fields,
+            matching: if table.column_mapping_mode() == ColumnMappingMode::Id {
+                Matching::IdOrName
+            } else {
+                Matching::Name
+            },
+            zone,
+        })
+    }
+
+    /// The columns that `mapping` reads, with `conditions` on them.
+    pub fn project(&self, mapping: ColumnMapping, conditions: &Conditions) -> Projection {
+        let columns = mapping.reads().iter().map(|index| (self.logical[*index].clone(), self.physical[*index].clone()));
+        let needed = conditions.iter().map(|(index, values)| (*index, ValueSet::clone(values))).collect();
+        Projection { columns: columns.collect(), mapping, needed, matching: self.matching, zone: self.zone }
+    }
+}
 
 /// The columns of a table that a query reads.
 pub(super) struct Projection {
     /// Each column as the table's schema has it, and as files have it.
     pub columns: Vec<(FieldRef, FieldRef)>,
     mapping: ColumnMapping,
+    /// The values of some `columns`, without which a row group is skipped.
+    needed: Vec<(usize, ValueSet)>,
+    matching: Matching,
+    zone: Option<Tz>,
 }
 
 impl Projection {
     /// Finds the `declared` columns in `snapshot`, and refuses a table that cannot be read.
     pub fn new(log: &Log, snapshot: &Snapshot, declared: &SchemaRef) -> Result<Projection> {
-        let table = snapshot.table_configuration();
-        log.kernel.call(|_| table.ensure_operation_supported(Operation::Scan))?;
-        let logical = Schema::try_from_kernel(snapshot.schema().as_ref()).map_err(from_arrow)?;
+        let table = TableColumns::new(log, snapshot, None)?;
         let mapping =
-            ColumnMapping::new(logical.fields(), declared, Missing::Refused).map_err(|error| log.locate(error))?;
-        let physical = Schema::try_from_kernel(table.physical_schema().as_ref()).map_err(from_arrow)?;
-        let columns =
-            mapping.reads().iter().map(|index| (logical.fields()[*index].clone(), physical.fields()[*index].clone()));
-        Ok(Projection { columns: columns.collect(), mapping })
+            ColumnMapping::new(&table.logical, declared, Missing::Refused).map_err(|error| log.locate(error))?;
+        Ok(table.project(mapping, &[]))
     }
 }
 
@@ -72,8 +111,14 @@ pub(super) fn read_rows(
             &none
         }
     });
-    let columns = Arc::new(Schema::new(stored_fields(&physical.into(), &parquet.fields(), Matching::IdOrName)));
-    parquet.read(&columns, &mut |stored| {
+    let columns = Arc::new(Schema::new(stored_fields(&physical.into(), &parquet.fields(), projection.matching)));
+    let ranges = projection.needed.iter().filter_map(|(index, values)| {
+        let (_, physical) = &projection.columns[*index];
+        let stored = stored_field(physical, &parquet.fields(), projection.matching)?;
+        (!file.partition_values.contains_key(physical.name())).then(|| (Arc::new(stored), values.clone()))
+    });
+    parquet.read_within(&columns, &ranges.collect(), &mut |position, stored| {
+        cursor.seek(position);
         let selected = match selection {
             Selection::AllBut(_) => BooleanArray::from(!&cursor.advance(stored.num_rows())),
             Selection::Only(_) => cursor.advance(stored.num_rows()).into(),
@@ -86,7 +131,7 @@ pub(super) fn read_rows(
         let stored = filter_record_batch(&stored, &selected).map_err(from_arrow)?;
         let mut read = stored.columns().iter();
         let column = |(logical, physical): &(FieldRef, FieldRef)| match file.partition_values.get(physical.name()) {
-            Some(value) => partition_column(logical, value.as_deref(), stored.num_rows()),
+            Some(value) => repeated(&partition_value(logical, value.as_deref(), projection.zone)?, stored.num_rows()),
             None => Ok(with_field_names(read.next().expect("all other columns are read"), logical.data_type())),
         };
         let columns = projection.columns.iter().map(column).collect::<Result<Vec<_>>>()?;
@@ -144,10 +189,20 @@ fn deletion_vector(vector: Option<&Value>) -> Result<Option<DeletionVectorDescri
     vector.map_err(|error| Error::invalid(format!("the log is damaged: {error}")))
 }
 
-/// A column of `rows` times a partition value. In Delta an empty one is NULL.
-fn partition_column(field: &FieldRef, value: Option<&str>, rows: usize) -> Result<ArrayRef> {
-    let text = StringArray::from(vec![value.filter(|value| !value.is_empty())]);
-    let value = cast_with_options(&text, field.data_type(), &CastOptions { safe: false, ..CastOptions::default() })
-        .map_err(|error| Error::data(format!("partition column \"{}\": {error}", field.name())))?;
-    repeated(&value, rows)
+/// A column with one partition value. In Delta an empty one is NULL.
+pub(super) fn partition_value(field: &Field, value: Option<&str>, zone: Option<Tz>) -> Result<ArrayRef> {
+    let value = value.filter(|value| !value.is_empty());
+    let with_zone = || {
+        let zone = zone.filter(|_| matches!(field.data_type(), DataType::Timestamp(_, Some(_))))?;
+        let local = NaiveDateTime::parse_from_str(value?, "%Y-%m-%d %H:%M:%S%.f").ok()?;
+        // like Spark, take the first of a time that occurs twice
+        Some(local.and_local_timezone(zone).earliest()?.to_utc().to_rfc3339())
+    };
+    parse_value(with_zone().as_deref().or(value), field.data_type())
+        .map_err(|error| Error::data(format!("partition column \"{}\": {error}", field.name())))
+}
+
+/// A column with the one value that the log has as `text`.
+pub(super) fn parse_value(text: Option<&str>, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    cast_with_options(&StringArray::from(vec![text]), data_type, &CastOptions { safe: false, ..CastOptions::default() })
 }

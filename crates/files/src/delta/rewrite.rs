@@ -4,12 +4,11 @@ use super::files::TableFile;
 use super::layout::DeltaLayout;
 use super::log::Log;
 use super::read::{Projection, Selection, read_rows};
+use super::schema::physical_schema;
 use crate::file::partition::unescape;
 use crate::file::upload::OpenPart;
-use crate::lake::Positions;
-use arrow::datatypes::{Fields, Schema};
+use crate::lake::{Positions, TableLayout};
 use delta_kernel::Snapshot;
-use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use highwater_core::batch::from_arrow;
 use highwater_core::error::Result;
 use highwater_format::parquet::ParquetWriter;
@@ -23,14 +22,14 @@ pub(super) fn rewrite(
     files: &[(TableFile, Positions)],
 ) -> Result<TableFile> {
     let first = &files[0].0.add;
-    let all = Schema::try_from_kernel(table.schema().as_ref()).map_err(from_arrow)?;
-    let partition_columns = table.table_configuration().metadata().partition_columns();
-    let stored: Fields =
-        all.fields().iter().filter(|field| !partition_columns.contains(field.name())).cloned().collect();
-    let stored = Arc::new(Schema::new(stored));
-    let projection = Projection::new(log, table, &stored)?;
+    let columns = Arc::new(layout.columns().table.project(&layout.stored_columns()).map_err(from_arrow)?);
+    let projection = Projection::new(log, table, &columns)?;
+    let stored = physical_schema(columns.fields());
     let directory = unescape(&first.path[..first.path.rfind('/').map_or(0, |slash| slash + 1)]);
-    let mut part = OpenPart::new(&directory, Box::new(ParquetWriter::new(&stored, &layout.parquet)?));
+    // Another writer's path may be absolute, or have a random prefix under which nothing is vacuumed.
+    let is_partition = directory.split_terminator('/').all(|name| name.contains('='));
+    let directory = if is_partition { directory.as_str() } else { "" };
+    let mut part = OpenPart::new(directory, Box::new(ParquetWriter::new(&stored, &layout.parquet)?));
     for (file, deleted) in files {
         let read = read_rows(log, &projection, &file.add, &Selection::AllBut(deleted), &mut |rows| part.write(&rows));
         read.map_err(|error| error.within(format!("file \"{}\"", file.add.path)))?;

@@ -1,13 +1,16 @@
 //! The sink of a Delta table.
 
 use super::UPSERT;
-use super::commit::{DeltaLog, check_marker_retention};
+use super::commit::{DeltaLog, alter_table, load};
 use super::files::TableFile;
 use super::layout::Declaration;
 use super::log::Log;
 use crate::file::is_at_least_once;
+use crate::lake::evolution::DeclaredTable;
+use crate::lake::removal::delete_table;
 use crate::lake::sink::{LakeSink, upsert_key};
 use crate::lake::{TableFormat, TableLayout, TableLog};
+use highwater_connector::schema_change::SchemaChange;
 use highwater_connector::{Sink, Table};
 use highwater_core::error::Result;
 use highwater_core::time::Clock;
@@ -36,12 +39,42 @@ impl TableFormat for DeltaFormat {
     type File = TableFile;
     const HOW: &'static str = "commits with a txn marker";
 
+    fn declared(&self) -> &DeclaredTable {
+        &self.declaration.table
+    }
+
+    fn expected_layout(&self, _clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<TableFile>>> {
+        let declaration = &self.declaration;
+        let log = Log::open(&declaration.location)?;
+        let table = match load(&log, declaration, self.needs_markers)? {
+            Some(snapshot) => declaration
+                .definition(&snapshot)
+                .and_then(|table| declaration.extended(&declaration.migrated(&table, &[])?)),
+            None => declaration.creation(0),
+        };
+        Ok(Arc::new(table.and_then(|table| declaration.expected_layout(&table)).map_err(|error| log.locate(error))?))
+    }
+
     fn layout(&self, _clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<TableFile>>> {
         let log = Log::open(&self.declaration.location)?;
-        let snapshot = log.latest()?;
-        let checked = snapshot.as_deref().filter(|_| self.needs_markers).map_or(Ok(()), check_marker_retention);
-        let layout = checked.and(self.declaration.layout(snapshot.as_deref()));
-        Ok(Arc::new(layout.map_err(|error| log.locate(error))?))
+        let snapshot = log.snapshot(None)?;
+        Ok(Arc::new(self.declaration.layout(&snapshot, None).map_err(|error| log.locate(error))?))
+    }
+
+    fn migrate(&self, changes: &[SchemaChange], clock: &Arc<dyn Clock>) -> Result<()> {
+        let log = Log::open(&self.declaration.location)?;
+        log.latest()?
+            .map_or(Ok(()), |snapshot| alter_table(&log, snapshot, &self.declaration, changes, clock).map(drop))
+    }
+
+    fn copy_name(&self) -> String {
+        format!("{}{}", self.declaration.location.origin, self.declaration.location.directory())
+    }
+
+    fn drop_copy(&self, name: &str, _clock: &Arc<dyn Clock>) -> Result<bool> {
+        let location = &self.declaration.location;
+        let Some(directory) = name.strip_prefix(&location.origin) else { return Ok(false) };
+        delete_table(&location.connect()?, directory, "_delta_log/").map(|()| true)
     }
 
     fn has_files(&self, _clock: &Arc<dyn Clock>) -> Result<bool> {

@@ -1,18 +1,21 @@
 //! Lists the data files of a snapshot, and then those that commits add.
-//!
-//! The names of the splits are all that a checkpoint keeps, so each name has the table's id and the next commit to read. A split
-//! without a file records that for an empty snapshot, and for commits without rows.
 
-use super::change_feed::{self, Change};
+use super::change_feed::{self, Change, whole_files};
 use super::log::{Action, DataFile, Listing, Log};
-use super::read::{Projection, Selection, deleted_rows, is_vacuumed, read_rows};
+use super::pruning::excludes;
+use super::read::is_vacuumed;
+use super::scan::{Scan, SplitName, TableSchema};
 use super::{
-    CHANGE_FEED, FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION,
+    CHANGE_FEED, FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PARTITION_ZONE, PATH, SKIP_CHANGES,
+    STARTING_VERSION, VERSION,
 };
 use crate::file::PARTITION;
 use crate::file::file_split::END;
-use crate::lake::split::{DataFileSplit, ReadFile};
-use crate::lake::{Consumer, replaced};
+use crate::lake::changes::Output;
+use crate::lake::pruning::{Pruning, Restriction};
+use crate::lake::read_schema::SchemaVersion;
+use crate::lake::replaced;
+use crate::lake::split::{DataFileSplit, ReadFile, WHOLE_COMMITS};
 use crate::storage::Location;
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -20,10 +23,10 @@ use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::{Snapshot, Version};
 use highwater_connector::{Context, Gives, Options, RowOrder, Source, Split, SplitStart, Table};
 use highwater_core::batch::from_arrow;
-use highwater_core::error::{Error, ErrorKind, Result};
-use serde::{Deserialize, Serialize};
+use highwater_core::error::{Error, Result};
+use highwater_format::ranges::ColumnRanges;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::warn;
 
@@ -36,16 +39,19 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
     // The log defines how the table is partitioned; a declaration may repeat it.
     options.text(&PARTITION);
     let follow = options.flag(&FOLLOW)?.then(|| Follow::of(options)).transpose()?;
+    let zone = options.text_if_given(&PARTITION_ZONE).map(str::parse).transpose();
     let scan = Scan {
-        gives_changes: follow.as_ref().is_some_and(|follow| follow.reads_changes),
+        zone: zone
+            .map_err(|_| options.wrong(&PARTITION_ZONE, "it is no time zone, such as 'Europe/Berlin' or '+01:00'"))?,
         location: Location::of(options, &PATH)?,
         version: options.if_given(&VERSION, Options::whole)?,
-        schema: Arc::new(table.schema.project(columns).map_err(from_arrow)?),
-        projection: OnceLock::new(),
+        declared: Arc::new(table.schema.project(columns).map_err(from_arrow)?),
+        schemas: Mutex::default(),
     };
     Ok(Arc::new(DeltaSource {
         scan: Arc::new(scan),
         follow,
+        pruning: Pruning::default(),
         budgets: Budgets::default(),
         listing: Mutex::default(),
         resumed: false.into(),
@@ -62,6 +68,7 @@ pub fn columns(options: &Options) -> Result<SchemaRef> {
 struct DeltaSource {
     scan: Arc<Scan>,
     follow: Option<Follow>,
+    pruning: Pruning,
     budgets: Budgets,
     /// The log as the last search for commits has found it.
     listing: Mutex<Listing>,
@@ -70,49 +77,10 @@ struct DeltaSource {
     accept_gap: AtomicBool,
 }
 
-/// The table that the splits of a source read.
-struct Scan {
-    location: Location,
-    version: Option<u64>,
-    schema: SchemaRef,
-    gives_changes: bool,
-    projection: OnceLock<Projection>,
-}
-
-impl Scan {
-    /// The columns that are read, as the table had them at the first call.
-    fn projection(&self, log: &Log) -> Result<&Projection> {
-        if let Some(projection) = self.projection.get() {
-            return Ok(projection);
-        }
-        let projection = Projection::new(log, &*log.snapshot(self.version)?, &self.schema)?;
-        Ok(self.projection.get_or_init(|| projection))
-    }
-
-    fn read(&self, file: &DataFile, change: &Change, consume: Consumer) -> Result<()> {
-        let log = Log::open(&self.location)?;
-        let mut read = || {
-            let projection = self.projection(&log)?;
-            if self.gives_changes {
-                return change.read(&log, projection, file, consume);
-            }
-            let deleted = deleted_rows(&log, file.deletion_vector.as_ref())?;
-            read_rows(&log, projection, file, &Selection::AllBut(&deleted), consume)
-        };
-        match read() {
-            Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, file)? => {
-                Err(Error::invalid("the data file or its deletion vector does not exist: has VACUUM deleted it?").help(
-                    "start with --accept-gap to continue without its rows, and raise the table's delta.deletedFileRetentionDuration",
-                ))
-            }
-            outcome => outcome,
-        }
-    }
-}
-
 /// The options for following the log.
 struct Follow {
     reads_changes: bool,
+    keeps_commits_whole: bool,
     interval: Duration,
     start: Start,
     ignore_deletes: bool,
@@ -144,6 +112,7 @@ impl Follow {
         let reads_changes = options.flag(&CHANGE_FEED)?;
         Ok(Follow {
             reads_changes,
+            keeps_commits_whole: options.flag(&WHOLE_COMMITS)?,
             interval: options.duration(&FOLLOW_INTERVAL)?,
             start,
             ignore_deletes: !reads_changes && options.flag(&IGNORE_DELETES)?,
@@ -170,67 +139,39 @@ impl Follow {
     }
 }
 
-/// The name of a split, as JSON.
-#[derive(Serialize, Deserialize)]
-struct SplitName {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    file: Option<DataFile>,
-    #[serde(default, skip_serializing_if = "Change::is_default")]
-    change: Change,
-    /// The first version that was not read when the split was found.
-    next: Version,
-    table: String,
-}
-
-impl SplitName {
-    /// The names of the splits of `files`; at least one.
-    fn all(files: Vec<(DataFile, Change)>, next: Version, table: &str) -> Vec<String> {
-        let name = |file, change| {
-            serde_json::to_string(&SplitName { file, change, next, table: table.to_owned() })
-                .expect("its keys are strings")
-        };
-        if files.is_empty() {
-            return vec![name(None, Change::default())];
-        }
-        files.into_iter().map(|(file, change)| name(Some(DataFile { stats: None, ..file }), change)).collect()
-    }
-
-    fn parse(name: &str) -> Result<SplitName> {
-        serde_json::from_str(name).map_err(|_| Error::invalid(format!("'{name}' is no split of a Delta table")))
-    }
-}
-
-/// `files` whose rows are added.
-fn inserted(files: Vec<DataFile>) -> Vec<(DataFile, Change)> {
-    files.into_iter().map(|file| (file, Change::default())).collect()
-}
-
 fn id_of(snapshot: &Snapshot) -> &str {
     snapshot.table_configuration().metadata().id()
 }
 
 impl DeltaSource {
-    /// Checks that the table is still the one with `id`, and that the columns that are read have not changed.
+    fn gives_changes(&self) -> bool {
+        self.follow.as_ref().is_some_and(|follow| follow.reads_changes)
+    }
+
+    /// Checks that the table is still the one with `id`.
     fn check_table(&self, log: &Log, id: &str) -> Result<()> {
-        let snapshot = log.snapshot(self.scan.version)?;
-        if id != id_of(&snapshot) {
+        if id != id_of(&*log.snapshot(self.scan.version)?) {
             return Err(log.locate(replaced("read it with a new pipeline")));
         }
-        let now = Projection::new(log, &snapshot, &self.scan.schema)?;
-        // another writer may change the order of columns
-        let same = |known: &Projection| {
-            known.columns.iter().all(|(_, a)| {
-                now.columns.iter().any(|(_, b)| {
-                    (a.name(), a.data_type(), a.is_nullable()) == (b.name(), b.data_type(), b.is_nullable())
-                })
-            })
+        Ok(())
+    }
+
+    /// The splits for `files` of the commit before `next`, without those that are not listed because no query needs them.
+    fn splits_of(
+        &self,
+        files: Vec<(DataFile, Change)>,
+        table: &str,
+        next: Version,
+        schema: &TableSchema,
+    ) -> Vec<SplitName> {
+        let Restriction { ranges, mark } = self.pruning.restriction();
+        let conditions = schema.read.conditions(&ranges);
+        let name = |(file, change): (DataFile, Change)| {
+            let skipped = if excludes(&schema.columns, &conditions, &file) { Some(mark?) } else { None };
+            let file = Some(DataFile { stats: None, ..file });
+            Some(SplitName { file, change, skipped, ..SplitName::new(table, next, schema) })
         };
-        match same(self.scan.projection(log)?) {
-            true => Ok(()),
-            false => {
-                Err(log.locate(Error::invalid("columns that are read have changed").help("start the pipeline again")))
-            }
-        }
+        files.into_iter().filter_map(name).collect()
     }
 
     /// True if gaps are accepted and `file` was vacuumed. Otherwise reading such a file fails the run.
@@ -242,28 +183,63 @@ impl DeltaSource {
         Ok(skips)
     }
 
-    /// The files with the new rows or the changes of commit `version`.
-    fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<(DataFile, Change)>> {
+    /// The splits with the new rows or the changes of commit `version`. Advances `schema` to that of the commit.
+    fn read_commit(
+        &self,
+        log: &Log,
+        follow: &Follow,
+        id: &str,
+        version: Version,
+        schema: &mut Arc<TableSchema>,
+    ) -> Result<Vec<SplitName>> {
         let actions = log.commit(version)?.ok_or_else(|| {
             let help =
                 "use --accept-gap to continue with the oldest commit, and raise the table's delta.logRetentionDuration";
             log.locate(Error::invalid(format!("the log no longer has version {version}")).help(help))
         })?;
+        let before = Arc::clone(schema);
         if actions.iter().any(Action::alters_table) {
             self.check_table(log, id)?;
+            *schema = self.scan.schema(log, &before.read.next_version(version.cast_signed()), version)?;
         }
-        let files = if follow.reads_changes {
-            change_feed::changes(log, actions)
+        let loses_values = before.read.loses_values(&schema.read, &log.storage.place(&log.directory));
+        let files = if !follow.reads_changes {
+            follow.files(version, actions).map(|files| whole_files(files, false))
+        } else if loses_values {
+            let mut files = whole_files(log.files(log.snapshot(Some(version.saturating_sub(1)))?, true)?, true);
+            files.extend(whole_files(log.files(log.snapshot(Some(version))?, true)?, false));
+            Ok(files)
         } else {
-            follow.files(version, actions).map(inserted)
+            change_feed::changes(log, actions)
         };
-        files.map_err(|error| log.locate(error))
+        let mut present = Vec::new();
+        for (file, change) in files.map_err(|error| log.locate(error))? {
+            if !self.skips(log, &file)? {
+                present.push((file, change));
+            }
+        }
+        let (earlier, own) = present.into_iter().partition(|(_, change)| change.is_of_earlier_version());
+        let mut splits = self.splits_of(earlier, id, version + 1, &before);
+        splits.extend(self.splits_of(own, id, version + 1, schema));
+        Ok(splits)
+    }
+
+    fn open_split(&self, start: &SplitStart, may_skip: bool, context: &Context) -> Result<Box<dyn Split>> {
+        let name = SplitName::parse(&start.name)?;
+        let file = name.file.as_ref().filter(|_| !(may_skip && self.pruning.skips(name.skipped)));
+        let permit = self.budgets.permit(file.map_or(0, |file| file.size));
+        let path = file.map(|file| file.path.clone());
+        let output = Output::new(self.gives_changes(), name.change.retracts);
+        let scan = Arc::clone(&self.scan);
+        let read: ReadFile = Box::new(move |ranges, consume| scan.read(&name, ranges, consume));
+        let position = start.position.unwrap_or(0);
+        Ok(Box::new(DataFileSplit::new(path.map(|path| (path, read)), output, position, permit, &context.clock)))
     }
 }
 
 impl Source for DeltaSource {
     fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.scan.schema)
+        Arc::clone(&self.scan.declared)
     }
 
     fn bounded(&self) -> bool {
@@ -271,7 +247,7 @@ impl Source for DeltaSource {
     }
 
     fn gives(&self) -> Gives {
-        if self.scan.gives_changes { Gives::Changes } else { Gives::Rows }
+        if self.gives_changes() { Gives::Changes } else { Gives::Rows }
     }
 
     fn skips_earlier_rows(&self) -> bool {
@@ -288,6 +264,18 @@ impl Source for DeltaSource {
         true
     }
 
+    fn keeps_commits_whole(&self) -> bool {
+        self.follow.as_ref().is_some_and(|follow| follow.keeps_commits_whole)
+    }
+
+    fn commit_of(&self, split: &str) -> Option<i64> {
+        Some(SplitName::parse(split).ok()?.next.cast_signed())
+    }
+
+    fn restrict(&self, ranges: &ColumnRanges, is_recorded: bool) {
+        self.pruning.restrict(ranges, is_recorded);
+    }
+
     fn discovery_interval(&self) -> Option<Duration> {
         self.follow.as_ref().map(|follow| follow.interval)
     }
@@ -299,48 +287,54 @@ impl Source for DeltaSource {
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         let log = Log::open(&self.scan.location)?;
         let snapshot = log.snapshot(self.scan.version)?;
-        let projection = Projection::new(&log, &snapshot, &self.scan.schema)?;
-        self.scan.projection.get_or_init(|| projection);
         let (table, latest) = (id_of(&snapshot).to_owned(), snapshot.version());
+        let mut schema = self.scan.add_schema(&log, &snapshot, &SchemaVersion::new(latest.cast_signed()))?;
+        schema.read.mapping().map_err(|error| log.locate(error))?;
         let (next, files) = match self.follow.as_ref().map_or(Start::Snapshot, |follow| follow.start) {
-            Start::Snapshot => (latest + 1, inserted(log.files(snapshot, false)?)),
+            Start::Snapshot => (latest + 1, log.files(snapshot, !self.pruning.restriction().ranges.is_empty())?),
             Start::Latest => (latest + 1, Vec::new()),
-            Start::Commit(version) if version <= latest + 1 => (version, Vec::new()),
+            Start::Commit(version) if version <= latest + 1 => {
+                schema = self.scan.schema(&log, &SchemaVersion::new(version.min(latest).cast_signed()), version)?;
+                (version, Vec::new())
+            }
             Start::Commit(version) => {
                 return Err(log.locate(Error::invalid(format!(
                     "'startingVersion' is {version}, but the latest version is {latest}"
                 ))));
             }
         };
-        Ok(SplitName::all(files, next, &table))
+        let splits = self.splits_of(whole_files(files, false), &table, next, &schema);
+        Ok(SplitName::encode(splits, SplitName::new(&table, next, &schema)))
     }
 
     fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
         let (Some(follow), Some(newest)) = (&self.follow, known.last()) else { return Ok(Vec::new()) };
-        let SplitName { next, table, .. } = SplitName::parse(newest)?;
+        let newest = SplitName::parse(newest)?;
+        let SplitName { next, ref table, .. } = newest;
         let log = Log::open(&self.scan.location)?;
         let mut before = self.listing.lock().unwrap_or_else(PoisonError::into_inner);
         // The listing has the last commit that was read, unless the log was cleaned up or deleted.
         let listing = log.list(next.saturating_sub(1), &before)?;
         if !listing.is_continued {
-            self.check_table(&log, &table)?;
+            self.check_table(&log, table)?;
         }
         *before = listing;
         let versions = &before.versions;
         let first = versions.first().filter(|_| self.accept_gap.load(Relaxed)).map_or(next, |oldest| next.max(*oldest));
         let limit = if self.resumed.load(Relaxed) { Version::MAX } else { first + COMMITS_MAX };
         let end = versions.last().map_or(first, |latest| latest + 1).min(limit);
-        let mut files = Vec::new();
-        for version in first..end {
-            for (file, change) in self.files_of(&log, follow, &table, version)? {
-                if !self.skips(&log, &file)? {
-                    files.push((file, change));
-                }
-            }
+        let mut schema = self.scan.schema_of(&log, &newest)?;
+        if first > next {
+            schema = self.scan.schema(&log, &schema.read.next_version(first.cast_signed()), first)?;
         }
+        let mut splits = Vec::new();
+        for version in first..end {
+            splits.extend(self.read_commit(&log, follow, table, version, &mut schema)?);
+        }
+        schema.read.mapping().map_err(|error| log.locate(error))?;
         self.resumed.store(false, Relaxed);
         self.accept_gap.store(false, Relaxed);
-        Ok(if end > next { SplitName::all(files, end, &table) } else { Vec::new() })
+        Ok(if end > next { SplitName::encode(splits, SplitName::new(table, end, &schema)) } else { Vec::new() })
     }
 
     fn describe(&self, split: &str) -> Option<String> {
@@ -384,17 +378,10 @@ impl Source for DeltaSource {
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
-        let open = |start: &SplitStart| -> Result<Box<dyn Split>> {
-            let SplitName { file, change, .. } = SplitName::parse(&start.name)?;
-            let permit = self.budgets.permit(file.as_ref().map_or(0, |file| file.size));
-            let scan = Arc::clone(&self.scan);
-            let file = file.map(|file| {
-                let path = file.path.clone();
-                let read: ReadFile = Box::new(move |consume| scan.read(&file, &change, consume));
-                (path, read)
-            });
-            Ok(Box::new(DataFileSplit::new(file, start.position.unwrap_or(0), permit, &context.clock)))
-        };
-        splits.iter().map(open).collect()
+        splits.iter().map(|start| self.open_split(start, true, context)).collect()
+    }
+
+    fn reopen(&self, splits: &[SplitStart], _ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        splits.iter().map(|start| self.open_split(start, false, context)).collect()
     }
 }

@@ -1,14 +1,16 @@
 //! The statistics of a data file, by which readers skip it. They come from the file's Parquet footer.
 
 use crate::file::upload::Part;
+use crate::lake::fields::id_of;
 use crate::lake::parquet_file::footer_of;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::{SortOptions, sort_limit};
-use arrow::datatypes::{DataType, Schema, TimestampMicrosecondType};
+use arrow::datatypes::{DataType, Fields, Schema, TimestampMicrosecondType};
 use arrow::util::display::array_value_to_string;
 use delta_kernel::Snapshot;
 use delta_kernel::table_properties::DataSkippingNumIndexedCols;
 use highwater_core::error::{Error, Result};
+use highwater_format::column_mapping::find;
 use highwater_format::declared::same_name;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::errors::ParquetError;
@@ -29,10 +31,12 @@ impl Default for StatisticsColumns {
 }
 
 impl StatisticsColumns {
-    pub(super) fn of(snapshot: &Snapshot) -> Self {
+    /// `columns` are those of the table. Named ones are kept by their physical names.
+    pub(super) fn of(snapshot: &Snapshot, columns: &Fields) -> Self {
         let properties = snapshot.table_properties();
         if let Some(paths) = &properties.data_skipping_stats_columns {
-            return StatisticsColumns::Named(paths.iter().filter_map(|path| path.first().cloned()).collect());
+            let named = paths.iter().filter_map(|path| find(columns, path.first()?));
+            return StatisticsColumns::Named(named.map(|column| id_of(&columns[column]).clone()).collect());
         }
         match properties.data_skipping_num_indexed_cols.unwrap_or_default() {
             DataSkippingNumIndexedCols::AllColumns => StatisticsColumns::First(u64::MAX),
@@ -93,8 +97,9 @@ fn bound(values: &ArrayRef, upper: bool) -> Option<String> {
         DataType::Date32 => time(text),
         DataType::Timestamp(_, zone) => {
             let micros = value.as_primitive_opt::<TimestampMicrosecondType>()?.value(0);
-            let millis = micros.checked_add(if upper { 999 } else { 0 })?.div_euclid(1000);
-            let moment = chrono::DateTime::from_timestamp_millis(millis)?.format("%Y-%m-%dT%H:%M:%S%.3f");
+            // Delta cuts bounds to milliseconds, but not every reader allows for that in a maximum. An exact one is right for all.
+            let format = if upper && micros % 1000 != 0 { "%Y-%m-%dT%H:%M:%S%.6f" } else { "%Y-%m-%dT%H:%M:%S%.3f" };
+            let moment = chrono::DateTime::from_timestamp_micros(micros)?.format(format);
             time(format!("{moment}{}", if zone.is_some() { "Z" } else { "" }))
         }
         DataType::Float32 | DataType::Float64 => text.parse::<f64>().is_ok_and(f64::is_finite).then_some(text),

@@ -22,7 +22,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 /// Maximum length of a name on the usual file systems, for directories and files.
-const NAME_BYTES_MAX: usize = 255;
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// NULL in the name of a directory, as Hive and as Flink write it. Both are always read as NULL.
 pub(crate) const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 const FLINK_NULL: &str = "__DEFAULT_PARTITION__";

@@ -57,7 +57,7 @@ const UPLOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// for each of them.
 const CHECKPOINTS_MAX: usize = 300;
 /// Maximum of `sink.rolling.bytes` in a store: S3 copies no object of more than 5 GiB.
-const UPLOAD_BYTES_MAX: u64 = 4 << 30;
+pub(crate) const UPLOAD_BYTES_MAX: u64 = 4 << 30;
 
 pub(crate) const ROLLING_BYTES: OptionSpec = OptionSpec::writing(
     "sink.rolling.bytes",

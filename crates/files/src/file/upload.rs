@@ -51,6 +51,12 @@ pub(crate) trait Destination: Send {
     fn needs_commit(&self) -> bool {
         false
     }
+    /// The time without uploads after which [`Destination::maintain`] is called, if ever.
+    fn maintenance_interval(&self) -> Option<Duration> {
+        None
+    }
+    /// Compacts and expires files. Failures are only logged.
+    fn maintain(&mut self) {}
 }
 
 /// The content of a file.
@@ -157,6 +163,11 @@ impl Parts {
             since: None,
             full: false,
         }
+    }
+
+    /// Encodes later rows by `layout`. No part may be open.
+    pub fn set_layout(&mut self, layout: Arc<dyn Layout>) {
+        self.layout = layout;
     }
 
     /// Buffers rows in `upserts`, so that only the last change of each key in a round is written.

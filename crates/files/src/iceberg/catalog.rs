@@ -3,12 +3,16 @@
 mod client;
 mod directory;
 mod rest;
+mod service;
+
+pub(super) use service::Service;
 
 use super::metadata::{Change, Metadata, NewTable};
 use super::options::{CATALOG_TYPE, DATABASE, TABLE, URI};
 use super::retention::DeclaredRetention;
 use crate::storage::stores::{Stores, Vended};
 use highwater_connector::Options;
+use highwater_connector::flink::instead_of_catalog;
 use highwater_core::error::Result;
 use highwater_core::time::Clock;
 use std::sync::Arc;
@@ -25,6 +29,8 @@ pub(super) trait Catalog: Send + Sync {
     fn load(&self, clock: &dyn Clock) -> Result<Option<Loaded>>;
     /// Creates the table and its namespace, unless someone else does.
     fn create(&self, table: &NewTable, clock: &dyn Clock) -> Result<()>;
+    /// Removes the table, if it exists.
+    fn drop_table(&self, clock: &dyn Clock) -> Result<()>;
     /// Applies `change`, which was made from `base`, and returns the metadata after it; none if another writer was first.
     ///
     /// # Errors
@@ -41,8 +47,8 @@ pub(super) struct Loaded {
 /// The name of a table in its catalog.
 #[derive(Clone)]
 pub(super) struct TableName {
-    namespace: Vec<String>,
-    name: String,
+    pub namespace: Vec<String>,
+    pub name: String,
 }
 
 impl TableName {
@@ -77,13 +83,14 @@ pub(super) fn catalog(
     stores: &Stores,
     retention: &DeclaredRetention,
 ) -> Result<Box<dyn Catalog>> {
-    let help = "Glue, S3 Tables, Nessie, Unity and Hive Metastore 4.1 have a REST endpoint: give it as 'uri'";
     match options.required(&CATALOG_TYPE)?.to_lowercase().as_str() {
         "rest" if options.text(&URI).is_some_and(|uri| uri.starts_with("thrift:")) => {
-            Err(options.wrong(&URI, "Hive's Thrift protocol is not supported").help(help))
+            Err(options.wrong(&URI, "Hive's Thrift protocol is not supported").help(instead_of_catalog("hive")))
         }
         "rest" => Ok(Box::new(rest::RestCatalog::new(options, name, stores)?)),
         "hadoop" => Ok(Box::new(directory::DirectoryCatalog::new(options, name, stores, retention)?)),
-        _ => Err(options.wrong(&CATALOG_TYPE, "only 'rest' and 'hadoop' are supported").help(help)),
+        other => {
+            Err(options.wrong(&CATALOG_TYPE, "only 'rest' and 'hadoop' are supported").help(instead_of_catalog(other)))
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Expires snapshots, and deletes the files that no remaining snapshot has.
+//! Expires tags, branches and snapshots, and deletes the files that no remaining snapshot has.
 //!
 //! Iceberg does not record who else uses a file, so a file is deleted only if all of these hold:
 //! - The table is not a copy, and its catalog shows all its snapshots.
@@ -8,7 +8,8 @@
 //!   location all write their lists there.
 
 use super::manifest::{Manifest, read_list, read_manifest};
-use super::metadata::{Change, Metadata, Snapshot};
+use super::metadata::{Change, MAIN, Metadata, Snapshot};
+use super::properties;
 use super::references::{Name, References, name_of};
 use super::retention::{DeclaredRetention, Retention};
 use super::table::{Table, concurrently};
@@ -39,7 +40,7 @@ pub(super) struct Cleanup {
 }
 
 impl Cleanup {
-    /// Warns at once of anything that restricts the cleanup of the table with `metadata`.
+    /// Warns at once of anything that restricts the cleanup of the table with `metadata`, and of properties without effect.
     pub fn new(table: &Table, metadata: &Metadata, declared: &DeclaredRetention) -> Cleanup {
         let mut cleanup = Cleanup {
             table: table.clone(),
@@ -53,6 +54,7 @@ impl Cleanup {
             next_orphans: 0,
         };
         cleanup.retention(metadata);
+        properties::warnings(&declared.0, metadata).iter().for_each(|warning| cleanup.warnings.log(warning));
         cleanup
     }
 
@@ -74,6 +76,10 @@ impl Cleanup {
         let now = self.table.clock.wall();
         if let Some(age_ms) = retention.snapshot_age_ms.filter(|_| now >= self.next_expiry) {
             self.next_expiry = now + HOUR.min(age_ms.saturating_mul(1000) / 4);
+            let Some(metadata) = &self.expire_references(metadata, retention.reference_age_ms, now / 1000)? else {
+                self.next_expiry = now;
+                return Ok(());
+            };
             let expired = expired(metadata, age_ms, retention.snapshots_min, now / 1000);
             if !self.expire(metadata, &expired[..expired.len().min(EXPIRED_MAX)])? || expired.len() > EXPIRED_MAX {
                 self.next_expiry = now;
@@ -108,6 +114,26 @@ impl Cleanup {
         };
         self.warnings.log(&format!("no snapshot expires and no data file is deleted, because {reason}"));
         None
+    }
+
+    /// Removes the tags and branches whose snapshots are too old. Returns the metadata without them; none if another writer was first.
+    fn expire_references(
+        &self,
+        metadata: &Arc<Metadata>,
+        default_age_ms: i64,
+        now_ms: i64,
+    ) -> Result<Option<Arc<Metadata>>> {
+        let mut names = Vec::new();
+        for (name, reference) in &metadata.refs {
+            let cutoff = now_ms.saturating_sub(reference.max_ref_age_ms.unwrap_or(default_age_ms));
+            if name != MAIN && metadata.head(name).is_some_and(|snapshot| snapshot.timestamp_ms < cutoff) {
+                names.push(name.clone());
+            }
+        }
+        if names.is_empty() {
+            return Ok(Some(Arc::clone(metadata)));
+        }
+        self.table.commit(metadata, &Change::RemoveReferences(names))
     }
 
     /// Removes the `expired` snapshots, and deletes their files. False if another writer was first.

@@ -132,6 +132,8 @@ impl EqualityFilter {
                 })
             };
             let fields: Vec<Field> = group.1.iter().map(column).collect::<Result<_>>()?;
+            // the keys of a column that was widened meanwhile are encoded differently
+            let group = (format!("{} {:?}", group.0, Vec::from_iter(fields.iter().map(|field| &field.kind))), group.1);
             let keys = Arc::clone(cache.keys.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default());
             for deletes in files {
                 let mut keys = keys.write().unwrap_or_else(PoisonError::into_inner);
@@ -234,7 +236,7 @@ pub(super) fn write_vectors(layout: &IcebergLayout, files: &[Deleted<TableFile>]
 pub(super) fn write_position_deletes(layout: &IcebergLayout, deleted: &Deleted<TableFile>) -> Result<ContentFile> {
     let data_path = &deleted.file.data.path;
     let schema = Arc::new(Schema::new(arrow_fields(&position_fields())?));
-    let mut part = OpenPart::new("", Box::new(ParquetWriter::new(&schema, &layout.parquet)?));
+    let mut part = OpenPart::new("", Box::new(ParquetWriter::with_properties(&schema, layout.parquet.clone())?));
     let paths = StringArray::new_repeated(data_path, BATCH_ROWS.min(deleted.positions.len() as usize));
     let mut positions = deleted.positions.iter().map(|position| position as i64).peekable();
     while positions.peek().is_some() {

@@ -1,31 +1,35 @@
 //! Fits a declaration to the Iceberg table that it writes, and turns rows into the table's data files.
 
+use super::alter::Altered;
+use super::catalog::Service;
 use super::manifest::ContentFile;
-use super::metadata::{Change, Metadata, NewTable, Properties};
-use super::options::{AUTO_CREATE, FORMAT_VERSION, PARTITION, PROPERTIES, UPSERT};
+use super::metadata::{Metadata, NewTable};
+use super::options::{FORMAT_VERSION, PARTITION};
 use super::partition::{Partition, PartitionField, Spec, Transform};
+use super::properties::{self, ParquetOptions};
 use super::retention::DeclaredRetention;
 use super::scan::TableFile;
-use super::schema::{Field, Schema, arrow_fields};
+use super::schema::{Field, Schema, storable};
 use super::statistics::details;
 use super::table::Table;
-use super::values::Literal;
+use super::values::{Literal, default_to_array};
 use crate::file::upload::{Layout, Part};
-use crate::lake::columns::Columns;
+use crate::lake::binding::Binding;
+use crate::lake::columns::{Columns, convert_column};
+use crate::lake::evolution::DeclaredTable;
+use crate::lake::fields::id_of;
 use crate::lake::parquet_file::footer_of;
 use crate::lake::{Signature, TableLayout};
 use crate::storage::Storage;
 use arrow::array::ArrayRef;
-use arrow::datatypes::{DataType, Fields, SchemaRef};
 use arrow::row::{RowConverter, SortField};
-use highwater_connector::Takes;
-use highwater_connector::formats::PARQUET_COMPRESSION;
+use highwater_connector::schema_change::SchemaChange;
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
-use highwater_format::column_mapping::find;
-use highwater_format::declared::{same_name, with_names};
-use highwater_format::parquet::{Compression, ParquetWriter, Settings};
-use highwater_format::{WriteFile, with_variants_as};
+use highwater_format::WriteFile;
+use highwater_format::declared::with_names;
+use highwater_format::parquet::ParquetWriter;
+use parquet::file::properties::WriterPropertiesBuilder;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -40,42 +44,29 @@ const DEFAULT_PROPERTIES: [(&str, &str); 4] = [
 
 /// The table as its definition declares it.
 pub(super) struct Declaration {
-    /// The columns under their declared names.
-    columns: SchemaRef,
+    pub table: DeclaredTable,
     pub new_table: NewTable,
     pub retention: DeclaredRetention,
-    /// True if the table is created if it is missing, and gets the columns that it lacks.
-    pub creates: bool,
-    parquet: Settings,
-    has_compression: bool,
+    parquet: ParquetOptions,
 }
 
 impl Declaration {
     pub fn of(table: &highwater_connector::Table) -> Result<Declaration> {
         let (options, columns) = (&table.options, with_names(&table.schema));
         let mut last_column_id = 0;
-        let mut fields =
+        let fields =
             Field::from_arrow(&storable(columns.fields(), options.whole(&FORMAT_VERSION)?), &mut last_column_id)?;
-        // other engines know a key only as identifier fields, which have to be required
-        table.primary_key.iter().for_each(|index| fields[*index].required = true);
-        let key: Vec<&Field> = table.primary_key.iter().map(|index| &fields[*index]).collect();
-        let identifies = key.iter().all(|field| !matches!(field.kind.name(), "" | "float" | "double" | "variant"));
-        let identifier_field_ids = key.iter().filter(|_| identifies).map(|field| field.id).collect();
-        let schema = Schema { schema_id: 0, identifier_field_ids, fields };
+        let mut schema = Schema { schema_id: 0, identifier_field_ids: Vec::new(), fields };
+        schema.set_key(&table.primary_key);
         let spec = Spec::declared(options.text(&PARTITION).unwrap_or_default(), &schema);
         let spec = spec.map_err(|error| options.value_error(&PARTITION, error))?;
-        let mut given = Properties::new();
-        for option in PROPERTIES.iter().flat_map(|spec| options.parts(spec).map(|part| spec.of(part))) {
-            if option.name != UPSERT.name {
-                let value = options.required(option.clone())?;
-                check_property(&option.name, value).map_err(|error| options.value_error(option.clone(), error))?;
-                given.insert(option.name.to_string(), value.to_owned());
-            }
-        }
+        let given = properties::declared(options)?;
         let defaults = DEFAULT_PROPERTIES.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let properties = defaults.into_iter().chain(given.clone()).collect();
+        let expires_itself = Service::of(options) == Service::S3Tables;
+        let defaults = defaults.into_iter().filter(|(name, _)| !expires_itself || name.starts_with("commit."));
+        let properties = defaults.chain(given.clone()).collect();
         Ok(Declaration {
-            columns,
+            table: DeclaredTable::of(table, spec.describe(&schema))?,
             retention: DeclaredRetention(given),
             new_table: NewTable {
                 format_version: options.whole(&FORMAT_VERSION)?,
@@ -84,33 +75,12 @@ impl Declaration {
                 spec,
                 properties,
             },
-            creates: options.flag(&AUTO_CREATE)?,
-            parquet: options.parquet_settings("")?,
-            has_compression: options.is_given(&PARQUET_COMPRESSION),
+            parquet: ParquetOptions::of(options)?,
         })
     }
 
-    /// The change that adds the declared columns that the table lacks, if it may get them.
-    pub fn added_columns(&self, metadata: &Metadata) -> Result<Option<Change>> {
-        let mut schema = metadata.schema().clone();
-        let is_missing = |name: &str| !schema.fields.iter().any(|field| same_name(&field.name, name));
-        // the rows that the table has already have no value
-        let missing = self.columns.fields().iter().filter(|field| is_missing(field.name()));
-        let missing: Fields = missing.map(|field| field.as_ref().clone().with_nullable(true)).collect();
-        if missing.is_empty() || !self.creates {
-            return Ok(None);
-        }
-        let mut last_column_id = metadata.last_column_id;
-        schema.fields.extend(Field::from_arrow(&storable(&missing, metadata.format_version), &mut last_column_id)?);
-        schema.schema_id = metadata.schemas.iter().map(|schema| schema.schema_id + 1).max().unwrap_or(0);
-        Ok(Some(Change::AddColumns { schema, last_column_id }))
-    }
-
-    /// The layout of files in the table that has `metadata` and the [added columns](Declaration::added_columns), or in a new one.
-    pub fn layout(&self, table: &Table, metadata: Option<&Arc<Metadata>>) -> Result<IcebergLayout> {
-        let Some(metadata) = metadata else {
-            return self.fit(table, None, &self.new_table.schema, &self.new_table.spec);
-        };
+    /// The table with `metadata`, as it will be after a mirror's `changes` and those that the declaration needs.
+    pub fn alter<'a>(&self, metadata: &'a Metadata, changes: &[SchemaChange]) -> Result<Altered<'a>> {
         if metadata.format_version < 2 {
             return Err(Error::invalid("writing to a table of format version 1 is not supported")
                 .help("set its property format-version to 2"));
@@ -118,74 +88,37 @@ impl Declaration {
         if metadata.properties.contains_key("encryption.key-id") {
             return Err(Error::invalid("tables with Iceberg's own encryption are not supported"));
         }
+        metadata.partition_types(metadata.spec(metadata.default_spec_id)?)?;
+        Altered::new(metadata, &self.table, &self.new_table.spec, changes)
+    }
+
+    /// The layout of files in the table that has `metadata`, for a sink with the `former` binding.
+    pub fn layout(&self, table: &Table, metadata: &Arc<Metadata>, former: &Binding) -> Result<IcebergLayout> {
         let spec = metadata.spec(metadata.default_spec_id)?;
         metadata.partition_types(spec)?;
-        let (declared, actual) =
-            (self.new_table.spec.describe(&self.new_table.schema), spec.describe(metadata.schema()));
-        if !declared.is_empty() && declared != actual {
-            return Err(Error::invalid(format!("the table is partitioned by ({actual}), not by ({declared})"))
-                .help("leave PARTITIONED BY out"));
-        }
-        match self.added_columns(metadata)? {
-            Some(Change::AddColumns { schema, .. }) => self.fit(table, Some(metadata), &schema, spec),
-            _ => self.fit(table, Some(metadata), metadata.schema(), spec),
-        }
+        self.fit(table, Some(metadata), metadata.schema(), spec, former)
     }
 
-    /// The conversion of rows into the columns of `schema`, in a table with `spec`.
-    pub fn columns(&self, schema: &Schema, spec: &Spec) -> Result<Columns> {
-        for field in &schema.fields {
-            let is_declared = find(self.columns.fields(), &field.name).is_some();
-            if !field.kind.is_writable() && (is_declared || field.required) {
-                let kind = serde_json::json!(field.kind);
-                let error =
-                    Error::invalid(format!("writing column \"{}\" of type {kind} is not supported", field.name));
-                return Err(
-                    error.help("leave it out if it is optional, or write to a table that has it as string or binary")
-                );
-            }
-            if !is_declared && field.write_default != field.initial_default {
-                return Err(Error::invalid(format!(
-                    "column \"{}\" has a default for new rows, and is not declared",
-                    field.name
-                ))
-                .help("declare it"));
-            }
-        }
-        // readers fill in the default of a column that a file lacks
-        let is_filled =
-            |field: &Field| field.initial_default.is_some() && find(self.columns.fields(), &field.name).is_none();
-        let partitions = |field: &Field| spec.active_fields().any(|by| by.source_id == field.id);
-        let fields =
-            schema.fields.iter().filter(|field| partitions(field) || (field.kind.is_writable() && !is_filled(field)));
-        let is_needed = |name: &String| schema.fields.iter().any(|field| field.name == *name && partitions(field));
-        Columns::fit(&self.columns, &arrow_fields(fields)?, |field| is_needed(field.name()))
-    }
-
-    fn fit(
+    /// As [`Declaration::layout`], with any `schema` and `spec`.
+    pub fn fit(
         &self,
         table: &Table,
         metadata: Option<&Arc<Metadata>>,
         schema: &Schema,
         spec: &Spec,
+        former: &Binding,
     ) -> Result<IcebergLayout> {
-        let columns = self.columns(schema, spec)?;
+        let fields = schema.written_fields();
+        let binding = self.table.bind(former, &fields);
+        let columns =
+            Columns::fit(self.table.columns.fields(), binding, &fields, &|field| write_default(schema, field))?;
         let transform = |field: &PartitionField| {
             let source = schema.field(field.source_id).filter(|_| field.transform != "void");
             let known = source.zip(Transform::parse(&field.transform));
-            known.map(|(source, transform)| Ok((columns.select([source.name.as_str()])?, transform))).transpose()
+            known.map(|(source, transform)| Ok((columns.of_partitions([source.name.as_str()])?, transform))).transpose()
         };
-        let mut parquet = self.parquet.clone();
-        let codec = metadata
-            .map_or(&self.new_table.properties, |metadata| &metadata.properties)
-            .get("write.parquet.compression-codec");
-        parquet.compression = match codec.filter(|_| !self.has_compression).map(|codec| codec.to_lowercase()).as_deref()
-        {
-            Some("uncompressed") => Compression::None,
-            Some("snappy") => Compression::Snappy,
-            Some("gzip") => Compression::Gzip,
-            _ => parquet.compression,
-        };
+        let parquet =
+            self.parquet.for_table(metadata.map_or(&self.new_table.properties, |metadata| &metadata.properties));
         Ok(IcebergLayout {
             table: table.clone(),
             signature: table.signature(metadata.map_or("", |metadata| &metadata.table_uuid)),
@@ -199,27 +132,12 @@ impl Declaration {
     }
 }
 
-/// `columns` with the types that a table of this version has. Before version 3, a VARIANT is JSON text.
-fn storable(columns: &Fields, format_version: u8) -> Fields {
-    if format_version >= 3 {
-        return columns.clone();
-    }
-    with_variants_as(&arrow::datatypes::Schema::new(columns.clone()), &DataType::Utf8).fields().clone()
-}
-
-/// Refuses a value that a property of this name cannot have. It would stay in the table, and be ignored.
-fn check_property(name: &str, value: &str) -> Result<()> {
-    let is_number = ["-ms", "-bytes", "-max", "-to-keep", "-to-merge"].iter().any(|end| name.ends_with(end));
-    let takes = match name {
-        "write.parquet.compression-codec" => Takes::Choice(&["zstd", "snappy", "gzip", "uncompressed"]),
-        "write.metadata.compression-codec" => Takes::Choice(&["none", "gzip"]),
-        _ if name.ends_with(".enabled") => Takes::Flag,
-        _ if is_number && value.parse::<u64>().is_err() => {
-            return Err(Error::invalid(format!("'{value}' is not a whole number")));
-        }
-        _ => Takes::Text,
-    };
-    takes.check(&value.to_lowercase())
+/// The value that new rows get in the field `written` of `schema`, if they have none.
+fn write_default(schema: &Schema, written: &arrow::datatypes::Field) -> Result<Option<ArrayRef>> {
+    let field = id_of(written).parse().ok().and_then(|id| schema.find(id));
+    let Some(Field { name, kind, write_default: Some(default), .. }) = field else { return Ok(None) };
+    let value = default_to_array(default, kind).and_then(|value| convert_column(&value, written));
+    value.map(Some).map_err(|error| error.about(format!("the default of column \"{name}\"")).help("declare the column"))
 }
 
 /// Turns declared rows into data files. A [partition](Part::partition) is named by its values in JSON.
@@ -233,7 +151,7 @@ pub(super) struct IcebergLayout {
     pub spec: Spec,
     /// For each field of the spec that is not void, its source column and its transform.
     transforms: Vec<Option<(Columns, Transform)>>,
-    pub parquet: Settings,
+    pub parquet: WriterPropertiesBuilder,
 }
 
 impl IcebergLayout {
@@ -299,7 +217,7 @@ impl Layout for IcebergLayout {
     }
 
     fn writer(&self) -> Result<Box<dyn WriteFile>> {
-        Ok(Box::new(ParquetWriter::new(&self.columns.table, &self.parquet)?))
+        Ok(Box::new(ParquetWriter::with_properties(&self.columns.table, self.parquet.clone())?))
     }
 }
 
@@ -320,6 +238,10 @@ impl TableLayout<TableFile> for IcebergLayout {
             transform.apply(column.column(0)).map_err(|error| Error::data(from_arrow(error).message()).about(place()))
         };
         self.transforms.iter().flatten().map(values).collect()
+    }
+
+    fn target_bytes(&self) -> Option<u64> {
+        self.metadata.as_ref()?.property("write.target-file-size-bytes")
     }
 
     fn store(&self, part: &mut Part) -> Result<TableFile> {

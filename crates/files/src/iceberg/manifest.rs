@@ -49,7 +49,7 @@ pub(super) struct ContentFile {
     /// The offset and the size of a deletion vector in its file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vector: Option<(i64, i64)>,
-    /// Only kept for writing a manifest.
+    /// Only kept for writing a manifest, and for skipping files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<Details>>,
 }
@@ -68,6 +68,19 @@ pub(super) struct Details {
 }
 
 impl ContentFile {
+    /// The file without its details, but for the bounds and NULL counts of the columns with these `ids`.
+    pub fn keep_statistics(mut self, ids: &[i32]) -> ContentFile {
+        if let Some(mut all) = self.details.take().filter(|_| !ids.is_empty()) {
+            let kept = self.details.insert(Box::default());
+            for id in ids {
+                kept.null_counts.extend(all.null_counts.remove_entry(id));
+                kept.lower_bounds.extend(all.lower_bounds.remove_entry(id));
+                kept.upper_bounds.extend(all.upper_bounds.remove_entry(id));
+            }
+        }
+        self
+    }
+
     /// Identifies the file within its table. Deletion vectors may share a path.
     pub fn id(&self) -> (&str, Option<i64>) {
         (&self.path, self.vector.map(|(offset, _)| offset))
@@ -117,10 +130,10 @@ pub(super) struct Count {
 /// The values that one partition field has in a manifest.
 #[derive(Clone)]
 pub(super) struct PartitionSummary {
-    contains_null: bool,
+    pub contains_null: bool,
     contains_nan: Option<bool>,
-    lower_bound: Option<Vec<u8>>,
-    upper_bound: Option<Vec<u8>>,
+    pub lower_bound: Option<Vec<u8>>,
+    pub upper_bound: Option<Vec<u8>>,
 }
 
 impl Manifest {

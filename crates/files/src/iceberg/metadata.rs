@@ -3,7 +3,7 @@
 use super::partition::{PartitionField, Spec, Transform};
 use super::schema::{Field, Schema, Type};
 use highwater_core::error::{Error, Result};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
@@ -25,18 +25,22 @@ pub(super) struct Metadata {
     pub last_sequence_number: i64,
     pub last_updated_ms: i64,
     pub last_column_id: i32,
+    #[serde(default, deserialize_with = "null_as_default")]
     pub schemas: Vec<Schema>,
+    #[serde(default, deserialize_with = "null_as_default")]
     pub current_schema_id: i32,
+    #[serde(default, deserialize_with = "null_as_default")]
     pub partition_specs: Vec<Spec>,
+    #[serde(default, deserialize_with = "null_as_default")]
     pub default_spec_id: i32,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub properties: Properties,
     pub current_snapshot_id: Option<i64>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub snapshots: Vec<Arc<Snapshot>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub refs: BTreeMap<String, Reference>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub snapshot_log: Vec<SnapshotChange>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_row_id: Option<i64>,
@@ -53,7 +57,11 @@ pub(super) struct Snapshot {
     #[serde(default)]
     pub sequence_number: i64,
     pub timestamp_ms: i64,
+    #[serde(default, deserialize_with = "null_as_default")]
     pub manifest_list: String,
+    /// The URLs of the manifests, which version 1 may have in place of a manifest list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manifests: Option<Vec<String>>,
     #[serde(default)]
     pub summary: Properties,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +88,7 @@ pub(super) struct Reference {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_snapshot_age_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    max_ref_age_ms: Option<i64>,
+    pub max_ref_age_ms: Option<i64>,
 }
 
 /// The time at which a snapshot became the current one.
@@ -104,12 +112,16 @@ pub(super) struct NewTable {
 pub(super) enum Change {
     /// Moves branch `main` to a child of its snapshot, and sets properties with it.
     AddSnapshot(Arc<Snapshot>, Properties),
-    /// Makes a schema with further columns the current one.
-    AddColumns {
+    /// Makes a schema and a partition spec the current ones, adds them if their ids are new, and sets properties.
+    Alter {
         schema: Schema,
         last_column_id: i32,
+        spec: Spec,
+        properties: Properties,
     },
     RemoveSnapshots(Vec<i64>),
+    /// Removes the tags and branches with these names.
+    RemoveReferences(Vec<String>),
 }
 
 impl Metadata {
@@ -121,6 +133,13 @@ impl Metadata {
                 self.format_version
             )));
         }
+        if self.format_version == 1 {
+            self.complete_version_1()?;
+        }
+        let is_inline = |snapshot: &Snapshot| self.format_version == 1 && snapshot.manifests.is_some();
+        if self.snapshots.iter().any(|snapshot| snapshot.manifest_list.is_empty() && !is_inline(snapshot)) {
+            return Err(damaged("a snapshot has no manifest list"));
+        }
         self.current_snapshot_id = self.current_snapshot_id.filter(|id| *id != -1);
         if let Some(id) = self.current_snapshot_id {
             self.refs.insert(MAIN.to_owned(), self.main_at(id));
@@ -130,6 +149,24 @@ impl Metadata {
             return Err(damaged("its metadata lacks the current schema, or the snapshot of a branch or tag"));
         }
         Ok(Arc::new(self))
+    }
+
+    /// Fills in the fields that are optional in format version 1.
+    fn complete_version_1(&mut self) -> Result<()> {
+        if let Some(schema) = self.others.get("schema").filter(|_| self.schemas.is_empty()) {
+            let schema = Schema::deserialize(schema).map_err(damaged)?;
+            self.current_schema_id = schema.schema_id;
+            self.schemas.push(schema);
+        }
+        if let Some(fields) = self.others.get("partition-spec").filter(|_| self.partition_specs.is_empty()) {
+            let fields = Vec::deserialize(fields).map_err(damaged)?;
+            self.partition_specs.push(Spec { spec_id: self.default_spec_id, fields });
+        }
+        for spec in &mut self.partition_specs {
+            let unnumbered = spec.fields.iter_mut().zip(1000..).filter(|(field, _)| field.field_id == 0);
+            unnumbered.for_each(|(field, id)| field.field_id = id);
+        }
+        Ok(())
     }
 
     /// Branch `main` as it is when it has moved to snapshot `id`.
@@ -160,6 +197,13 @@ impl Metadata {
     pub fn spec(&self, id: i32) -> Result<&Spec> {
         let spec = self.partition_specs.iter().find(|spec| spec.spec_id == id);
         spec.ok_or_else(|| damaged(format!("its metadata lacks partition spec {id}")))
+    }
+
+    /// The highest id that a partition field has had.
+    pub fn last_partition_id(&self) -> i32 {
+        let recorded = self.others.get("last-partition-id").and_then(|id| i32::try_from(id.as_i64()?).ok());
+        let ids = self.partition_specs.iter().flat_map(|spec| &spec.fields).map(|field| field.field_id);
+        ids.chain(recorded).max().unwrap_or(999)
     }
 
     /// The types of the values of `spec`'s partitions.
@@ -214,6 +258,10 @@ impl Metadata {
             None => format!("{}/{kind}/", self.location.trim_end_matches('/')),
         }
     }
+}
+
+fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(value: D) -> Result<T, D::Error> {
+    Option::<T>::deserialize(value).map(Option::unwrap_or_default)
 }
 
 pub(super) fn damaged(reason: impl std::fmt::Display) -> Error {

@@ -1,6 +1,7 @@
 //! The options of the connector, under the names that they have in Flink and in Iceberg's own libraries.
 
 use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
 use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
 use crate::storage;
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
@@ -23,6 +24,20 @@ pub(super) const WAREHOUSE: OptionSpec = OptionSpec::both(
     "the warehouse to request from a REST catalog; for `hadoop`, a directory that is local, in an object store or in HDFS",
 );
 
+pub(super) const PREFIX: OptionSpec = OptionSpec::both(
+    "prefix",
+    Takes::Text,
+    Preset::None("the catalog's"),
+    "the part of a REST catalog's routes after `/v1/`, such as a branch of Nessie or a table bucket of SeaweedFS",
+);
+
+pub(super) const LOCATION: OptionSpec = OptionSpec::both(
+    "location",
+    Takes::Text,
+    Preset::None("the catalog's choice"),
+    "the directory of a table that is created in a REST catalog",
+);
+
 pub(super) const DATABASE: OptionSpec = OptionSpec::both(
     "catalog-database",
     Takes::Text,
@@ -35,6 +50,23 @@ pub(super) const TABLE: OptionSpec = OptionSpec::both(
     Takes::Text,
     Preset::None("the name in SQL"),
     "the name of the table in the catalog",
+);
+
+pub(super) const AUTH_TYPE: OptionSpec = OptionSpec::both(
+    "rest.auth.type",
+    Takes::Choice(&["none", "basic", "oauth2", "sigv4"]),
+    Preset::None("follows from the other options"),
+    "how to authenticate to a REST catalog",
+);
+
+pub(super) const USERNAME: OptionSpec =
+    OptionSpec::both("rest.auth.basic.username", Takes::Text, Preset::None(""), "the user for `basic` authentication");
+
+pub(super) const PASSWORD: OptionSpec = OptionSpec::both(
+    "rest.auth.basic.password",
+    Takes::Secret,
+    Preset::None(""),
+    "the password for `basic` authentication",
 );
 
 pub(super) const TOKEN: OptionSpec = OptionSpec::both(
@@ -60,6 +92,12 @@ pub(super) const OAUTH_URI: OptionSpec = OptionSpec::both(
 
 pub(super) const SCOPE: OptionSpec =
     OptionSpec::both("scope", Takes::Text, Preset::Is("catalog"), "the scope of the tokens for `credential`");
+
+pub(super) const AUDIENCE: OptionSpec =
+    OptionSpec::both("audience", Takes::Text, Preset::None(""), "the audience of the tokens for `credential`");
+
+pub(super) const RESOURCE: OptionSpec =
+    OptionSpec::both("resource", Takes::Text, Preset::None(""), "the resource of the tokens for `credential`");
 
 pub(super) const SIGV4: OptionSpec = OptionSpec::both(
     "rest.sigv4-enabled",
@@ -97,6 +135,13 @@ pub(super) const STREAMING: OptionSpec = OptionSpec::reading(
     Takes::Flag,
     Preset::Is("false"),
     "whether to keep reading the rows that new snapshots append",
+);
+
+pub(super) const CHANGELOG: OptionSpec = OptionSpec::reading(
+    "streaming-changelog",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `streaming` reads updates and deletes too, as a changelog",
 );
 
 pub(super) const MONITOR_INTERVAL: OptionSpec = OptionSpec::reading(
@@ -163,11 +208,8 @@ pub(super) const PARTITION: OptionSpec = OptionSpec::both(
     "partition.by",
     Takes::Form("columns and transforms"),
     Preset::None(""),
-    "the partition spec of a new table, separated by `;`; equivalent to `PARTITIONED BY (…)`",
+    "the partition spec, separated by `;`; equivalent to `PARTITIONED BY (…)`",
 );
-
-pub(super) const AUTO_CREATE: OptionSpec =
-    OptionSpec { preset: Preset::Is("true"), ..highwater_connector::catalog::AUTO_CREATE };
 
 pub(super) const FORMAT_VERSION: OptionSpec = OptionSpec::writing(
     "format-version",
@@ -182,7 +224,7 @@ pub(super) const COMPACTION: OptionSpec = OptionSpec::writing(
     "compaction-enabled",
     Takes::Flag,
     Preset::Is("true"),
-    "whether Highwater merges its own small files, and rewrites those with many deleted rows",
+    "whether Highwater merges its own small files, and rewrites any file with many deleted rows",
 );
 
 const fn properties(name: &'static str, about: &'static str) -> OptionSpec {
@@ -201,18 +243,27 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &CATALOG_TYPE,
     &URI,
     &WAREHOUSE,
+    &PREFIX,
     &DATABASE,
     &TABLE,
+    &LOCATION,
+    &AUTH_TYPE,
+    &USERNAME,
+    &PASSWORD,
     &TOKEN,
     &CREDENTIAL,
     &OAUTH_URI,
     &SCOPE,
+    &AUDIENCE,
+    &RESOURCE,
     &SIGV4,
     &SIGNING_NAME,
     &SIGNING_REGION,
     &CA_CERTIFICATE,
     &HEADER,
     &STREAMING,
+    &CHANGELOG,
+    &crate::lake::split::WHOLE_COMMITS,
     &MONITOR_INTERVAL,
     &STARTING_STRATEGY,
     &START_SNAPSHOT,
@@ -224,6 +275,7 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &TAG,
     &PARTITION,
     &AUTO_CREATE,
+    &RENAMED_FROM,
     &FORMAT_VERSION,
     &UPSERT,
     &COMPACTION,

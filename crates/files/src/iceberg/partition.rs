@@ -196,6 +196,9 @@ impl Transform {
 
     /// The partition values of `column`, to whose type the transform [applies](Transform::result_type).
     pub fn apply(self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+        if let DataType::FixedSizeBinary(_) = column.data_type() {
+            return self.apply(&cast(column, &DataType::Binary)?);
+        }
         let since_1970 = |unit_hours: i64, count: fn(i64) -> Option<i64>| {
             let hour = match column.data_type() {
                 DataType::Timestamp(TimeUnit::Nanosecond, _) => 3_600_000_000_000,

@@ -7,11 +7,13 @@ use super::table::Table;
 use super::values::{default_to_array, to_array};
 use crate::lake::Consumer;
 use crate::lake::columns::entry_fields;
-use crate::lake::parquet_file::{Matching, ParquetFile, field_id, repeated, stored_field};
+use crate::lake::parquet_file::{Matching, ParquetFile, PositionedConsumer, field_id, repeated, stored_field};
+use crate::lake::pruning::Conditions;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{self as arrow_types, DataType, Fields, Schema};
 use highwater_core::batch::batch_of;
 use highwater_core::error::{Error, Result};
+use highwater_format::ranges::ValueSet;
 use highwater_format::with_field_names;
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::Deserialize;
@@ -61,6 +63,17 @@ pub(super) struct FileReader<'a> {
 impl FileReader<'_> {
     /// Reads the `fields` of all rows of `file`.
     pub fn read_all(&self, file: &ContentFile, fields: &[Field], consume: Consumer) -> Result<()> {
+        self.read_within(file, fields, &[], &mut |_, rows| consume(rows))
+    }
+
+    /// As [`FileReader::read_all`], without the row groups that cannot meet the `conditions` on `fields`.
+    pub fn read_within(
+        &self,
+        file: &ContentFile,
+        fields: &[Field],
+        conditions: &Conditions,
+        consume: PositionedConsumer,
+    ) -> Result<()> {
         if file.format != "PARQUET" {
             let error = Error::invalid(format!("files in {} are not supported", file.format));
             return Err(error.help("set the table's write.format.default to parquet, and rewrite its data files"));
@@ -81,14 +94,17 @@ impl FileReader<'_> {
             constants.push(found.is_none().then(|| self.missing_value(file, field)).transpose()?);
             stored.extend(found);
         }
-        parquet.read(&Arc::new(Schema::new(stored)), &mut |rows| {
+        let ranges = conditions.iter().filter_map(|(index, values)| {
+            Some((Arc::new(stored_field(schema.field(*index), &available, matching)?), ValueSet::clone(values)))
+        });
+        parquet.read_within(&Arc::new(Schema::new(stored)), &ranges.collect(), &mut |position, rows| {
             let mut read = rows.columns().iter();
             let column = |(constant, field): (&Option<ArrayRef>, &arrow_types::FieldRef)| match constant {
                 Some(value) => repeated(value, rows.num_rows()),
                 None => Ok(with_field_names(read.next().expect("all other columns are read"), field.data_type())),
             };
             let columns = constants.iter().zip(schema.fields()).map(column).collect::<Result<_>>()?;
-            consume(batch_of(Arc::clone(&schema), columns, rows.num_rows())?)
+            consume(position, batch_of(Arc::clone(&schema), columns, rows.num_rows())?)
         })
     }
 

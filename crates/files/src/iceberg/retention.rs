@@ -3,14 +3,18 @@
 //! Where the two differ, the value that deletes less applies. If a value cannot be parsed, nothing is deleted.
 
 use super::metadata::Properties;
-use crate::lake::{invalid_property, parse_flag};
+use crate::lake::{differing_property, invalid_property, parse_flag};
 
 const GC_ENABLED: &str = "gc.enabled";
 /// Without this property no snapshot expires: the table's owner may rely on its history.
 const SNAPSHOT_AGE: &str = "history.expire.max-snapshot-age-ms";
 const SNAPSHOTS_MIN: &str = "history.expire.min-snapshots-to-keep";
+const REFERENCE_AGE: &str = "history.expire.max-ref-age-ms";
 const DELETES_VERSIONS: &str = "write.metadata.delete-after-commit.enabled";
 const VERSIONS_MAX: &str = "write.metadata.previous-versions-max";
+
+pub(super) const PROPERTIES: [&str; 6] =
+    [GC_ENABLED, SNAPSHOT_AGE, SNAPSHOTS_MIN, REFERENCE_AGE, DELETES_VERSIONS, VERSIONS_MAX];
 
 const FOREVER: u64 = i64::MAX as u64;
 
@@ -21,6 +25,8 @@ pub(super) struct Retention {
     /// None if snapshots never expire.
     pub snapshot_age_ms: Option<i64>,
     pub snapshots_min: usize,
+    /// For tags and branches without an age of their own.
+    pub reference_age_ms: i64,
     /// True if metadata files beyond the last `versions_max` are deleted.
     pub deletes_versions: bool,
     pub versions_max: usize,
@@ -37,6 +43,7 @@ impl DeclaredRetention {
         let mut merge = Merge { declared: &self.0, stored, is_valid: true, warnings: Vec::new() };
         let age_ms = merge.limit(SNAPSHOT_AGE, FOREVER);
         let snapshots_min = merge.limit(SNAPSHOTS_MIN, 1) as usize;
+        let reference_age_ms = merge.limit(REFERENCE_AGE, FOREVER).min(FOREVER) as i64;
         let versions_max = merge.limit(VERSIONS_MAX, 100).max(1) as usize;
         let deletes_files = merge.flag(GC_ENABLED, true);
         let deletes_versions = merge.flag(DELETES_VERSIONS, false);
@@ -49,6 +56,7 @@ impl DeclaredRetention {
             deletes_files: deletes_files && merge.is_valid,
             snapshot_age_ms: (age_ms < FOREVER).then_some(age_ms as i64),
             snapshots_min,
+            reference_age_ms,
             deletes_versions: deletes_versions && merge.is_valid,
             versions_max,
             warnings: merge.warnings,
@@ -91,10 +99,9 @@ impl Merge<'_> {
         let value = safer(stored, declared);
         if declared != stored {
             self.warnings.push(format!(
-                "{name} is {} in the definition, but {} in the table; Highwater follows the {}, which deletes less: \
+                "{}; Highwater follows the {}, which deletes less: \
                  set both to the same value, because other engines and REST catalogs follow only the table",
-                self.declared[name],
-                text.map_or("not set", str::trim),
+                differing_property(name, &self.declared[name], text),
                 if value == stored { "table" } else { "definition" },
             ));
         }

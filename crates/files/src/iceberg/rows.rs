@@ -1,15 +1,18 @@
 //! The rows that a data file has in a snapshot: without the deleted ones, and with their lineage.
 
 use super::deletes::{DeleteCache, EqualityFilter};
+use super::manifest::Content;
 use super::read::FileReader;
 use super::scan::TableFile;
 use super::schema::{Field, Type};
 use crate::lake::parquet_file::PositionCursor;
+use crate::lake::pruning::Conditions;
 use crate::lake::{Consumer, Positions};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Int64Type;
-use highwater_core::batch::{batch_of, from_arrow};
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -32,14 +35,63 @@ pub(super) fn read_present(
     cache: &DeleteCache,
     consume: Consumer,
 ) -> Result<()> {
+    read_difference(reader, FileState { file, deleted, cache }, None, fields, &[], consume)
+}
+
+/// A data file as one snapshot has it.
+#[derive(Clone, Copy)]
+pub(super) struct FileState<'a> {
+    pub file: &'a TableFile,
+    /// The rows that are deleted by position.
+    pub deleted: &'a Positions,
+    /// It must have no equality deletes of a later snapshot.
+    pub cache: &'a DeleteCache,
+}
+
+/// Finds the rows that are deleted in a [`FileState`], batch by batch.
+struct DeletedRows<'a> {
+    cursor: PositionCursor<'a>,
+    filters: Vec<EqualityFilter>,
+}
+
+impl<'a> DeletedRows<'a> {
+    /// Adds the columns that it needs to those that are `read`.
+    fn new(reader: FileReader, state: FileState<'a>, read: &mut Vec<Field>) -> Result<Self> {
+        let filters = EqualityFilter::all_of(reader, state.file, read, state.cache)?;
+        Ok(DeletedRows { cursor: PositionCursor::new(state.deleted), filters })
+    }
+
+    fn among(&mut self, position: u64, rows: &Batch) -> Result<BooleanBuffer> {
+        self.cursor.seek(position);
+        let by_position = self.cursor.advance(rows.num_rows());
+        self.filters.iter().try_fold(by_position, |deleted, filter| Ok(&deleted | &filter.matches(rows)?))
+    }
+}
+
+/// Reads the `fields` of the rows that a file has in `state`, but not in an `other` one. It may skip those that fail the `conditions`.
+pub(super) fn read_difference(
+    reader: FileReader,
+    state: FileState,
+    other: Option<FileState>,
+    fields: &[Field],
+    conditions: &Conditions,
+    consume: Consumer,
+) -> Result<()> {
+    let deletes_no_more = |other: FileState| {
+        other.deleted.is_subset(state.deleted) && other.file.deletes_of(Content::EqualityDeletes).next().is_none()
+    };
+    if other.is_some_and(deletes_no_more) {
+        return Ok(());
+    }
+    let file = state.file;
     let mut read = fields.to_vec();
-    let filters = EqualityFilter::all_of(reader, file, &mut read, cache)?;
-    let mut cursor = PositionCursor::new(deleted);
-    reader.read_all(&file.data, &read, &mut |rows| {
-        let first = cursor.next as i64;
-        let mut is_deleted = cursor.advance(rows.num_rows());
-        for filter in &filters {
-            is_deleted = &is_deleted | &filter.matches(&rows)?;
+    let mut deleted = DeletedRows::new(reader, state, &mut read)?;
+    let mut deleted_in_other = other.map(|other| DeletedRows::new(reader, other, &mut read)).transpose()?;
+    reader.read_within(&file.data, &read, conditions, &mut |position, rows| {
+        let first = position as i64;
+        let mut selected = !&deleted.among(position, &rows)?;
+        if let Some(deleted) = &mut deleted_in_other {
+            selected = &selected & &deleted.among(position, &rows)?;
         }
         let (schema, mut columns, count) =
             rows.project(&Vec::from_iter(0..fields.len())).map_err(from_arrow)?.into_parts();
@@ -50,8 +102,10 @@ pub(super) fn read_present(
                 _ => {}
             }
         }
-        let present = BooleanArray::from(!&is_deleted);
-        consume(filter_record_batch(&batch_of(schema, columns, count)?, &present).map_err(from_arrow)?)
+        consume(
+            filter_record_batch(&batch_of(schema, columns, count)?, &BooleanArray::from(selected))
+                .map_err(from_arrow)?,
+        )
     })
 }
 

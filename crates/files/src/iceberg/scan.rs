@@ -62,9 +62,18 @@ impl lake::DataFile for TableFile {
 
 /// The files in manifests, by the manifest's path. A manifest never changes, and most are in many snapshots.
 #[derive(Default)]
-pub(super) struct ManifestCache(HashMap<String, Vec<Arc<ContentFile>>>);
+pub(super) struct ManifestCache {
+    files: HashMap<String, Vec<Arc<ContentFile>>>,
+    /// The ids of the columns whose statistics are kept.
+    statistics: Vec<i32>,
+}
 
 impl ManifestCache {
+    /// Keeps the statistics of the columns with these `ids`, for the manifests that are read from now on.
+    pub fn keep_statistics(&mut self, ids: Vec<i32>) {
+        self.statistics = ids;
+    }
+
     /// Reads those of `manifests` that it lacks, and forgets all others. Of data files it keeps those that are `wanted`.
     pub fn load(
         &mut self,
@@ -73,11 +82,12 @@ impl ManifestCache {
         wanted: impl Fn(&ContentFile) -> bool + Sync,
     ) -> Result<()> {
         let paths: HashSet<&String> = manifests.iter().map(|manifest| &manifest.path).collect();
-        self.0.retain(|path, _| paths.contains(path));
+        self.files.retain(|path, _| paths.contains(path));
         let missing: Vec<&Manifest> =
-            manifests.iter().filter(|manifest| !self.0.contains_key(&manifest.path)).collect();
-        self.0.extend(concurrently(&missing, |manifest| {
-            let files = read_manifest(table, manifest, false)?.into_iter().map(|entry| entry.file);
+            manifests.iter().filter(|manifest| !self.files.contains_key(&manifest.path)).collect();
+        self.files.extend(concurrently(&missing, |manifest| {
+            let entries = read_manifest(table, manifest, !self.statistics.is_empty())?;
+            let files = entries.into_iter().map(|entry| entry.file.keep_statistics(&self.statistics));
             Ok((
                 manifest.path.clone(),
                 files.filter(|file| manifest.has_deletes || wanted(file)).map(Arc::new).collect(),
@@ -88,13 +98,13 @@ impl ManifestCache {
 
     /// The files of a `manifest` that is loaded.
     pub fn files_in(&self, manifest: &Manifest) -> &[Arc<ContentFile>] {
-        self.0.get(&manifest.path).map_or(&[], Vec::as_slice)
+        self.files.get(&manifest.path).map_or(&[], Vec::as_slice)
     }
 
     /// The data files in the loaded manifests, the oldest first.
     pub fn table_files(&self, metadata: &Metadata) -> Result<Vec<TableFile>> {
         let (mut data, deletes): (Vec<_>, Vec<_>) =
-            self.0.values().flatten().partition(|file| file.content == Content::Data);
+            self.files.values().flatten().partition(|file| file.content == Content::Data);
         let mut by_scope: HashMap<Scope, Vec<&Arc<ContentFile>>> = HashMap::new();
         for file in deletes {
             by_scope.entry(Scope::of(file, metadata)?).or_default().push(file);

@@ -1,11 +1,13 @@
 //! Iceberg's schemas as its metadata has them, and their types in Arrow.
 
 use crate::lake::columns::entry_fields;
+use crate::lake::fields::{children, with_children};
 use arrow::datatypes::{self as arrow_types, DataType, Fields, TimeUnit};
 use highwater_core::batch::type_name;
 use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use highwater_format::variant::binary::encoded_type;
+use highwater_format::{UUID, with_variants_as};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -55,6 +57,24 @@ pub(super) enum Nested {
 }
 
 impl Schema {
+    /// The columns as they are [written](Field::to_written).
+    pub fn written_fields(&self) -> Fields {
+        self.fields.iter().map(Field::to_written).collect()
+    }
+
+    /// Makes `columns` the identifier fields, if their types allow it. These have to be required.
+    pub fn set_key(&mut self, columns: &[usize]) {
+        columns.iter().for_each(|column| self.fields[*column].required = true);
+        let key = columns.iter().map(|column| &self.fields[*column]);
+        let identifies = key.clone().all(|field| !matches!(field.kind.name(), "" | "float" | "double" | "variant"));
+        self.identifier_field_ids = key.filter(|_| identifies).map(|field| field.id).collect();
+    }
+
+    /// The column or the nested field with `id`.
+    pub fn find(&self, id: i32) -> Option<&Field> {
+        self.field(id).or_else(|| self.fields.iter().find_map(|field| field.kind.find(id)))
+    }
+
     pub fn field(&self, id: i32) -> Option<&Field> {
         self.fields.iter().find(|field| field.id == id)
     }
@@ -78,6 +98,14 @@ impl Field {
         (first_id..).zip(declared).map(field).collect()
     }
 
+    /// As [`Field::to_arrow`], but with the bytes that files have for `uuid` and `fixed`, and with NULL for an unsupported type.
+    pub fn to_written(&self) -> arrow_types::Field {
+        match self.to_arrow() {
+            Ok(field) => with_fixed_lengths(&field, &self.kind),
+            Err(_) => with_id(arrow_types::Field::new(&self.name, DataType::Null, !self.required), self.id),
+        }
+    }
+
     /// The field in Arrow, with its id at every depth.
     pub fn to_arrow(&self) -> Result<arrow_types::Field> {
         arrow_field(self.id, &self.name, &self.kind, self.required)
@@ -90,8 +118,29 @@ pub(super) fn arrow_fields<'a>(fields: impl IntoIterator<Item = &'a Field>) -> R
 }
 
 fn arrow_field(id: i32, name: &str, kind: &Type, required: bool) -> Result<arrow_types::Field> {
-    let metadata = [(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())];
-    Ok(arrow_types::Field::new(name, kind.to_arrow()?, !required).with_metadata(metadata.into()))
+    Ok(with_id(arrow_types::Field::new(name, kind.to_arrow()?, !required), id))
+}
+
+fn with_id(field: arrow_types::Field, id: i32) -> arrow_types::Field {
+    field.with_metadata([(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())].into())
+}
+
+fn with_fixed_lengths(field: &arrow_types::Field, kind: &Type) -> arrow_types::Field {
+    let Some(length) = kind.fixed_length() else {
+        let pairs = children(field).into_iter().zip(kind.children());
+        return with_children(field, pairs.map(|(child, kind)| with_fixed_lengths(&child, kind)).collect());
+    };
+    let mut fixed = field.clone().with_data_type(DataType::FixedSizeBinary(length as i32));
+    fixed.metadata_mut().extend((kind.name() == "uuid").then(|| (UUID.to_owned(), String::new())));
+    fixed
+}
+
+/// `columns` with the types that a table of this version has. Before version 3, a VARIANT is JSON text.
+pub(super) fn storable(columns: &Fields, format_version: u8) -> Fields {
+    if format_version >= 3 {
+        return columns.clone();
+    }
+    with_variants_as(&arrow_types::Schema::new(columns.clone()), &DataType::Utf8).fields().clone()
 }
 
 impl Type {
@@ -119,23 +168,33 @@ impl Type {
         length.or((self.name() == "uuid").then_some(16))
     }
 
-    /// True if `holds` is true of this type and of all inside it, with the field that has it.
-    fn all(&self, holds: &impl Fn(&Type, Option<&Field>) -> bool) -> bool {
-        let Type::Nested(nested) = self else { return holds(self, None) };
+    /// The fields of a struct.
+    fn fields(&self) -> &[Field] {
+        let Type::Nested(nested) = self else { return &[] };
+        if let Nested::Struct { fields } = nested.as_ref() { fields } else { &[] }
+    }
+
+    fn children(&self) -> Vec<&Type> {
+        let Type::Nested(nested) = self else { return Vec::new() };
         match nested.as_ref() {
-            Nested::Struct { fields } => fields.iter().all(|field| holds(self, Some(field)) && field.kind.all(holds)),
-            Nested::List { element, .. } => element.all(holds),
-            Nested::Map { key, value, .. } => key.all(holds) && value.all(holds),
+            Nested::Struct { fields } => fields.iter().map(|field| &field.kind).collect(),
+            Nested::List { element, .. } => vec![element],
+            Nested::Map { key, value, .. } => vec![key, value],
         }
     }
 
-    /// True if values of [`Type::to_arrow`] are stored in Parquet as Iceberg prescribes for this type.
+    fn find(&self, id: i32) -> Option<&Field> {
+        let own = self.fields().iter().find(|field| field.id == id);
+        own.or_else(|| self.children().into_iter().find_map(|child| child.find(id)))
+    }
+
     pub fn is_writable(&self) -> bool {
-        self.to_arrow().is_ok() && self.all(&|kind, _| kind.fixed_length().is_none())
+        self.to_arrow().is_ok()
     }
 
     pub fn has_nested_defaults(&self) -> bool {
-        !self.all(&|_, field| field.is_none_or(|field| field.initial_default.is_none()))
+        self.fields().iter().any(|field| field.initial_default.is_some())
+            || self.children().into_iter().any(Type::has_nested_defaults)
     }
 
     pub fn to_arrow(&self) -> Result<DataType> {
@@ -185,7 +244,7 @@ impl Type {
         })
     }
 
-    fn from_arrow(data_type: &DataType, last_id: &mut i32) -> Result<Type> {
+    pub fn from_arrow(data_type: &DataType, last_id: &mut i32) -> Result<Type> {
         use DataType as T;
         let mut next_id = || {
             *last_id += 1;

@@ -62,7 +62,7 @@ impl Parent<'_> {
         let Parent { table, metadata, .. } = self;
         let changes = FileChanges::of(commit);
         let parent = metadata.head(MAIN);
-        let new_url = |prefix: &str| metadata.directory("metadata") + &signature.new_name(prefix, "avro");
+        let new_url = |name: String| metadata.directory("metadata") + &name;
         let snapshot_id = (uuid::Uuid::new_v4().as_u64_pair().0 >> 1).cast_signed();
         let mut snapshot = Snapshot {
             snapshot_id,
@@ -70,7 +70,7 @@ impl Parent<'_> {
             sequence_number: metadata.last_sequence_number + 1,
             // catalogs require monotonic snapshot timestamps
             timestamp_ms: metadata.last_updated_ms.max(table.clock.wall() / 1000),
-            manifest_list: new_url(&format!("snap-{snapshot_id}")),
+            manifest_list: new_url(signature.new_manifest_list_name(snapshot_id)),
             summary: summary(commit, &changes, parent.map(|parent| &parent.summary)),
             schema_id: Some(metadata.current_schema_id),
             ..Snapshot::default()
@@ -119,7 +119,7 @@ impl Parent<'_> {
             });
             let writer = ManifestWriter::new(metadata, &snapshot, spec_id)?;
             for entries in Vec::from_iter(added.chain(earlier)).chunks(ENTRIES_MAX) {
-                let (content, manifest) = writer.write(new_url("manifest"), has_deletes, entries)?;
+                let (content, manifest) = writer.write(new_url(signature.new_manifest_name()), has_deletes, entries)?;
                 table.write(&manifest.path, &content)?;
                 manifests.push(manifest);
             }

@@ -1,6 +1,6 @@
 //! A table as readers and writers reach it: its metadata through the catalog, its files through their stores.
 
-use super::catalog::{Catalog, TableName, catalog};
+use super::catalog::{Catalog, Service, TableName, catalog};
 use super::metadata::{Change, Metadata, NewTable};
 use super::retention::DeclaredRetention;
 use crate::lake::Signature;
@@ -26,6 +26,7 @@ const CONCURRENT_READS: usize = 8;
 pub(super) struct Address {
     name: TableName,
     catalog: Box<dyn Catalog>,
+    service: Service,
     /// With the time at which the table was last loaded.
     stores: Mutex<(Stores, Duration)>,
 }
@@ -41,6 +42,7 @@ impl Address {
         let stores = Stores::of(options)?;
         Ok(Arc::new(Address {
             catalog: catalog(options, &name, &stores, retention)?,
+            service: Service::of(options),
             name,
             stores: Mutex::new((stores, Duration::ZERO)),
         }))
@@ -48,6 +50,11 @@ impl Address {
 
     pub fn table(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> Table {
         Table { address: Arc::clone(self), clock: Arc::clone(clock) }
+    }
+
+    /// The catalog, the namespace and the name, with slashes between them.
+    pub fn path(&self) -> String {
+        format!("{}/{}/{}", self.catalog.describe(), self.name.namespace.join("."), self.name.name)
     }
 
     /// The table in words.
@@ -129,6 +136,14 @@ impl Table {
 
     pub fn create(&self, table: &NewTable) -> Result<()> {
         self.address.catalog.create(table, self.clock.as_ref()).map_err(|error| self.locate(error))
+    }
+
+    pub fn drop_table(&self) -> Result<()> {
+        self.address.catalog.drop_table(self.clock.as_ref()).map_err(|error| self.locate(error))
+    }
+
+    pub fn service(&self) -> Service {
+        self.address.service
     }
 
     /// See [`Catalog::commit`].

@@ -1,75 +1,204 @@
-//! Fits declared columns to those of a table that exists.
+//! Converts declared rows into rows with all columns of a table.
 
+use super::binding::{Binding, Link};
+use super::fields::{are_nested_alike, children, holds, id_of, is_row, wider_type, with_children};
 use crate::file::upload::Key;
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::array::{ArrayRef, UInt32Array, new_null_array};
+use arrow::compute::take;
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
-use highwater_core::batch::variant::is_variant;
-use highwater_core::batch::{Batch, from_arrow, type_name};
-use highwater_core::error::{Error, Result};
-use highwater_format::Missing;
-use highwater_format::column_mapping::{ColumnMapping, find, renamed};
-use highwater_format::variant::binary::is_encoded;
+use highwater_core::batch::{Batch, batch_of, from_arrow, type_name};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_format::column_mapping::{ColumnMapping, renamed};
+use highwater_format::{Missing, with_field_names};
 use std::sync::Arc;
 
-/// Converts declared rows into rows of the table.
+/// Gives the value that a field of the table gets if it is not declared, as an array of one row. None stands for NULL.
+pub type Defaults<'a> = &'a dyn Fn(&Field) -> Result<Option<ArrayRef>>;
+
+/// See the module.
 pub struct Columns {
-    /// The declared columns that are converted, and their indexes in a row.
-    declared: SchemaRef,
-    indexes: Vec<usize>,
-    /// The same columns as the table has them.
+    /// The columns that are written, as the table has them.
     pub table: SchemaRef,
-    mapping: ColumnMapping,
+    pub binding: Arc<Binding>,
+    /// One for each of `table`.
+    values: Vec<Values>,
+}
+
+#[derive(Clone)]
+enum Values {
+    /// Those of the column with `index` in a row, which is the only one of `schema`.
+    Declared {
+        index: usize,
+        schema: SchemaRef,
+        mapping: Arc<ColumnMapping>,
+    },
+    Constant(ArrayRef),
+    Null,
 }
 
 impl Columns {
-    /// Finds the `declared` columns among those of the `table`, whose order they get. Columns that are NOT NULL or `is_needed` must be
-    /// declared.
-    pub fn fit(declared: &SchemaRef, table: &Fields, is_needed: impl Fn(&Field) -> bool) -> Result<Columns> {
-        check_fields(declared.fields(), table)?;
-        let is_declared = |field: &Field| find(declared.fields(), field.name()).is_some();
-        if let Some(field) =
-            table.iter().find(|field| !is_declared(field) && (!field.is_nullable() || is_needed(field)))
-        {
-            let wrong = format!("column \"{}\" is NOT NULL or partitions the table, and is not declared", field.name());
-            return Err(Error::invalid(wrong).help("declare it"));
+    /// Fits the `declared` columns to those of the `table`. A column whose type is not supported has type NULL there.
+    pub fn fit(declared: &Fields, binding: Binding, table: &Fields, defaults: Defaults) -> Result<Columns> {
+        check_linked(&binding.links, table, "")?;
+        let mut written = Vec::new();
+        let mut values = Vec::new();
+        for stored in table {
+            values.push(match binding.links.iter().position(|link| link.is_to(stored)) {
+                Some(index) => {
+                    let field = &declared[index];
+                    let target = with_declared_names(field, &binding.links[index], stored, field.name(), defaults)?;
+                    let target = Arc::new(Schema::new(vec![target.with_name(field.name())]));
+                    let schema = Arc::new(Schema::new(vec![Arc::clone(field)]));
+                    let mapping = Arc::new(ColumnMapping::new(schema.fields(), &target, Missing::Null)?);
+                    Values::Declared { index, schema, mapping }
+                }
+                None => match defaults(stored)? {
+                    Some(value) => Values::Constant(value),
+                    None if !stored.is_nullable() => return Err(undeclared(stored.name(), "is NOT NULL")),
+                    None if stored.data_type().is_null() => continue,
+                    None => Values::Null,
+                },
+            });
+            written.push(Arc::clone(stored));
         }
-        let written: Fields = table.iter().filter(|field| is_declared(field)).cloned().collect();
-        Columns::new(Arc::clone(declared), (0..declared.fields().len()).collect(), written)
+        Ok(Columns { table: Arc::new(Schema::new(written)), binding: Arc::new(binding), values })
     }
 
-    fn new(declared: SchemaRef, indexes: Vec<usize>, table: Fields) -> Result<Columns> {
-        let table = Arc::new(Schema::new(table));
+    fn project(&self, columns: &[usize]) -> Result<Columns> {
         Ok(Columns {
-            mapping: ColumnMapping::new(declared.fields(), &table, Missing::Refused)?,
-            declared,
-            indexes,
-            table,
+            table: Arc::new(self.table.project(columns).map_err(from_arrow)?),
+            binding: Arc::clone(&self.binding),
+            values: columns.iter().map(|column| self.values[*column].clone()).collect(),
         })
     }
 
-    /// The conversion of only the columns called `names`, in this order.
-    pub fn select<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<Columns> {
-        let (mut indexes, mut table) = (Vec::new(), Vec::new());
-        for name in names {
-            let (declared, stored) = find(self.declared.fields(), name)
-                .zip(find(self.table.fields(), name))
-                .ok_or_else(|| Error::internal(format!("column \"{name}\" is not written")))?;
-            indexes.push(declared);
-            table.push(Arc::clone(&self.table.fields()[stored]));
-        }
-        Columns::new(Arc::new(self.declared.project(&indexes).map_err(from_arrow)?), indexes, table.into())
+    /// The conversion of only the partition columns, which the table calls `names`.
+    pub fn of_partitions<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<Columns> {
+        let find = |name: &str| {
+            let column = self.table.index_of(name).ok().filter(|column| !matches!(self.values[*column], Values::Null));
+            column.ok_or_else(|| undeclared(name, "partitions the table"))
+        };
+        self.project(&names.into_iter().map(find).collect::<Result<Vec<_>>>()?)
     }
 
     /// The conversion of the declared columns with the indexes `key`.
     pub fn of_key(&self, key: &[usize]) -> Result<Columns> {
-        self.select(key.iter().map(|index| self.declared.field(*index).name().as_str()))
+        let find = |index: &usize| {
+            let link = &self.binding.links[*index];
+            link.find(self.table.fields()).ok_or_else(|| {
+                Error::invalid(format!("column \"{}\" of the PRIMARY KEY was dropped from the table", link.name))
+                    .help("declare another key, or write to another table")
+            })
+        };
+        self.project(&key.iter().map(find).collect::<Result<Vec<_>>>()?)
     }
 
     /// Converts `rows`, which begin with all declared columns.
     pub fn convert(&self, rows: &Batch) -> Result<Batch> {
-        let rows = renamed(&rows.project(&self.indexes).map_err(from_arrow)?, &self.declared)?;
-        self.mapping.apply(rows.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))
+        let count = rows.num_rows();
+        let convert = |(values, stored): (&Values, &FieldRef)| -> Result<ArrayRef> {
+            match values {
+                Values::Declared { index, schema, mapping } => {
+                    let column = renamed(&rows.project(&[*index]).map_err(from_arrow)?, schema)?;
+                    let converted = mapping.apply(column.columns(), count).map_err(|bad| Error::data(bad.reason))?;
+                    Ok(with_field_names(converted.column(0), stored.data_type()))
+                }
+                Values::Constant(value) => take(value, &UInt32Array::from(vec![0; count]), None).map_err(from_arrow),
+                Values::Null => Ok(new_null_array(stored.data_type(), count)),
+            }
+        };
+        let columns = self.values.iter().zip(self.table.fields()).map(convert).collect::<Result<_>>()?;
+        batch_of(Arc::clone(&self.table), columns, count)
     }
+
+    /// True if files with the `earlier` columns still have each declared value in its field, and no NULL that is now forbidden. `widens`
+    /// says whether the table's readers accept narrower types.
+    pub fn accepts_files_of(&self, earlier: &Columns, widens: bool) -> bool {
+        self.binding.links.iter().zip(&earlier.binding.links).all(|(new, old)| has_same_ids(new, old))
+            && accepts_fields(self.table.fields(), earlier.table.fields(), widens)
+    }
+}
+
+/// The error for files that the table no longer accepts. The next generation writes their records again.
+pub fn outdated_files() -> Error {
+    Error::new(ErrorKind::Fenced, "the table's schema has changed, so the uncommitted files must be written again")
+        .help("start the pipeline again; with a checkpoint store it restarts by itself")
+}
+
+fn has_same_ids(one: &Link, other: &Link) -> bool {
+    one.id == other.id && one.children.iter().zip(&other.children).all(|(one, other)| has_same_ids(one, other))
+}
+
+fn accepts_fields(table: &[FieldRef], file: &[FieldRef], widens: bool) -> bool {
+    table.iter().all(|new| match file.iter().find(|old| id_of(old) == id_of(new)) {
+        None => new.is_nullable(),
+        Some(old) if old.is_nullable() && !new.is_nullable() => false,
+        Some(old) if are_nested_alike(old, new) => accepts_fields(&children(new), &children(old), widens),
+        Some(old) => old.data_type() == new.data_type() || (widens && wider_type(new, old).is_some()),
+    })
+}
+
+fn undeclared(path: &str, reason: &str) -> Error {
+    Error::invalid(format!("column \"{path}\" {reason}, and is not declared")).help("declare it")
+}
+
+/// Refuses a declared field that the `table` has never had.
+fn check_linked(links: &[Link], table: &[FieldRef], prefix: &str) -> Result<()> {
+    let Some(missing) = links.iter().find(|link| link.id.is_none()) else { return Ok(()) };
+    let names: Vec<&str> = table.iter().map(|field| field.name().as_str()).collect();
+    Err(Error::invalid(format!("the table has no column \"{prefix}{}\"", missing.name))
+        .help(format!("add it to the table, or leave it out; its columns are {}", names.join(", "))))
+}
+
+/// `stored` with the declared names of its nested fields, by which a conversion finds them. Refuses types that do not fit.
+fn with_declared_names(declared: &Field, link: &Link, stored: &Field, path: &str, defaults: Defaults) -> Result<Field> {
+    if !are_nested_alike(declared, stored) {
+        return if holds(declared, stored) { Ok(stored.clone()) } else { Err(mismatch(declared, stored, path)) };
+    }
+    let declared_children = children(declared);
+    let stored_children = children(stored);
+    check_linked(&link.children, &stored_children, &format!("{path}."))?;
+    let rename = |child: &FieldRef| -> Result<Field> {
+        let path = format!("{path}.{}", child.name());
+        let Some(index) = link.children.iter().position(|link| link.is_to(child)) else {
+            if !child.is_nullable() || defaults(child)?.is_some() {
+                return Err(undeclared(&path, "is NOT NULL or has a default"));
+            }
+            // Its own name may be the declared one of another field.
+            return Ok(Field::clone(child).with_name(format!("\0{}", child.name())));
+        };
+        let own = &declared_children[index];
+        let renamed = with_declared_names(own, &link.children[index], child, &path, defaults)?;
+        Ok(if is_row(stored) { renamed.with_name(own.name()) } else { renamed })
+    };
+    Ok(with_children(stored, stored_children.iter().map(rename).collect::<Result<_>>()?))
+}
+
+fn mismatch(declared: &Field, stored: &Field, path: &str) -> Error {
+    if stored.data_type().is_null() {
+        return Error::invalid(format!("the type of column \"{path}\" is not supported")).help("leave the column out");
+    }
+    let [declared, stored] = [declared, stored].map(|field| type_name(field.data_type()));
+    Error::invalid(format!("column \"{path}\" is declared as {declared}, but is {stored}"))
+        .help("declare it as the table has it, and CAST in the query")
+}
+
+/// Converts `rows` to the types of the `columns` that have their names. Missing fields are NULL.
+pub fn convert_by_name(rows: &Batch, columns: &SchemaRef) -> Result<Batch> {
+    if rows.schema_ref() == columns {
+        return Ok(rows.clone());
+    }
+    let mapping = ColumnMapping::new(rows.schema_ref().fields(), columns, Missing::Null)?;
+    let read = rows.project(mapping.reads()).map_err(from_arrow)?;
+    mapping.apply(read.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))
+}
+
+/// Gives `column` the type of `field`: as [`convert_by_name`] does, or else by a cast.
+pub fn convert_column(column: &ArrayRef, field: &Field) -> Result<ArrayRef> {
+    let rows = Batch::try_from_iter([(field.name(), Arc::clone(column))]).map_err(from_arrow)?;
+    let schema = Arc::new(Schema::new(vec![field.clone()]));
+    Ok(Arc::clone(convert_by_name(&rows, &schema).or_else(|_| renamed(&rows, &schema))?.column(0)))
 }
 
 /// The key of each of `rows`, which have only the key's columns.
@@ -91,47 +220,6 @@ pub fn keys_of(rows: &Batch) -> Result<Vec<Key>> {
         Key::from_be_bytes(key)
     };
     Ok(encoded.map_err(from_arrow)?.iter().map(|row| key(row.data())).collect())
-}
-
-/// Checks that the table has each of the `declared` fields, with a type that holds all its values.
-fn check_fields(declared: &Fields, table: &Fields) -> Result<()> {
-    for field in declared {
-        let Some(index) = find(table, field.name()) else {
-            let names: Vec<&str> = table.iter().map(|field| field.name().as_str()).collect();
-            return Err(Error::invalid(format!("the table has no column \"{}\"", field.name()))
-                .help(format!("add it to the table, or leave it out; its columns are {}", names.join(", "))));
-        };
-        let (declared_type, stored) = (field.data_type(), table[index].data_type());
-        if !holds(declared_type, stored) {
-            let wrong = format!(
-                "column \"{}\" is declared as {}, but is {}",
-                field.name(),
-                type_name(declared_type),
-                type_name(stored)
-            );
-            return Err(Error::invalid(wrong).help("declare it as the table has it, and CAST in the query"));
-        }
-    }
-    Ok(())
-}
-
-/// True if values of type `declared_type` can be stored as `stored` unchanged. The range of numbers is checked for each row.
-fn holds(declared_type: &DataType, stored: &DataType) -> bool {
-    use DataType as T;
-    match (declared_type, stored) {
-        _ if is_variant(declared_type) => is_encoded(stored) || *stored == T::Utf8,
-        (T::Struct(declared_type), T::Struct(stored)) => {
-            declared_type.len() == stored.len() && check_fields(declared_type, stored).is_ok()
-        }
-        (T::List(declared_type), T::List(stored)) => holds(declared_type.data_type(), stored.data_type()),
-        (T::Map(declared_type, _), T::Map(stored, _)) => {
-            let mut pairs = entry_fields(declared_type).into_iter().zip(entry_fields(stored));
-            pairs.all(|(declared, stored)| holds(declared.data_type(), stored.data_type()))
-        }
-        (T::Decimal128(_, declared_type), T::Decimal128(_, stored)) => declared_type <= stored,
-        (T::Timestamp(..), T::Timestamp(..)) | (T::Float32, T::Float64) => true,
-        _ => declared_type == stored || (declared_type.is_integer() && stored.is_integer()),
-    }
 }
 
 /// The key and the value of a map.

@@ -4,16 +4,19 @@
 //! a new one raises it first. A commit succeeds only on top of the version that its committer has read. So an earlier committer finds that
 //! it is fenced, and a commit of its that is still in flight loses.
 
+use super::columns::outdated_files;
+use super::current_layout::CurrentLayout;
 use super::upserts::Upserts;
 use super::writer::{Prepared, deleted_before_commit};
-use super::{Commit, DataFile, HOUR, TableFormat, TableLayout, TableLog, compaction};
+use super::{Commit, DataFile, HOUR, OWNER_SUFFIX, TableFormat, TableLayout, TableLog, compaction};
 use crate::storage::unique_token;
+use arrow::datatypes::DataType;
 use highwater_connector::ShardName;
 use highwater_connector::commits::{Committable, Committer};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch, Micros};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::debug;
@@ -26,10 +29,15 @@ const CHECKED_AGE: Micros = HOUR;
 const SETTLED_AFTER: Duration = Duration::from_secs(30 * 60);
 /// The time after which a compaction begins no further file. Commits wait for it.
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
+/// The time between reports of failed cleanups. Without the right to list or delete, every one fails.
+const CLEANUP_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// See the module.
 pub struct TableCommitter<F> {
     log: Box<dyn TableLog<F>>,
+    current_layout: Arc<CurrentLayout<F>>,
+    /// The declared columns of the key, and the types in which the index has them.
+    key: (Vec<usize>, Vec<DataType>),
     clock: Arc<dyn Clock>,
     /// Empty without checkpoints.
     shards: Vec<ShardMarkers>,
@@ -41,6 +49,7 @@ pub struct TableCommitter<F> {
     /// When each partition that is not settled last got a file.
     written: HashMap<String, Duration>,
     next_compaction: Duration,
+    next_cleanup_warning: Duration,
 }
 
 struct ShardMarkers {
@@ -50,17 +59,23 @@ struct ShardMarkers {
     owner: i64,
 }
 
+fn key_types<F>(log: &dyn TableLog<F>, key: &[usize]) -> Result<Vec<DataType>> {
+    let columns = log.layout().columns().of_key(key).map_err(|error| log.locate(error))?;
+    Ok(columns.table.fields().iter().map(|field| field.data_type().clone()).collect())
+}
+
 fn owner_marker(shard: &str) -> String {
-    format!("{shard}/owner")
+    format!("{shard}{OWNER_SUFFIX}")
 }
 
 impl<F: DataFile> TableCommitter<F> {
     /// Opens the table, and fences the earlier committers of `shards`. `key` has the indexes of the columns by which rows are replaced.
     pub fn open(
         table: &impl TableFormat<File = F>,
+        current_layout: &Arc<CurrentLayout<F>>,
         shards: &[ShardName],
         key: &[usize],
-        target_bytes: u64,
+        target_bytes: impl FnOnce(&dyn TableLayout<F>) -> u64,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self> {
         let name = |ShardName { pipeline, incarnation, table, shard }: &ShardName| {
@@ -70,7 +85,11 @@ impl<F: DataFile> TableCommitter<F> {
         let markers: Vec<String> = names.iter().flat_map(|name| [name.clone(), owner_marker(name)]).collect();
         let log = table.open(&markers, clock)?;
         let key_columns = (!key.is_empty()).then(|| log.layout().columns().of_key(key)).transpose()?;
+        let target_bytes = target_bytes(log.layout().as_ref());
+        current_layout.set(log.layout(), clock.as_ref());
         let mut committer = TableCommitter {
+            current_layout: Arc::clone(current_layout),
+            key: (key.to_vec(), key_types(log.as_ref(), key)?),
             log,
             clock: Arc::clone(clock),
             shards: Vec::new(),
@@ -79,6 +98,7 @@ impl<F: DataFile> TableCommitter<F> {
             opened: clock.monotonic(),
             written: HashMap::new(),
             next_compaction: Duration::ZERO,
+            next_cleanup_warning: Duration::ZERO,
         };
         if !names.is_empty() {
             committer.take_over(&names)?;
@@ -88,6 +108,17 @@ impl<F: DataFile> TableCommitter<F> {
 
     pub fn layout(&self) -> Arc<dyn TableLayout<F>> {
         self.log.layout()
+    }
+
+    /// Moves to the table's latest version, and passes its layout on to the writers.
+    fn refresh(&mut self) -> Result<()> {
+        self.log.refresh()?;
+        let (key, indexed_types) = &self.key;
+        if key_types(self.log.as_ref(), key)? != *indexed_types {
+            return Err(self.log.locate(outdated_files()));
+        }
+        self.current_layout.set(self.log.layout(), self.clock.as_ref());
+        Ok(())
     }
 
     fn take_over(&mut self, names: &[String]) -> Result<()> {
@@ -115,6 +146,9 @@ impl<F: DataFile> TableCommitter<F> {
         let markers: Vec<_> =
             epochs.iter().map(|(shard, epoch)| (self.shards[*shard].name.clone(), *epoch as i64)).collect();
         let since = prepared.iter().filter_map(|prepared| prepared.since).min();
+        // Merging takes time, so an attempt after a lost race does without.
+        let mut merges = self.log.compacts();
+        let mut added = HashSet::new();
         let resolved = self.commit_with(&first.token, |committer, commit| {
             // the commit itself may have expired since its answer was lost
             if markers.first().is_some_and(|(name, epoch)| committer.log.marker(name) >= Some(*epoch)) {
@@ -128,10 +162,16 @@ impl<F: DataFile> TableCommitter<F> {
                 commit.added.extend(files().cloned());
                 return Ok(Some(None));
             };
-            Ok(Some(Some(upserts.resolve(committer.log.as_mut(), &rounds, commit)?)))
+            let resolved = upserts.resolve(committer.log.as_mut(), &rounds, std::mem::take(&mut merges), commit)?;
+            added = commit.added.iter().map(|file| file.path().to_owned()).collect();
+            Ok(Some(Some(resolved)))
         })?;
         if let Some((upserts, resolved)) = self.upserts.as_mut().zip(resolved.flatten()) {
             upserts.committed(resolved);
+            let mut unused = files().filter(|file| !added.contains(file.path()));
+            if let Err(error) = unused.try_for_each(|file| self.log.discard(file)) {
+                debug!(%error, "a file that was replaced before its commit stays until it is deleted as an orphan");
+            }
         }
         epochs.iter().for_each(|(shard, epoch)| self.shards[*shard].published = Some(*epoch));
         let now = self.clock.monotonic();
@@ -154,7 +194,7 @@ impl<F: DataFile> TableCommitter<F> {
         mut build: impl FnMut(&mut Self, &mut Commit<F>) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         for _ in 0..ATTEMPTS_MAX {
-            self.log.refresh()?;
+            self.refresh()?;
             if self.log.has_commit(id) {
                 return Ok(None);
             }
@@ -184,11 +224,14 @@ impl<F: DataFile> TableCommitter<F> {
         if !self.log.compacts() || start < self.next_compaction {
             return Ok(());
         }
-        let mut files = self.log.files()?;
-        files.retain(|file| self.log.may_compact(file));
+        let files = self.log.files()?;
+        let (own, others): (Vec<F>, Vec<F>) = files.into_iter().partition(|file| self.log.may_compact(file));
         let is_settled =
             |partition: &str| start - self.opened >= SETTLED_AFTER && !self.written.contains_key(partition);
-        let groups = compaction::choose(files, self.target_bytes, is_settled);
+        let mut groups = compaction::choose(own, self.target_bytes, is_settled);
+        // Another engine cannot rewrite these while upserts arrive, because its commit conflicts with their deletes.
+        let sparse = others.into_iter().filter(|file| compaction::is_sparse(file) && self.log.may_rewrite(file));
+        groups.extend(sparse.map(|file| vec![file]));
         let outcome = self.rewrite(groups, start + COMPACTION_TIME);
         let end = self.clock.monotonic();
         self.next_compaction = end + (end - start);
@@ -211,7 +254,7 @@ impl<F: DataFile> TableCommitter<F> {
         }
         let committed = self.commit_with(&unique_token(), |committer, commit| {
             let files = committer.log.files()?;
-            let files = files.iter().filter(|file| committer.log.may_compact(file));
+            let files = files.iter().filter(|file| committer.log.may_rewrite(file));
             let versions: HashMap<&str, String> = files.map(|file| (file.path(), file.deletes_version())).collect();
             let is_unchanged = |file: &F| versions.get(file.path()) == Some(&file.deletes_version());
             for (output, inputs) in rewritten.iter().filter(|(_, inputs)| inputs.iter().all(is_unchanged)) {
@@ -240,6 +283,13 @@ impl<F: DataFile> Committer for TableCommitter<F> {
 
     fn maintain(&mut self) -> Result<()> {
         let compacted = self.compact();
-        self.log.clean_up().and(compacted)
+        let Err(error) = self.log.clean_up() else { return compacted };
+        let now = self.clock.monotonic();
+        if now < self.next_cleanup_warning {
+            debug!(%error, "the cleanup has failed again");
+            return compacted;
+        }
+        self.next_cleanup_warning = now + CLEANUP_WARNING_INTERVAL;
+        Err(error)
     }
 }

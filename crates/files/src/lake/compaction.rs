@@ -12,6 +12,9 @@ const FILES_MIN: usize = 8;
 const TINY_BYTES: u64 = 1 << 20;
 /// The share of deleted rows at which a large file is rewritten, in percent.
 const DELETED_PERCENT: u64 = 30;
+/// The largest file that a commit merges. Old copies of larger ones would take far more room than the log saves.
+const IN_COMMIT_BYTES_MAX: u64 = 16 << 10;
+const SCATTERED_PARTITIONS_MIN: usize = 16;
 
 /// Groups of `files`, each of which is to become one file of at most `target` bytes.
 pub fn choose<F: DataFile>(files: Vec<F>, target: u64, is_settled: impl Fn(&str) -> bool) -> Vec<Vec<F>> {
@@ -31,14 +34,28 @@ pub fn choose<F: DataFile>(files: Vec<F>, target: u64, is_settled: impl Fn(&str)
             rest = &rest[count..];
         }
         // a small one is soon merged anyway
-        let is_sparse = |file: &F| {
-            file.deleted_count() > 0
-                && file.deleted_count() * 100 >= file.rows() * DELETED_PERCENT
-                && (is_settled || file.size() >= TINY_BYTES)
-        };
-        groups.extend(files.filter(is_sparse).map(|file| vec![file]));
+        let sparse = files.filter(|file| is_sparse(file) && (is_settled || file.size() >= TINY_BYTES));
+        groups.extend(sparse.map(|file| vec![file]));
     }
     groups
+}
+
+/// True if so many rows of `file` are deleted that it is worth rewriting.
+pub fn is_sparse<F: DataFile>(file: &F) -> bool {
+    file.deleted_count() > 0 && file.deleted_count() * 100 >= file.rows() * DELETED_PERCENT
+}
+
+/// Groups of the numbered files that one commit adds or deletes rows of. The commit itself merges each group into one file.
+///
+/// Otherwise a changed row costs four entries in the log: two for the deletes of its old file, and two to add its new file and to
+/// compact it later. Merging costs two, which matters if the commit is scattered over many partitions.
+pub fn choose_in_commit<'a, F: DataFile>(touched: impl Iterator<Item = (u32, &'a F)>) -> Vec<Vec<u32>> {
+    let mut partitions: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    for (number, file) in touched.filter(|(_, file)| file.size() <= IN_COMMIT_BYTES_MAX) {
+        partitions.entry(file.partition()).or_default().push(number);
+    }
+    let groups: Vec<_> = partitions.into_values().filter(|numbers| numbers.len() > 1).collect();
+    if groups.len() >= SCATTERED_PARTITIONS_MIN { groups } else { Vec::new() }
 }
 
 /// The number of files to merge, from the start of these ascending `sizes`.

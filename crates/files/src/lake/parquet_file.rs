@@ -9,10 +9,11 @@ use arrow::array::{ArrayRef, BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, SchemaRef};
-use highwater_core::batch::from_arrow;
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::find;
 use highwater_format::parquet::{Footer, ParquetReader};
+use highwater_format::ranges::ColumnRanges;
 use highwater_format::variant::binary::encoded_type;
 use highwater_format::{Missing, ReadRows};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
@@ -23,6 +24,9 @@ use std::sync::Arc;
 
 /// Number of bytes prefetched from a file's end, so that one read usually gets the footer.
 const FOOTER_BYTES: u64 = 1 << 20;
+
+/// Takes batches, each after the position of its first row in its file.
+pub type PositionedConsumer<'a> = &'a mut dyn FnMut(u64, Batch) -> Result<()>;
 
 /// An open data file.
 pub struct ParquetFile {
@@ -43,14 +47,26 @@ impl ParquetFile {
 
     /// Reads all rows, with the `columns` under their [names in the file](stored_field). One row group is in memory at a time.
     pub fn read(&self, columns: &SchemaRef, consume: Consumer) -> Result<()> {
+        self.read_within(columns, &ColumnRanges::default(), &mut |_, rows| consume(rows))
+    }
+
+    /// As [`ParquetFile::read`], without the row groups outside of `ranges`. Each batch comes with the position of its first row.
+    pub fn read_within(&self, columns: &SchemaRef, ranges: &ColumnRanges, consume: PositionedConsumer) -> Result<()> {
+        let mut position = 0_u64;
         for group in 0..self.footer.group_bytes().len() {
+            if self.footer.excludes(ranges, group) {
+                position = position.saturating_add(self.footer.rows_in(group));
+                continue;
+            }
             let chunks = self.footer.column_chunks(group..group + 1, columns, Missing::Null)?;
             self.download.release_before(chunks.iter().map(|chunk| chunk.start).min().unwrap_or(0));
             self.download.load(&chunks)?;
             let file = Arc::clone(&self.download);
             let mut reader = ParquetReader::new(file, self.footer.clone(), group..group + 1, columns, Missing::Null)?;
             while let Some(rows) = reader.next()? {
-                consume(rows)?;
+                let count = rows.num_rows() as u64;
+                consume(position, rows)?;
+                position = position.saturating_add(count);
             }
         }
         Ok(())
@@ -63,6 +79,8 @@ pub enum Matching {
     /// By field id alone: a field of the same name may be one that was dropped.
     Id,
     IdOrName,
+    /// By name alone: the ids in a file may be those of another table.
+    Name,
 }
 
 pub fn field_id(field: &Field) -> Option<&String> {
@@ -72,9 +90,9 @@ pub fn field_id(field: &Field) -> Option<&String> {
 /// `field` of the table, at every depth under the names that it has among the fields of a `file`; none if the file lacks it.
 pub fn stored_field(field: &Field, file: &Fields, matching: Matching) -> Option<Field> {
     let by_id = file.iter().find(|stored| field_id(field).is_some() && field_id(stored) == field_id(field));
-    let by_name = || find(file, field.name()).filter(|_| matching == Matching::IdOrName).map(|index| &file[index]);
+    let by_name = || find(file, field.name()).filter(|_| matching != Matching::Id).map(|index| &file[index]);
     let renamed = |stored: &FieldRef| with_stored_type(field, stored, matching).with_name(stored.name());
-    by_id.or_else(by_name).map(renamed)
+    by_id.filter(|_| matching != Matching::Name).or_else(by_name).map(renamed)
 }
 
 /// As [`stored_field`], for several. A field that the file lacks gets a name that it does not have.
@@ -125,6 +143,12 @@ pub struct PositionCursor<'a> {
 impl<'a> PositionCursor<'a> {
     pub fn new(positions: &'a Positions) -> Self {
         PositionCursor { positions: positions.iter().peekable(), next: 0 }
+    }
+
+    /// Skips the rows before `position`.
+    pub fn seek(&mut self, position: u64) {
+        while self.positions.next_if(|own| *own < position).is_some() {}
+        self.next = position;
     }
 
     /// For each of the next `rows` rows, whether it is in the set.

@@ -3,16 +3,19 @@
 //! With checkpoints, all shards publish in one commit. Without them each shard commits when its own files roll, through a committer that
 //! the shards of a process share.
 
-use super::columns::{Columns, keys_of};
+use super::binding::Binding;
+use super::columns::{Columns, convert_column, keys_of};
 use super::committer::TableCommitter;
+use super::current_layout::CurrentLayout;
 use super::writer::Uploads;
 use super::{DataFile, TableFormat, TableLayout};
 use crate::file::is_at_least_once;
-use crate::file::sink::{Rolling, SHUFFLE};
+use crate::file::sink::{ROLLING_BYTES, Rolling, SHUFFLE, UPLOAD_BYTES_MAX};
 use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard, UpsertBuffer};
 use arrow::array::{ArrayRef, new_null_array};
-use arrow::datatypes::{FieldRef, SchemaRef};
-use highwater_connector::commits::{Committer, ShardWriter, SharedCommits};
+use arrow::datatypes::{DataType, SchemaRef};
+use highwater_connector::commits::{Committer, ShardWriter, SharedCommits, maintenance_interval};
+use highwater_connector::schema_change::{Evolution, SchemaChange};
 use highwater_connector::{
     Changes, Context, OptionSpec, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
 };
@@ -20,9 +23,9 @@ use highwater_core::batch::changes::{added, present_rows};
 use highwater_core::batch::{Batch, WEIGHT, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
-use highwater_core::time::Epoch;
-use highwater_format::column_mapping::renamed;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use highwater_core::time::{Clock, Epoch, SystemClock};
+use highwater_format::column_mapping::{find, renamed};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tracing::warn;
 
@@ -52,34 +55,48 @@ type SharedCommitter<F> = Mutex<TableCommitter<F>>;
 
 /// See the module.
 pub struct LakeSink<T: TableFormat> {
-    table: T,
+    table: Arc<T>,
     columns: SchemaRef,
     /// See [`upsert_key`].
     key: Vec<usize>,
     rolling: Rolling,
+    /// True if the definition sets the size of files, which then overrides the table's.
+    sets_file_size: bool,
     shuffles: bool,
     is_at_least_once: bool,
-    /// The layout by which rows are checked and routed. It may be from before the table was created.
-    layout: OnceLock<Arc<dyn TableLayout<T::File>>>,
+    layout: Arc<CurrentLayout<T::File>>,
     committer: Mutex<Weak<SharedCommitter<T::File>>>,
 }
 
 impl<T: TableFormat> LakeSink<T> {
     pub fn new(format: T, table: &Table, key: Vec<usize>) -> Result<Self> {
         Ok(LakeSink {
-            table: format,
+            table: Arc::new(format),
             columns: Arc::clone(&table.schema),
             key,
             rolling: Rolling::of_uploads(&table.options, true)?,
+            sets_file_size: table.options.is_given(&ROLLING_BYTES),
             shuffles: table.options.flag(&SHUFFLE)?,
             is_at_least_once: is_at_least_once(&table.options),
-            layout: OnceLock::new(),
+            layout: Arc::default(),
             committer: Mutex::default(),
         })
     }
 
     fn open_committer(&self, shards: &[ShardName], context: &Context) -> Result<TableCommitter<T::File>> {
-        TableCommitter::open(&self.table, shards, &self.key, self.rolling.bytes, &context.clock)
+        TableCommitter::open(
+            self.table.as_ref(),
+            &self.layout,
+            shards,
+            &self.key,
+            |layout| self.rolling_for(layout).bytes,
+            &context.clock,
+        )
+    }
+
+    fn rolling_for(&self, layout: &dyn TableLayout<T::File>) -> Rolling {
+        let of_table = layout.target_bytes().filter(|bytes| *bytes > 0 && !self.sets_file_size);
+        Rolling { bytes: of_table.unwrap_or(self.rolling.bytes).min(UPLOAD_BYTES_MAX), ..self.rolling.clone() }
     }
 
     fn parts(&self, layout: &Arc<dyn TableLayout<T::File>>, context: &Context) -> Result<Parts> {
@@ -89,7 +106,8 @@ impl<T: TableFormat> LakeSink<T> {
             let keys_of = move |rows: &Batch| keys_of(&key.convert(rows)?);
             upserts = Some(UpsertBuffer::new(self.columns.fields().len(), Box::new(keys_of)));
         }
-        Ok(Parts::new(Arc::clone(layout) as _, Some(self.rolling.clone()), &context.clock).with_upserts(upserts))
+        Ok(Parts::new(Arc::clone(layout) as _, Some(self.rolling_for(layout.as_ref())), &context.clock)
+            .with_upserts(upserts))
     }
 
     /// The parts of a shard that commits by itself, and their destination.
@@ -99,9 +117,10 @@ impl<T: TableFormat> LakeSink<T> {
         context: &Context,
     ) -> Result<(Parts, Box<dyn Destination>)> {
         let layout = committer.lock().unwrap_or_else(PoisonError::into_inner).layout();
-        self.layout.get_or_init(|| Arc::clone(&layout));
         let uploads = Uploads::new(&layout, &context.clock);
-        Ok((self.parts(&layout, context)?, Box::new(OwnCommits { uploads, committer })))
+        let destination =
+            OwnCommits { uploads, committer, maintenance_interval: maintenance_interval(self.rolling.interval) };
+        Ok((self.parts(&layout, context)?, Box::new(destination)))
     }
 }
 
@@ -133,12 +152,43 @@ impl<T: TableFormat> Sink for LakeSink<T> {
         Some(self)
     }
 
+    fn evolution(&self) -> Option<&dyn Evolution> {
+        self.table.declared().alters.then_some(self)
+    }
+
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.shuffles.then_some(self)
     }
 
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.table.has_files(&context.clock)
+    }
+}
+
+impl<T: TableFormat> Evolution for LakeSink<T> {
+    fn apply(&self, changes: &[SchemaChange]) -> Result<()> {
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        self.table.migrate(changes, &clock)?;
+        for change in changes {
+            if let SchemaChange::DropTable(name) = change
+                && !self.table.drop_copy(name, &clock)?
+            {
+                warn!(table = name, "the copy of a dropped table is kept, because it is in another catalog or store");
+            }
+        }
+        Ok(())
+    }
+
+    fn target_name(&self) -> Option<String> {
+        Some(self.table.copy_name())
+    }
+
+    fn renames_tables(&self) -> bool {
+        false
+    }
+
+    fn can_widen(&self, from: &DataType, to: &DataType) -> bool {
+        self.table.can_widen(from, to)
     }
 }
 
@@ -158,18 +208,18 @@ impl<T: TableFormat> Staging for LakeSink<T> {
         self.is_at_least_once
     }
 
+    fn expect_target(&self) {
+        self.table.declared().set_resumed();
+    }
+
     fn records(&self) -> SchemaRef {
         if self.key.is_empty() { Arc::clone(&self.columns) } else { with_weight(&self.columns) }
     }
 
     fn stager(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {
-        let layout = match self.layout.get() {
-            Some(layout) => Arc::clone(layout),
-            None => self.table.layout(&context.clock)?,
-        };
-        self.layout.get_or_init(|| Arc::clone(&layout));
+        let layout = self.layout.or_expected(|| self.table.expected_layout(&context.clock))?;
         let key = (!self.key.is_empty()).then(|| layout.columns().of_key(&self.key)).transpose()?;
-        Ok(Box::new(LakeStager { records: self.records(), layout, key }))
+        Ok(Box::new(LakeStager { records: self.records(), layout: Arc::clone(&self.layout), key }))
     }
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
@@ -194,41 +244,56 @@ impl<T: TableFormat> SharedCommits for LakeSink<T> {
     }
 
     fn writer(&self, context: &Context) -> Result<Box<dyn ShardWriter>> {
-        let layout = self.table.layout(&context.clock)?;
-        let parts = self.parts(&layout, context)?;
-        Ok(Box::new(LakeWriter { records: self.records(), parts, uploads: Uploads::new(&layout, &context.clock) }))
+        let layout = self.layout.recent(context.clock.as_ref(), || self.table.layout(&context.clock))?;
+        Ok(Box::new(LakeWriter {
+            table: Arc::clone(&self.table),
+            layout: Arc::clone(&self.layout),
+            clock: Arc::clone(&context.clock),
+            binding: Arc::clone(&layout.columns().binding),
+            records: self.records(),
+            parts: self.parts(&layout, context)?,
+            uploads: Uploads::new(&layout, &context.clock),
+            has_rows: false,
+        }))
     }
 }
 
 /// Keeps rows that the table cannot take out of checkpoints.
 struct LakeStager<F> {
     records: SchemaRef,
-    layout: Arc<dyn TableLayout<F>>,
+    layout: Arc<CurrentLayout<F>>,
     key: Option<Columns>,
 }
 
 impl<F: DataFile> Stager for LakeStager<F> {
     fn stage(&mut self, rows: Batch) -> Result<Batch> {
+        let layout = self.layout.get().expect("it was set for the stager");
         let Some(key) = &self.key else {
-            self.layout.check(&rows)?;
+            layout.check(&rows)?;
             return renamed(&rows, &self.records);
         };
         let has_weights = rows.num_columns() == self.records.fields().len();
         let changes = if has_weights { rows } else { added(&rows, &with_weight(rows.schema_ref()))? };
         // of a deletion only the key counts
         key.convert(&changes)?;
-        self.layout.check(&present_rows(&changes)?)?;
+        layout.check(&present_rows(&changes)?)?;
         renamed(&changes, &self.records)
     }
 }
 
-struct LakeWriter<F> {
+struct LakeWriter<T: TableFormat> {
+    table: Arc<T>,
+    layout: Arc<CurrentLayout<T::File>>,
+    clock: Arc<dyn Clock>,
+    binding: Arc<Binding>,
     records: SchemaRef,
     parts: Parts,
-    uploads: Uploads<F>,
+    uploads: Uploads<T::File>,
+    /// True if it has got rows since its last committable.
+    has_rows: bool,
 }
 
-impl<F> LakeWriter<F> {
+impl<T: TableFormat> LakeWriter<T> {
     /// `records` that an earlier definition of the table has staged, with today's columns.
     fn adapted(&self, records: &Batch) -> Result<Batch> {
         let has_weights = |schema: &SchemaRef| schema.column_with_name(WEIGHT).is_some();
@@ -241,16 +306,34 @@ impl<F> LakeWriter<F> {
             }
             _ => records.clone(),
         };
-        let column = |field: &FieldRef| {
-            let found = records.column_by_name(field.name()).cloned();
-            (field.name().clone(), found.unwrap_or_else(|| new_null_array(field.data_type(), records.num_rows())))
-        };
-        renamed(&Batch::try_from_iter(self.records.fields().iter().map(column)).map_err(from_arrow)?, &self.records)
+        let staged = records.schema_ref();
+        let mut columns = Vec::new();
+        for (index, field) in self.records.fields().iter().enumerate() {
+            let by_former_name = || find(staged.fields(), self.binding.former_name(index)?);
+            let found = staged.index_of(field.name()).ok().or_else(by_former_name);
+            let nulls = || new_null_array(field.data_type(), records.num_rows());
+            let column = match found.map(|found| convert_column(records.column(found), field)) {
+                // After such a migration a mirror writes all rows again.
+                Some(Err(error)) if has_weights(staged) && field.is_nullable() => {
+                    warn!(column = field.name(), %error, "rows from before the column's change of type get NULL in it");
+                    nulls()
+                }
+                converted => converted.transpose()?.unwrap_or_else(nulls),
+            };
+            columns.push((field.name(), column));
+        }
+        renamed(&Batch::try_from_iter(columns).map_err(from_arrow)?, &self.records)
     }
 }
 
-impl<F: DataFile> ShardWriter for LakeWriter<F> {
+impl<T: TableFormat> ShardWriter for LakeWriter<T> {
     fn write(&mut self, records: &Batch) -> Result<()> {
+        if !std::mem::replace(&mut self.has_rows, true)
+            && let Some(layout) = self.layout.get()
+        {
+            self.uploads = Uploads::new(&layout, &self.clock);
+            self.parts.set_layout(layout);
+        }
         if *records.schema_ref() == self.records {
             self.parts.write(records)
         } else {
@@ -274,6 +357,9 @@ impl<F: DataFile> ShardWriter for LakeWriter<F> {
         fail::point("publish.begun")?;
         self.upload()?;
         fail::point("publish.flushed")?;
+        // The old layout serves until the committer refuses it.
+        _ = self.layout.recent(self.clock.as_ref(), || self.table.layout(&self.clock));
+        self.has_rows = false;
         serde_json::to_vec(&self.uploads.take()).map_err(|error| Error::internal(error.to_string()))
     }
 }
@@ -282,6 +368,7 @@ impl<F: DataFile> ShardWriter for LakeWriter<F> {
 struct OwnCommits<F> {
     uploads: Uploads<F>,
     committer: Arc<SharedCommitter<F>>,
+    maintenance_interval: Duration,
 }
 
 impl<F: DataFile> Destination for OwnCommits<F> {
@@ -294,9 +381,18 @@ impl<F: DataFile> Destination for OwnCommits<F> {
         let epochs = epoch.map(|epoch| (0, epoch));
         committer.commit_files(std::slice::from_ref(&self.uploads.prepared), epochs.as_slice())?;
         self.uploads.take();
-        if let Err(error) = committer.maintain() {
+        drop(committer);
+        self.maintain();
+        Ok(())
+    }
+
+    fn maintenance_interval(&self) -> Option<Duration> {
+        Some(self.maintenance_interval)
+    }
+
+    fn maintain(&mut self) {
+        if let Err(error) = self.committer.lock().unwrap_or_else(PoisonError::into_inner).maintain() {
             warn!(%error, "cannot maintain the table now");
         }
-        Ok(())
     }
 }

@@ -3,22 +3,31 @@
 //! A position is the number of rows that were returned; deleted rows do not count.
 
 use super::Consumer;
+use super::changes::Output;
 use crate::file::file_split::END;
 use crate::storage::budget::Permit;
 use crate::storage::retry_pause;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use highwater_connector::{Polled, Split};
+use highwater_connector::{OptionSpec, Polled, Preset, Split, Takes};
 use highwater_core::batch::{Batch, bytes_of};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
+use highwater_format::ranges::ColumnRanges;
 use std::sync::Arc;
 use tracing::warn;
+
+pub const WHOLE_COMMITS: OptionSpec = OptionSpec::reading(
+    "scan.whole-commits",
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether the epochs and checkpoints of a streaming read end only between commits, and after the initial snapshot",
+);
 
 /// Number of batches that a thread reads ahead.
 const BATCHES_AHEAD: usize = 4;
 
-/// Reads a file from its start. It is called again if the store was unavailable.
-pub type ReadFile = Box<dyn FnMut(Consumer) -> Result<()> + Send>;
+/// Reads a file from its start, and may skip rows outside of the ranges. It is called again if the store was unavailable.
+pub type ReadFile = Box<dyn FnMut(&ColumnRanges, Consumer) -> Result<()> + Send>;
 
 /// A message of the reading thread.
 enum Message {
@@ -30,6 +39,7 @@ enum Message {
 
 pub struct DataFileSplit {
     place: String,
+    output: Output,
     permit: Permit,
     /// The work of the thread, until it is started.
     task: Option<Task>,
@@ -42,10 +52,21 @@ pub struct DataFileSplit {
 
 impl DataFileSplit {
     /// Reads the `file` with this path from `position` on. A split without a file has no rows.
-    pub fn new(file: Option<(String, ReadFile)>, position: u64, permit: Permit, clock: &Arc<dyn Clock>) -> Self {
+    pub fn new(
+        file: Option<(String, ReadFile)>,
+        output: Output,
+        position: u64,
+        permit: Permit,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
         let place = file.as_ref().map_or("the table's log".to_owned(), |(path, _)| format!("file \"{path}\""));
-        let task = file.filter(|_| position != END).map(|(_, read)| Task { read, position, clock: Arc::clone(clock) });
-        DataFileSplit { place, permit, task, messages: None, rest: None, before: position, position }
+        let task = file.filter(|_| position != END).map(|(_, read)| Task {
+            read,
+            ranges: ColumnRanges::default(),
+            position,
+            clock: Arc::clone(clock),
+        });
+        DataFileSplit { place, output, permit, task, messages: None, rest: None, before: position, position }
     }
 
     fn receive(&mut self) -> Result<Option<Message>> {
@@ -85,13 +106,17 @@ impl Split for DataFileSplit {
                 self.rest = (length < rows.num_rows()).then(|| rows.slice(length, rows.num_rows() - length));
                 (self.before, self.position) = (self.position, self.position + length as u64);
                 let rows = rows.slice(0, length);
-                Ok(Polled::Rows { bytes: bytes_of([&rows]).max(length), rows })
+                Ok(Polled::Rows { bytes: bytes_of([&rows]).max(length), rows: self.output.apply(rows)? })
             }
         }
     }
 
     fn position(&self) -> u64 {
         self.position
+    }
+
+    fn restrict(&mut self, ranges: &ColumnRanges) {
+        self.task.iter_mut().for_each(|task| task.ranges = Arc::clone(ranges));
     }
 
     fn place(&self, row: usize) -> String {
@@ -105,6 +130,8 @@ impl Split for DataFileSplit {
 
 struct Task {
     read: ReadFile,
+    /// They are fixed once the thread runs, so that a retry finds the same rows.
+    ranges: ColumnRanges,
     /// Number of rows that were sent, in this run or an earlier one.
     position: u64,
     clock: Arc<dyn Clock>,
@@ -125,7 +152,7 @@ impl Task {
 
     fn read(&mut self, sender: &Sender<Message>) -> Result<()> {
         let mut read = 0;
-        (self.read)(&mut |rows| {
+        (self.read)(&self.ranges, &mut |rows| {
             read += rows.num_rows() as u64;
             let new = read.saturating_sub(self.position) as usize;
             if new > 0 {

@@ -7,12 +7,12 @@ use super::columns::keys_of;
 use super::key_index::{Entry, KeyIndex};
 use super::parquet_file::PositionCursor;
 use super::writer::Round;
-use super::{Commit, DataFile, Deleted, Positions, TableLog};
+use super::{Commit, DataFile, Deleted, Positions, RowChange, TableLog, compaction};
 use crate::file::upload::Key;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, Result};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Number of a file's keys that are sorted in memory.
 const SORTED_MAX: usize = 2 << 20;
@@ -41,11 +41,13 @@ impl<F: DataFile> Upserts<F> {
         Upserts { key, index: KeyIndex::default(), files: BTreeMap::new(), next_number: 0 }
     }
 
-    /// Adds the files of `rounds` to `commit`, with the deletes of all rows that have their keys.
+    /// Adds the files of `rounds` to `commit`, with the deletes of all rows that have their keys. If it `merges`, tiny files may be
+    /// rewritten instead.
     pub fn resolve(
         &mut self,
         log: &mut dyn TableLog<F>,
         rounds: &[Round<F>],
+        merges: bool,
         commit: &mut Commit<F>,
     ) -> Result<Resolved<F>> {
         self.catch_up(log)?;
@@ -54,8 +56,13 @@ impl<F: DataFile> Upserts<F> {
         for round in rounds {
             self.apply(log, round, &mut replaced)?;
         }
+        commit.row_changes = self.row_changes(first_new, &replaced);
+        let merged = if merges { self.merge_tiny_files(log, first_new, &replaced, commit)? } else { HashSet::new() };
         let (mut numbers, mut deletes) = (Vec::new(), Vec::new());
         for (number, IndexedFile { file, rows, deleted }) in &self.files {
+            if merged.contains(number) {
+                continue;
+            }
             let is_new = *number >= first_new;
             let Some(positions) =
                 replaced.remove(number).map(|more| more | deleted).filter(|all| all.len() > deleted.len())
@@ -84,6 +91,53 @@ impl<F: DataFile> Upserts<F> {
             resolved.push((number, IndexedFile { file, rows: before.rows, deleted: before.positions }));
         }
         Ok(Resolved(resolved))
+    }
+
+    /// Adds [merged files](compaction::choose_in_commit) to `commit`, and returns the numbers of those that they replace.
+    fn merge_tiny_files(
+        &self,
+        log: &dyn TableLog<F>,
+        first_new: u32,
+        replaced: &BTreeMap<u32, Positions>,
+        commit: &mut Commit<F>,
+    ) -> Result<HashSet<u32>> {
+        let touched = self.files.iter().filter(|(number, known)| {
+            let loses_rows = replaced.get(*number).is_some_and(|rows| !rows.is_subset(&known.deleted));
+            (**number >= first_new || loses_rows) && log.may_compact(&known.file)
+        });
+        let groups = compaction::choose_in_commit(touched.map(|(number, known)| (*number, &known.file)));
+        for group in &groups {
+            let mut inputs = Vec::new();
+            for number in group {
+                let IndexedFile { file, rows, deleted } = &self.files[number];
+                let positions = replaced.get(number).cloned().unwrap_or_default() | deleted;
+                commit.removed.extend((*number < first_new).then(|| file.clone()));
+                if positions.len() < *rows {
+                    inputs.push((file.clone(), positions));
+                }
+            }
+            if !inputs.is_empty() {
+                commit.added.push(log.rewrite(&inputs)?);
+            }
+        }
+        Ok(groups.into_iter().flatten().collect())
+    }
+
+    /// The `replaced` rows of the old files, and the other rows of the files from number `first_new` on.
+    fn row_changes(&self, first_new: u32, replaced: &BTreeMap<u32, Positions>) -> Vec<RowChange<F>> {
+        let deleted = replaced.range(..first_new).filter_map(|(number, rows)| {
+            let old = self.files.get(number)?;
+            Some(RowChange { file: old.file.clone(), rows: rows - &old.deleted, is_added: false })
+        });
+        let added = self.files.range(first_new..).map(|(number, new)| {
+            let mut rows = Positions::new();
+            rows.insert_range(0..new.rows);
+            if let Some(replaced) = replaced.get(number) {
+                rows -= replaced;
+            }
+            RowChange { file: new.file.clone(), rows, is_added: true }
+        });
+        deleted.chain(added).filter(|change| !change.rows.is_empty()).collect()
     }
 
     /// Notes the deletes of a commit that has succeeded, so that they need not be read again.

@@ -1,11 +1,18 @@
 //! Stores the parts of one shard, and keeps the list of them for the next commit.
 
 use super::{DataFile, TableLayout};
-use crate::file::upload::{Key, Part, PartKind};
+use crate::file::upload::{Key, Part, PartKind, temporary_error};
 use crate::storage::unique_token;
+use arrow::array::{ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch};
+use arrow::buffer::Buffer;
+use bytes::Bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Micros};
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
+use parquet::errors::ParquetError;
 use serde::{Deserialize, Serialize};
+use std::io::{Read, Seek};
 use std::sync::Arc;
 
 /// The files of one shard for one commit.
@@ -36,7 +43,7 @@ impl<F> Round<F> {
         let Some(token) = &self.deleted_keys else { return Ok(Vec::new()) };
         let (storage, key) = layout.temporary_file(token)?;
         let (_, bytes) = storage.get(&key, None)?.ok_or_else(|| deleted_before_commit(&storage.url(&key)))?;
-        Ok(bytes.as_chunks().0.iter().copied().map(Key::from_le_bytes).collect())
+        decode_keys(bytes).map_err(|error| Error::corrupt(format!("file \"{}\": {error}", storage.url(&key))))
     }
 
     pub fn delete_temporary_file(&self, layout: &dyn TableLayout<F>) -> Result<()> {
@@ -44,6 +51,27 @@ impl<F> Round<F> {
         let (storage, key) = layout.temporary_file(token)?;
         storage.delete(&key)
     }
+}
+
+/// A Parquet file with the `keys` of a part. Table buckets accept no other kind of file beside the data.
+fn encode_keys(keys: Vec<u8>) -> Result<Vec<u8>, ParquetError> {
+    let column: ArrayRef =
+        Arc::new(FixedSizeBinaryArray::try_new(size_of::<Key>() as i32, Buffer::from_vec(keys), None)?);
+    let rows = RecordBatch::try_from_iter([("key", column)])?;
+    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None)?;
+    writer.write(&rows)?;
+    writer.into_inner()
+}
+
+fn decode_keys(file: Bytes) -> Result<Vec<Key>, ParquetError> {
+    let mut keys = Vec::new();
+    for rows in ParquetRecordBatchReader::try_new(file, 8192)? {
+        let rows = rows?;
+        let column = rows.columns().first().and_then(|column| column.as_fixed_size_binary_opt());
+        let column = column.ok_or_else(|| ParquetError::General("it has no column of keys".into()))?;
+        keys.extend(column.value_data().as_chunks().0.iter().copied().map(Key::from_le_bytes));
+    }
+    Ok(keys)
 }
 
 /// The error for a file that someone has taken for an orphan.
@@ -74,7 +102,10 @@ impl<F: DataFile> Uploads<F> {
         if part.size > 0 {
             let token = unique_token();
             let (storage, key) = self.layout.temporary_file(&token)?;
-            part.upload(&storage, &key)?;
+            let mut keys = Vec::new();
+            part.content.rewind().and_then(|()| part.content.read_to_end(&mut keys)).map_err(temporary_error)?;
+            let file = encode_keys(keys).map_err(|error| Error::internal(format!("deleted keys: {error}")))?;
+            storage.upload(&key, &mut file.as_slice(), file.len() as u64)?;
             round.deleted_keys = Some(token);
         }
         self.prepared.rounds.push(Round::new());

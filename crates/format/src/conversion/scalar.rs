@@ -4,7 +4,7 @@
 //! digits of a time beyond its column's declared precision, and rounds a fraction to the nearest floating-point number.
 
 use super::UUID;
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, make_array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, FixedSizeBinaryArray, Int64Array, StringArray, make_array};
 use arrow::compute::kernels::cmp::distinct;
 use arrow::compute::{can_cast_types, cast, nullif};
 use arrow::datatypes::{DataType, Decimal128Type, Field, Float32Type, Float64Type, Int64Type, TimeUnit};
@@ -38,6 +38,8 @@ enum Method {
     Fixed,
     /// From 16 bytes to the text of a UUID.
     Uuid,
+    /// From the text of a UUID to its 16 bytes.
+    UuidBytes,
 }
 
 impl ScalarConversion {
@@ -55,6 +57,8 @@ impl ScalarConversion {
             (T::Decimal256(..), T::Utf8) => Method::Cast,
             (T::FixedSizeBinary(16), T::Utf8) if from.metadata().contains_key(UUID) => Method::Uuid,
             (T::FixedSizeBinary(_), T::Utf8 | T::Binary) => Method::Fixed,
+            (T::Utf8, T::FixedSizeBinary(16)) => Method::UuidBytes,
+            (T::Binary, T::FixedSizeBinary(_)) => Method::Cast,
             (T::Binary | T::LargeBinary | T::BinaryView, T::Utf8 | T::Binary) => Method::Cast,
             (from, T::Utf8 | T::Binary) if from.is_string() => Method::Cast,
             (T::Date64, T::Date32) | (T::Date32 | T::Date64, T::Timestamp(_, None)) => {
@@ -167,6 +171,11 @@ impl ScalarConversion {
                 nullif(&days, &distinct(&moments, &cast(&days, moments.data_type())?)?)
             }
             Method::Fixed => cast(&cast(column, &DataType::Binary)?, to),
+            Method::UuidBytes => {
+                let bytes =
+                    column.as_string::<i32>().iter().map(|text| Some(parse_uuid(text?.as_bytes())?.to_be_bytes()));
+                Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(bytes, 16)?))
+            }
             Method::Uuid => {
                 let texts = column
                     .as_fixed_size_binary()

@@ -62,11 +62,14 @@ impl VariantConversion {
             Self::Parse => {
                 let texts =
                     cast(column, &DataType::Utf8).map_err(|error| BadRecord { index: 0, reason: error.to_string() })?;
+                // Protobuf has an empty string for a field that is not set
+                let texts = texts.as_string::<i32>().iter().map(|text| text.filter(|text| !text.is_empty()));
+                let texts: ArrayRef = Arc::new(texts.collect::<StringArray>());
                 let parse = |row| {
                     let mut json = String::new();
                     append_parsed(texts.as_string::<i32>().value(row), &mut json).map(|()| json)
                 };
-                convert_rows(column, is_used, &parse, String::len)?
+                convert_rows(&texts, is_used, &parse, String::len)?
             }
         };
         Ok(Variant.wrap(StringArray::from(texts)))

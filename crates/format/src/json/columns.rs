@@ -78,7 +78,7 @@ pub(crate) struct ColumnReader {
     /// True if a field with its name in another case is read, too.
     takes_any_case: bool,
     /// True if the type is inferred; then a value that it would change does not fit.
-    is_inferred: bool,
+    pub is_inferred: bool,
     /// If the type is inferred: its path, for warnings.
     path: String,
     /// For an inferred ROW: the names of all its fields, if only some are read. Other fields are reported as new.

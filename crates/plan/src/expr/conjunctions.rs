@@ -1,4 +1,4 @@
-//! The conjuncts of a condition: the ranges that they allow, and the order in which they are evaluated.
+//! The order in which the conjuncts of a condition are evaluated.
 
 use super::Expr;
 use super::guards::{operands_of, rows_with};
@@ -9,7 +9,6 @@ use datafusion_expr::Operator;
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::expressions::{BinaryExpr, Column, Literal};
 use highwater_core::batch::{Batch, batch_of};
-use highwater_format::ranges::ValueRange;
 use std::sync::Arc;
 
 type Physical = Arc<dyn PhysicalExpr>;
@@ -21,15 +20,6 @@ const ROWS_MIN: usize = 256;
 const SPARSE: usize = 4;
 
 impl Expr {
-    /// The columns that this condition compares with constants, each with a range outside of which it is not true.
-    pub(crate) fn allowed_ranges(&self) -> impl Iterator<Item = (usize, ValueRange)> {
-        operands_of(&self.0, Operator::And).into_iter().filter_map(|conjunct| {
-            let binary = conjunct.downcast_ref::<BinaryExpr>()?;
-            allowed_range(binary.left(), *binary.op(), binary.right())
-                .or_else(|| allowed_range(binary.right(), binary.op().swap()?, binary.left()))
-        })
-    }
-
     /// The rows of `batch` for which this AND is true. Comparisons of numbers come first, and other conjuncts see only the rows that are
     /// left. None if that is not worthwhile, or if a conjunct fails: the guards then decide whether its row counts.
     pub(super) fn select_by_conjuncts(&self, batch: &Batch) -> Option<BooleanBuffer> {
@@ -49,18 +39,6 @@ impl Expr {
         }
         Some(passed)
     }
-}
-
-fn allowed_range(column: &Physical, operator: Operator, constant: &Physical) -> Option<(usize, ValueRange)> {
-    let column = column.downcast_ref::<Column>()?.index();
-    let value = ValueRange::of(&constant.downcast_ref::<Literal>()?.value().to_array().ok()?);
-    let range = match operator {
-        Operator::Eq => value,
-        Operator::Lt | Operator::LtEq => ValueRange { min: i64::MIN, ..value },
-        Operator::Gt | Operator::GtEq => ValueRange { max: i64::MAX, ..value },
-        _ => return None,
-    };
-    Some((column, range))
 }
 
 /// True for one operation on constants and columns of fixed width.

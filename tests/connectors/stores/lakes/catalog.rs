@@ -88,6 +88,105 @@ fn a_token_is_fetched_and_renewed_when_the_catalog_no_longer_takes_it() {
 }
 
 #[test]
+#[ignore = "needs Iceberg"]
+fn commits_use_the_token_of_their_table() {
+    let table = in_catalog(&proxy(|request| {
+        if request.header("authorization") != if request.adds_snapshot() { "Bearer table" } else { "Bearer own" } {
+            return (403, "{}".into());
+        }
+        let (status, body) = request.forward();
+        let mut body: Value = serde_json::from_str(&body).unwrap();
+        body["config"] = json!({"token": "table"});
+        (status, body.to_string())
+    }));
+    let table = table.with("token", "own");
+    table.write(0..2).unwrap();
+    assert_ids(table.read(), 0..2);
+}
+
+/// Moves only while someone sleeps.
+#[derive(Default)]
+struct SleepingClock(Mutex<Duration>);
+
+impl Clock for SleepingClock {
+    fn wall(&self) -> highwater::time::Micros {
+        0
+    }
+
+    fn monotonic(&self) -> Duration {
+        *self.0.lock().unwrap()
+    }
+
+    fn sleep(&self, time: Duration) {
+        *self.0.lock().unwrap() += time;
+    }
+}
+
+#[test]
+fn the_404_of_a_gateway_is_retried_and_retry_after_is_honoured() {
+    let clock = Arc::new(SleepingClock::default());
+    let times = Arc::new(Mutex::new(Vec::new()));
+    let (servers_clock, loads) = (Arc::clone(&clock), Arc::clone(&times));
+    let table = in_catalog(&proxy(move |request| {
+        if request.path == "/v1/config" {
+            return (200, "{}".into());
+        }
+        let mut loads = loads.lock().unwrap();
+        loads.push(servers_clock.monotonic());
+        match loads.len() {
+            1 => (404, json!({"message": "no route"}).to_string()),
+            2 => (429, String::new()),
+            _ => (404, json!({"error": {"message": "no table"}}).to_string()),
+        }
+    }));
+    assert_refused(table.source().unwrap().splits(&Context { clock, ..context() }), "there is no such table");
+    let times = times.lock().unwrap();
+    assert!(times[2] - times[1] >= Duration::from_secs(20), "{times:?}");
+}
+
+#[test]
+fn requests_have_the_prefix_the_audience_and_the_type_of_login() {
+    let table = in_catalog(&proxy(|request| {
+        if request.path == "/v1/config" {
+            return (200, json!({"defaults": {"prefix": "main"}}).to_string());
+        }
+        let echo = format!("{} {} {}", request.header("authorization"), request.path, request.body);
+        (403, json!({"message": echo}).to_string())
+    }));
+    let basic = table.with("rest.auth.basic.username", "a").with("rest.auth.basic.password", "b");
+    for (table, expected) in [
+        (table.with("rest.auth.type", "none").with("prefix", "audit"), "/v1/audit/namespaces/"),
+        (basic.with("rest.auth.type", "basic"), "Basic YTpi /v1/main/"),
+        (table.with("rest.auth.type", "oauth2").with("credential", "a:b").with("audience", "lake"), "audience=lake&"),
+        (table.with("rest.auth.type", "oauth2"), "'oauth2' needs 'token' or 'credential'"),
+        (basic.with("token", "t"), "several ways to authenticate"),
+    ] {
+        assert_refused(table.read(), expected);
+    }
+}
+
+#[test]
+fn metadata_of_version_1_needs_none_of_the_later_fields() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder)).with("partition.by", "kind");
+    table.write(0..4).unwrap();
+    ownership::edit_metadata(&table, |metadata| {
+        *metadata = json!({
+            "format-version": 1,
+            "location": metadata["location"],
+            "last-updated-ms": 1,
+            "last-column-id": 2,
+            "schema": {"type": "struct", "fields": metadata["schemas"][0]["fields"]},
+            "partition-spec": [{"name": "kind", "transform": "identity", "source-id": 2}],
+            "current-snapshot-id": 7,
+            "snapshots": [{"snapshot-id": 7, "timestamp-ms": 1, "manifests": table.files_like("*-m0.avro")}],
+            "refs": null,
+        });
+    });
+    assert_ids(table.read(), 0..4);
+}
+
+#[test]
 fn requests_are_signed_for_aws() {
     let table = in_catalog(&proxy(|request| (403, json!({"message": request.header("authorization")}).to_string())));
     let table = table
@@ -128,8 +227,9 @@ fn a_declaration_that_does_not_fit_is_named() {
     let table = in_directory(server::local(&folder));
     assert_refused(table.with("sink.auto-create", "false").write(0..1), "there is no such table");
     table.with("partition.by", "bucket(4, id)").write(0..3).unwrap();
+    let repartitioned = table.with("partition.by", "kind").with("sink.auto-create", "false");
+    assert_refused(repartitioned.write(0..1), "the table is partitioned by (bucket(4, id)), not by (kind)");
     for (option, value, expected) in [
-        ("partition.by", "kind", "the table is partitioned by (bucket(4, id)), not by (kind)"),
         ("partition.by", "day(kind)", "the transform day does not apply to string"),
         ("partition.by", "bucket(0, id)", "is no partition transform"),
         ("sink.auto-create", "false", "the table has no column \"n\""),

@@ -155,3 +155,25 @@ fn verify_compares_the_newest_rows_of_keys() {
         succeed(highwater("verify", &sql, tempfile::tempdir().unwrap().path()).args(["--kills", "2"]));
     }
 }
+
+#[test]
+fn a_replaced_row_expires_while_no_rows_arrive() {
+    let folder = tempfile::tempdir().unwrap();
+    let iceberg = in_directory(server::local(&folder)).with("history.expire.max-snapshot-age-ms", "2000");
+    let delta = server::local(&folder).delta().with("delta.deletedFileRetentionDuration", "2 seconds");
+    let runs = [(iceberg, "SET 'pipeline.name' = 'p'; SET 'checkpoint_store' = 'c';"), (delta, "")].map(|(table, settings)| {
+        Run::start(&table, 1).commit(&inserts(0..1));
+        let replaced = table.files_like("part-*").remove(0);
+        let sql = format!(
+            "{settings} CREATE TABLE s (id BIGINT) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv', 'scan.follow' = 'true');
+             CREATE TABLE t (id BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ({}); INSERT INTO t SELECT id FROM s;",
+            table.with("write.upsert.enabled", "true").with("sink.rolling.interval", "0 s").sql()
+        );
+        let input = folder_with(&sql);
+std::fs::write(input.path().join("in.csv"), "0\n").unwrap();
+(Program::start(input.path(), if settings.is_empty() { "run pipeline.sql" } else { "run pipeline.sql --no-restart" }, None), input, replaced)
+    });
+    for (mut program, _input, replaced) in runs {
+        program.until(|_| !replaced.exists());
+    }
+}

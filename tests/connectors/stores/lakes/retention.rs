@@ -10,11 +10,12 @@ use std::time::SystemTime;
 
 const AGE: &str = "history.expire.max-snapshot-age-ms";
 const COUNT: &str = "history.expire.min-snapshots-to-keep";
+const MODE: &str = "write.merge.mode";
 const FILE_RETENTION: &str = "delta.deletedFileRetentionDuration";
 const LOG_RETENTION: &str = "delta.logRetentionDuration";
 
 /// Sets a property of the table, as another engine does.
-fn set_property(table: &Definition, name: &str, value: &str) {
+pub(super) fn set_property(table: &Definition, name: &str, value: &str) {
     if table.0["connector"] == "iceberg" {
         return edit_metadata(table, |metadata| metadata["properties"][name] = json!(value));
     }
@@ -80,6 +81,24 @@ fn a_differing_or_invalid_property_is_reported_once() {
     let iceberg = || in_directory(server::local(&folder));
     for (table, name, value, expected) in [
         (iceberg().with(AGE, "9000000"), AGE, "1000", "is 9000000 in the definition, but 1000 in the table"),
+        (
+            iceberg().with(MODE, "copy-on-write"),
+            MODE,
+            "merge-on-read",
+            "is copy-on-write in the definition, but merge-on-read",
+        ),
+        (
+            iceberg().with("write.wap.enabled", "true"),
+            "write.wap.enabled",
+            "true",
+            "= true is stored for other engines",
+        ),
+        (
+            server::local(&folder).delta().with(LOG_RETENTION, "1 week"),
+            LOG_RETENTION,
+            "2 days",
+            "is interval 7 days in the definition, but 2 days",
+        ),
         (iceberg(), COUNT, "five", "has the invalid value \"five\""),
         (server::local(&folder).delta(), FILE_RETENTION, "1 month", "has the invalid value \"1 month\""),
     ] {
@@ -125,7 +144,7 @@ fn the_delta_log_is_cleaned_up_by_sparks_spellings() {
         Run::start(&table, 1);
         let commits = table.files_like("0*.json");
         set_age(&commits, 40);
-        Run::start(&table, 1);
+        Run::start(&table, 1).committer.maintain().unwrap();
         assert_eq!(commits[0].exists(), is_kept, "{name} = {value}");
     }
 }
@@ -168,4 +187,104 @@ fn append_only_stops_upserts_in_any_spelling() {
         set_property(&table, "delta.appendOnly", value);
         assert_refused(run.committer.commit(&prepared), "delta.appendOnly");
     }
+}
+
+#[test]
+fn a_short_delta_retention_applies_only_if_the_table_and_the_definition_agree() {
+    let folder = tempfile::tempdir().unwrap();
+    for (declared, stored, files) in
+        [(Some("1 hour"), "1 hour", 2), (Some("1 day"), "1 hour", 3), (Some("1 hour"), "1 day", 3), (None, "1 hour", 3)]
+    {
+        let table = server::local(&folder).delta();
+        Run::start(&table.with(FILE_RETENTION, stored), 1).commit(&set_row(1));
+        let table = declared.map_or_else(|| table.clone(), |value| table.with(FILE_RETENTION, value));
+        let clock = SteppedClock::new();
+        let mut run = Run::with_clock(&table, 1, Arc::clone(&clock) as _).unwrap();
+        run.commit(&set_row(2));
+        let pending = run.prepare(&[&set_row(3)]);
+        clock.advance(10 * HOUR);
+        run.committer.maintain().unwrap();
+        assert_eq!(table.files_like("part-*").len(), files, "{declared:?} declared, {stored} stored");
+        run.committer.commit(&pending).unwrap();
+        assert_eq!(table.lines(), lines_after(&set_row(3)));
+    }
+}
+
+#[test]
+fn a_tag_expires_by_its_own_age_or_the_tables() {
+    let folder = tempfile::tempdir().unwrap();
+    for (own_days, table_days, files) in [(Some(7), 30, 1), (None, 7, 1), (Some(30), 7, 2), (None, 30, 2)] {
+        let millis = |days: i64| days * 86_400_000;
+        let table =
+            in_directory(server::local(&folder)).with("history.expire.max-ref-age-ms", &millis(table_days).to_string());
+        Run::start(&table, 1).commit(&set_row(1));
+        edit_metadata(&table, |metadata| {
+            metadata["refs"]["daily"] = json!({"type": "tag", "snapshot-id": metadata["current-snapshot-id"], "max-ref-age-ms": own_days.map(millis)});
+        });
+        write_and_age(&table, &[set_row(2)]);
+        assert_eq!(table.files_like("part-*").len(), files, "{own_days:?}, {table_days}");
+        assert_eq!(table.lines(), lines_after(&set_row(2)));
+    }
+}
+
+#[test]
+fn large_delta_checkpoints_are_spaced_and_thinned_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta();
+    Run::start(&table, 1).commit(&set_row(1));
+    let advance_to = |version: usize| {
+        for version in table.files_like("0*.json").len()..version {
+            fs::write(table.folder().join(format!("_delta_log/{version:020}.json")), "{\"commitInfo\":{}}\n").unwrap();
+        }
+        Run::start(&table, 1)
+    };
+    // Padding before the footer moves no page.
+    let enlarge = |path: &PathBuf| {
+        let bytes = fs::read(path).unwrap();
+        let footer = u32::from_le_bytes(*bytes[bytes.len() - 8..].first_chunk().unwrap()) as usize + 8;
+        let (pages, footer) = bytes.split_at(bytes.len() - footer);
+        fs::write(path, [pages, vec![0; 1 << 20].as_slice(), footer].concat()).unwrap();
+        fs::File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH + HOUR).unwrap();
+    };
+    let versions = || {
+        let version = |path: PathBuf| path.file_name().unwrap().to_str().unwrap()[..20].parse::<usize>().unwrap();
+        Vec::from_iter(table.files_like("*.checkpoint.parquet").into_iter().map(version))
+    };
+    for version in [10, 20, 30] {
+        advance_to(version);
+    }
+    table.files_like("*.checkpoint.parquet").iter().for_each(enlarge);
+    advance_to(40);
+    let mut run = advance_to(130);
+    assert_eq!(versions(), [10, 20, 30, 130]);
+    run.committer.maintain().unwrap();
+    assert_eq!(versions(), [10, 30, 130]);
+    assert_eq!(table.with("versionAsOf", "25").lines(), lines_after(&set_row(1)));
+}
+
+#[test]
+fn sidecars_are_deleted_when_no_checkpoint_refers_to_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("delta.checkpointInterval", "1");
+    Run::start(&table, 1);
+    let log = table.folder().join("_delta_log");
+    let sidecars =
+        ["unused", "of-json", "of-parquet", "young"].map(|name| log.join(format!("_sidecars/{name}.parquet")));
+    fs::create_dir(log.join("_sidecars")).unwrap();
+    sidecars.iter().for_each(|path| fs::write(path, "actions").unwrap());
+    set_age(&[&sidecars[..3], table.files_like("0*.json").as_slice()].concat(), 40);
+    let mut run = Run::start(&table, 1);
+    let checkpoint =
+        |extension: &str| log.join(format!("{:020}.checkpoint.00000000-0000-4000-8000-000000000001.{extension}", 1));
+    fs::write(checkpoint("json"), json!({"sidecar": {"path": "of-json.parquet"}}).to_string()).unwrap();
+    let paths =
+        RecordBatch::try_from_iter([("path", Arc::new(StringArray::from(vec!["of-parquet.parquet"])) as _)]).unwrap();
+    let actions =
+        RecordBatch::try_from_iter([("sidecar", Arc::new(arrow::array::StructArray::from(paths)) as _)]).unwrap();
+    let file = fs::File::create(checkpoint("parquet")).unwrap();
+    let mut writer = parquet::arrow::ArrowWriter::try_new(file, actions.schema(), None).unwrap();
+    writer.write(&actions).unwrap();
+    writer.close().unwrap();
+    run.committer.maintain().unwrap();
+    assert_eq!(sidecars.map(|path| path.exists()), [false, true, true, true]);
 }

@@ -18,7 +18,7 @@ pub fn random_changes(random: &mut StdRng, keys: i64) -> Vec<Change> {
 }
 
 /// Commits random changes through restarts with other numbers of shards. `compact` comes between the files and their commit.
-fn equals_a_map(table: &Definition, compact: impl Fn(), read: impl Fn() -> Vec<String>) {
+pub(super) fn equals_a_map(table: &Definition, compact: impl Fn(), read: impl Fn() -> Vec<String>) {
     let (_, mut random) = random();
     let mut all = inserts(0..200);
     let mut run = Run::start(table, 2);
@@ -158,7 +158,7 @@ fn the_changes_of_a_delta_table_add_up_to_its_rows() {
     assert_eq!(apply(&known), table.lines());
     for step in 0..8 {
         run.commit(&random_changes(&mut random, 60));
-        assert_eq!(table.files_like("*.tmp"), Vec::<PathBuf>::new());
+        assert_eq!(table.files_like("keys-*"), Vec::<PathBuf>::new());
         if step == 3 {
             compact_delta(&table);
         }
@@ -168,12 +168,15 @@ fn the_changes_of_a_delta_table_add_up_to_its_rows() {
 }
 
 #[test]
-fn partitions_of_a_delta_table_have_the_paths_that_spark_expects_and_no_key_that_reads_as_null() {
+fn partitions_of_a_delta_table_have_ascii_paths_and_no_key_that_reads_as_null() {
     let folder = tempfile::tempdir().unwrap();
     let table = server::local(&folder).delta().with("partition.by", "kind");
-    Run::start(&table, 1).commit(&[(1, Some((Some("Zürich 東\u{a0}+"), 1)))]);
+    // When escaped, this is too long for the name of a directory.
+    const LONG: &str = "東東東東東東東東東東東東東東東東東東東東東東東東東東東東東東";
+    Run::start(&table, 1).commit(&[(1, Some((Some("Zürich 東\u{a0}+"), 1))), (2, Some((Some(LONG), 1)))]);
     let commit = fs::read_to_string(&table.files_like("0*2.json")[0]).unwrap();
-    assert!(commit.contains("\"path\":\"kind=Zürich%20東%C2%A0+/part-"), "{commit}");
+    assert!(commit.contains("\"path\":\"kind=Z%25C3%25BCrich%20%25E6%259D%25B1%25C2%25A0+/part-"), "{commit}");
+    assert!(commit.contains(LONG), "{commit}");
     let keyed = Table { primary_key: vec![0, 1], ..table.lake_table() };
     let sink = Builtin::default().sink(&keyed, &SinkInput::new(Arc::clone(&keyed.schema), true)).unwrap();
     let mut stager = sink.staging().unwrap().stager(0, 1, &context()).unwrap();
@@ -219,4 +222,54 @@ fn the_file_of_a_damaged_deletion_vector_is_named() {
         let read = lines_of(&*source, &source.splits(&context()).unwrap());
         assert_refused(read, file.file_name().unwrap().to_str().unwrap());
     }
+}
+
+#[test]
+fn scattered_upserts_replace_one_file_in_each_partition() {
+    const KINDS: &str = "abcdefghijklmnopqrst";
+    let row = |id: i64, partition: i64, number: i64| -> Change {
+        (id, Some((Some(&KINDS[partition as usize % 20..][..1]), number)))
+    };
+    let folder = tempfile::tempdir().unwrap();
+    for table in [in_directory(server::local(&folder)), server::local(&folder).delta()] {
+        let table = table.with("partition.by", "kind");
+        let mut run = Run::start(&table, 1);
+        let loaded = Vec::from_iter((0..100).map(|id| row(id, id, 0)));
+        run.commit(&loaded);
+        let moved = Vec::from_iter((0..40).map(|id| row(id, id + 1, 1)));
+        let again = [row(0, 5, 2), (1, None), (99, None)];
+        let prepared = run.prepare(&[&moved, &again]);
+        run.committer.commit(&prepared).unwrap();
+        assert_eq!(table.lines(), lines_after(&[loaded, moved, again.to_vec()].concat()));
+        assert_eq!(table.lake_source().splits(&context()).unwrap().len(), 20);
+        assert_eq!(table.files_like("*.parquet").len(), 40);
+    }
+}
+
+/// Lets `compact` put all rows into a foreign file, and deletes more and more of them.
+fn rewrites_a_sparse_foreign_file(table: &Definition, compact: impl Fn(), read: impl Fn() -> Vec<String>) {
+    let mut run = Run::start(table, 2);
+    run.commit(&inserts(0..100));
+    compact();
+    let own_files = || table.files_like("part-*highwater*").len();
+    for (deleted, files) in [(29, 2), (30, 3)] {
+        run.commit(&Vec::from_iter((0..deleted).map(|id| (id, None))));
+        assert_eq!(own_files(), files, "{deleted} deleted rows");
+        assert_eq!(read(), lines_after(&inserts(deleted..100)));
+    }
+}
+
+#[test]
+fn a_sparse_foreign_delta_file_is_rewritten() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta();
+    rewrites_a_sparse_foreign_file(&table, || compact_delta(&table), || table.lines());
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn a_sparse_foreign_iceberg_file_is_rewritten() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder));
+    rewrites_a_sparse_foreign_file(&table, || drop(java("compact", &table.java_name(), &[])), || table.java_lines());
 }

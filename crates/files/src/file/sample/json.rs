@@ -21,8 +21,12 @@ const RECORDS_MAX: usize = 20_000;
 /// The beginnings of a table's files, with so many `lines` in all. An indented record counts as one line.
 pub(super) fn first_records(options: &Options, lines: usize) -> Result<Vec<SampledFile>> {
     let path = options.required(&PATH)?;
-    let mut sampler =
-        Sampler { compression: compression_of(options)?, lines, records: RECORDS_MAX, bytes: SAMPLE_BYTES_MAX };
+    let mut sampler = Sampler {
+        compression: compression_of(options)?,
+        lines,
+        records: RECORDS_MAX.max(lines),
+        bytes: SAMPLE_BYTES_MAX,
+    };
     let mut files = Vec::new();
     if is_url(path) {
         let location = Location::of(options, &PATH)?;

@@ -8,6 +8,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tracing::warn;
 
 /// Number of retries of an upload or commit before the run fails: about ten minutes.
@@ -22,11 +23,14 @@ pub(crate) struct UploadShard {
     thread: Option<JoinHandle<Result<Box<dyn Destination>>>>,
     retried_error: Arc<Mutex<Option<String>>>,
     bytes: u64,
+    /// When the last thread was started.
+    started: Duration,
 }
 
 impl UploadShard {
     pub fn new(parts: Parts, destination: Box<dyn Destination>, each_epoch: bool) -> Self {
         UploadShard {
+            started: parts.clock.monotonic(),
             parts,
             each_epoch,
             destination: Some(destination),
@@ -36,17 +40,22 @@ impl UploadShard {
         }
     }
 
-    /// Starts a thread that uploads the complete parts, or that completes, uploads and commits all.
+    /// Starts a thread that uploads the complete parts, or that completes, uploads and commits all. With neither to do, it
+    /// maintains the destination.
     fn start(&mut self, commit: bool) -> Result<()> {
         let mut destination =
             self.destination.take().ok_or_else(|| Error::internal("a shard is used after it has failed"))?;
         if commit {
             self.parts.close_all()?;
         }
+        self.started = self.parts.clock.monotonic();
         let parts = std::mem::take(&mut self.parts.complete);
         self.bytes += parts.iter().map(|part| part.size).sum::<u64>();
         let (clock, status) = (Arc::clone(&self.parts.clock), Arc::downgrade(&self.retried_error));
         let thread = std::thread::Builder::new().name("upload".into()).spawn(move || {
+            if parts.is_empty() && !commit {
+                destination.maintain();
+            }
             for mut part in parts {
                 retry(clock.as_ref(), &status, || destination.upload(&mut part))?;
             }
@@ -99,7 +108,8 @@ impl Shard for UploadShard {
             return Ok(!has_work && !self.each_epoch);
         }
         self.join()?;
-        if has_work {
+        let interval = self.destination.as_ref().and_then(|destination| destination.maintenance_interval());
+        if has_work || interval.is_some_and(|interval| self.parts.clock.monotonic() >= self.started + interval) {
             self.start(commit)?;
         }
         Ok(!has_work || !self.each_epoch)

@@ -1,11 +1,13 @@
 //! Requests to a REST catalog, with the table's headers and its way of logging in.
 
 use crate::iceberg::options::{
-    CA_CERTIFICATE, CREDENTIAL, HEADER, OAUTH_URI, SCOPE, SIGNING_NAME, SIGNING_REGION, SIGV4, TOKEN,
+    AUDIENCE, AUTH_TYPE, CA_CERTIFICATE, CREDENTIAL, HEADER, OAUTH_URI, PASSWORD, RESOURCE, SCOPE, SIGNING_NAME,
+    SIGNING_REGION, SIGV4, TOKEN, USERNAME,
 };
 use crate::storage::aws::Signer;
 use crate::storage::block_on;
 use crate::storage::stores::Stores;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::retry::Failure;
@@ -23,6 +25,10 @@ use url::{Url, form_urlencoded};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that is honoured.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
+/// The longest that one request waits for `Retry-After`. It then fails without being sent, so that the run can be stopped.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Asks the catalog for credentials with each table.
 const DELEGATION: HeaderName = HeaderName::from_static("x-iceberg-access-delegation");
 /// Maximum number of characters of a server's message that an error repeats.
@@ -34,16 +40,23 @@ pub(super) struct Client {
     headers: Vec<(HeaderName, Secret)>,
     login: Login,
     http: OnceLock<reqwest::Client>,
+    /// The time before which the catalog has asked not to be called.
+    retry_at: Mutex<Duration>,
 }
 
 enum Login {
     None,
+    Basic {
+        username: String,
+        password: Secret,
+    },
     Token(Secret),
     /// OAuth2's flow for client credentials. The token is kept with the time at which it is renewed.
     Credential {
         credential: Secret,
         url: String,
-        scope: String,
+        /// The scope and other fields of the request for a token.
+        parameters: Vec<(&'static str, String)>,
         token: Mutex<Option<(String, Duration)>>,
     },
     Signature {
@@ -78,6 +91,51 @@ pub(super) fn url_of(options: &Options, option: &OptionSpec) -> Result<String> {
     }
 }
 
+impl Login {
+    fn of(options: &Options, uri: &str, stores: &Stores) -> Result<Login> {
+        let kind = options.if_given(&AUTH_TYPE, Options::choice)?;
+        let signs = options.flag(&SIGV4)? || kind == Some("sigv4");
+        let (found, login) =
+            match (options.secret(&TOKEN), options.secret(&CREDENTIAL), options.secret(&PASSWORD), signs) {
+                (None, None, None, false) => ("none", Login::None),
+                (Some(token), None, None, false) => ("oauth2", Login::Token(token)),
+                (None, Some(credential), None, false) => {
+                    let url = if options.is_given(&OAUTH_URI) {
+                        url_of(options, &OAUTH_URI)?
+                    } else {
+                        format!("{uri}/v1/oauth/tokens")
+                    };
+                    let parameter = |option: &OptionSpec| Some((option.name, options.text(option)?.to_owned()));
+                    let parameters = [SCOPE, AUDIENCE, RESOURCE].iter().filter_map(parameter).collect();
+                    ("oauth2", Login::Credential { credential, url, parameters, token: Mutex::default() })
+                }
+                (None, None, Some(password), false) => {
+                    ("basic", Login::Basic { username: options.required(&USERNAME)?.to_owned(), password })
+                }
+                (None, None, None, true) => {
+                    let word = |option: &OptionSpec| match options.required(option)? {
+                        text if text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') => Ok(text.to_owned()),
+                        _ => Err(options.wrong(option, "it can have only letters, digits and '-'")),
+                    };
+                    let service = word(&SIGNING_NAME)?;
+                    let region = word(&SIGNING_REGION)?;
+                    ("sigv4", Login::Signature { stores: stores.clone(), signer: OnceLock::new(), service, region })
+                }
+                _ => {
+                    return Err(Error::invalid("the options describe several ways to authenticate to the catalog").help(
+                    "give only one of 'token', 'credential', 'rest.auth.basic.password' and 'rest.sigv4-enabled'",
+                ));
+                }
+            };
+        if kind.is_some_and(|kind| kind != found) {
+            return Err(options.wrong(&AUTH_TYPE, format!("the other options are those of '{found}'")).help(
+                "'oauth2' needs 'token' or 'credential', and 'basic' needs 'rest.auth.basic.username' and 'rest.auth.basic.password'",
+            ));
+        }
+        Ok(login)
+    }
+}
+
 impl Client {
     /// The client of the catalog at `uri`.
     pub fn new(options: &Options, uri: &str, stores: &Stores) -> Result<Client> {
@@ -89,49 +147,46 @@ impl Client {
             headers.retain(|(other, _)| *other != name);
             headers.extend((!value.text.is_empty()).then(|| (name, Secret::new(&value.text))));
         }
-        let login = match (options.secret(&TOKEN), options.secret(&CREDENTIAL), options.flag(&SIGV4)?) {
-            (None, None, false) => Login::None,
-            (Some(token), None, false) => Login::Token(token),
-            (None, Some(credential), false) => Login::Credential {
-                credential,
-                url: if options.is_given(&OAUTH_URI) {
-                    url_of(options, &OAUTH_URI)?
-                } else {
-                    format!("{uri}/v1/oauth/tokens")
-                },
-                scope: options.required(&SCOPE)?.to_owned(),
-                token: Mutex::default(),
-            },
-            (None, None, true) => {
-                let word = |option: &OptionSpec| match options.required(option)? {
-                    text if text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') => Ok(text.to_owned()),
-                    _ => Err(options.wrong(option, "it can have only letters, digits and '-'")),
-                };
-                Login::Signature {
-                    stores: stores.clone(),
-                    signer: OnceLock::new(),
-                    service: word(&SIGNING_NAME)?,
-                    region: word(&SIGNING_REGION)?,
-                }
-            }
-            _ => return Err(Error::invalid("only one of 'token', 'credential' and 'rest.sigv4-enabled' can be given")),
-        };
         Ok(Client {
             authorities: Authorities::read(options, (&CA_CERTIFICATE).into()),
             headers,
-            login,
+            login: Login::of(options, uri, stores)?,
             http: OnceLock::new(),
+            retry_at: Mutex::default(),
         })
     }
 
-    /// Gets `url`, or posts `body` to it.
-    pub fn request(&self, url: &str, body: Option<&Value>, clock: &dyn Clock) -> Result<Response> {
+    pub fn get(&self, url: &str, clock: &dyn Clock) -> Result<Response> {
+        self.request(&Method::GET, url, None, clock)
+    }
+
+    pub fn delete(&self, url: &str, clock: &dyn Clock) -> Result<Response> {
+        self.request(&Method::DELETE, url, None, clock)
+    }
+
+    /// Posts `body`. A `token` that the catalog has handed out takes the place of the login, unless it has expired.
+    pub fn post(&self, url: &str, body: &Value, token: Option<&str>, clock: &dyn Clock) -> Result<Response> {
+        if let Some(token) = token.filter(|_| !matches!(self.login, Login::Signature { .. })) {
+            let mut request = self.new_request(Method::POST, url, "application/json", body.to_string())?;
+            request.headers_mut().insert(AUTHORIZATION, secret_header(&format!("Bearer {token}"), "token")?);
+            let response = self.send(request, clock)?;
+            if !matches!(response.status.as_u16(), 401 | 419) {
+                return Ok(response);
+            }
+        }
+        self.request(&Method::POST, url, Some(body), clock)
+    }
+
+    fn request(&self, method: &Method, url: &str, body: Option<&Value>, clock: &dyn Clock) -> Result<Response> {
         let attempt = || {
-            let method = if body.is_some() { Method::POST } else { Method::GET };
-            let mut request =
-                self.new_request(method, url, "application/json", body.map(Value::to_string).unwrap_or_default())?;
+            let mut request = self.new_request(
+                method.clone(),
+                url,
+                "application/json",
+                body.map(Value::to_string).unwrap_or_default(),
+            )?;
             self.authorize(&mut request, clock)?;
-            self.send(request)
+            self.send(request, clock)
         };
         let response = attempt()?;
         // 419 is the catalogs' status for a token that has expired
@@ -153,12 +208,17 @@ impl Client {
     fn authorize(&self, request: &mut Request<Bytes>, clock: &dyn Clock) -> Result<()> {
         let token = match &self.login {
             Login::None => return Ok(()),
+            Login::Basic { username, password } => {
+                let pair = BASE64_STANDARD.encode(format!("{username}:{}", password.reveal()?));
+                request.headers_mut().insert(AUTHORIZATION, secret_header(&format!("Basic {pair}"), PASSWORD.name)?);
+                return Ok(());
+            }
             Login::Token(token) => token.reveal()?,
-            Login::Credential { credential, url, scope, token } => {
+            Login::Credential { credential, url, parameters, token } => {
                 let mut token = token.lock().unwrap_or_else(PoisonError::into_inner);
                 match token.as_ref().filter(|(_, renewal)| clock.monotonic() < *renewal) {
                     Some((token, _)) => token.clone(),
-                    None => token.insert(self.fetch_token(credential, url, scope, clock)?).0.clone(),
+                    None => token.insert(self.fetch_token(credential, url, parameters, clock)?).0.clone(),
                 }
             }
             Login::Signature { stores, signer, service, region } => {
@@ -177,18 +237,19 @@ impl Client {
         &self,
         credential: &Secret,
         url: &str,
-        scope: &str,
+        parameters: &[(&str, String)],
         clock: &dyn Clock,
     ) -> Result<(String, Duration)> {
         let credential = credential.reveal()?;
         let (id, secret) =
             credential.split_once(':').map_or((None, credential.as_str()), |(id, secret)| (Some(id), secret));
-        let mut form =
-            BTreeMap::from([("grant_type", "client_credentials"), ("client_secret", secret), ("scope", scope)]);
+        let mut form = BTreeMap::from([("grant_type", "client_credentials"), ("client_secret", secret)]);
+        form.extend(parameters.iter().map(|(name, value)| (*name, value.as_str())));
         form.extend(id.map(|id| ("client_id", id)));
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         let asked = clock.monotonic();
-        let response = self.send(self.new_request(Method::POST, url, "application/x-www-form-urlencoded", body)?)?;
+        let response =
+            self.send(self.new_request(Method::POST, url, "application/x-www-form-urlencoded", body)?, clock)?;
         let parsed =
             serde_json::from_slice::<TokenResponse>(&response.body).ok().filter(|_| response.status.is_success());
         let refused = || {
@@ -201,7 +262,21 @@ impl Client {
         Ok((access_token, asked.saturating_add(lifetime)))
     }
 
-    fn send(&self, request: Request<Bytes>) -> Result<Response> {
+    fn wait_for_retry(&self, clock: &dyn Clock) -> Result<()> {
+        let left = self.retry_at.lock().unwrap_or_else(PoisonError::into_inner).saturating_sub(clock.monotonic());
+        if !left.is_zero() {
+            clock.sleep(left.min(WAIT_MAX));
+        }
+        if left > WAIT_MAX {
+            return Err(Error::unavailable(
+                "the catalog has asked for a pause with Retry-After, which is not over yet",
+            ));
+        }
+        Ok(())
+    }
+
+    fn send(&self, request: Request<Bytes>, clock: &dyn Clock) -> Result<Response> {
+        self.wait_for_retry(clock)?;
         let http = match self.http.get() {
             Some(http) => http,
             None => {
@@ -214,13 +289,17 @@ impl Client {
         };
         let sent = block_on(async {
             let response = http.execute(request.try_into()?).await?;
-            Ok(Response { status: response.status(), body: response.bytes().await? })
+            Ok((response.headers().clone(), Response { status: response.status(), body: response.bytes().await? }))
         })?;
-        let response = sent.map_err(|error| match self.authorities.failure(error) {
+        let (headers, response) = sent.map_err(|error| match self.authorities.failure(error) {
             Failure::Transient(reason, _) => Error::unavailable(reason),
             Failure::Permanent(error) => error,
         })?;
         if response.status.is_server_error() || matches!(response.status.as_u16(), 408 | 429) {
+            if let Failure::Transient(_, Some(pause)) = Failure::of_status(response.status, &headers, clock.wall()) {
+                *self.retry_at.lock().unwrap_or_else(PoisonError::into_inner) =
+                    clock.monotonic() + pause.min(RETRY_AFTER_MAX);
+            }
             return Err(Error::unavailable(response.describe()));
         }
         Ok(response)

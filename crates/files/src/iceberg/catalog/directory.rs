@@ -7,6 +7,7 @@ use super::{Catalog, Loaded, TableName};
 use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, Properties, SnapshotChange, damaged};
 use crate::iceberg::options::WAREHOUSE;
 use crate::iceberg::retention::DeclaredRetention;
+use crate::lake::removal::delete_table;
 use crate::storage::stores::{Stores, Vended};
 use crate::storage::{Object, Storage, is_url};
 use bytes::Bytes;
@@ -17,9 +18,10 @@ use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use serde_json::{Value, json};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::io::{BufReader, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tracing::warn;
 
 const PLAIN: &str = ".metadata.json";
 const COMPRESSED: &str = ".gz.metadata.json";
@@ -35,6 +37,8 @@ pub(super) struct DirectoryCatalog {
     stores: Mutex<Stores>,
     /// The version that was last read or written. It is large, and mostly still the latest.
     known: Mutex<Option<Version>>,
+    /// The file names of obsolete versions that could not be deleted yet, the oldest first.
+    undeleted: Mutex<VecDeque<String>>,
 }
 
 #[derive(Clone)]
@@ -142,6 +146,7 @@ impl DirectoryCatalog {
             retention: retention.clone(),
             stores: Mutex::new(stores.clone()),
             known: Mutex::default(),
+            undeleted: Mutex::default(),
         })
     }
 
@@ -153,6 +158,22 @@ impl DirectoryCatalog {
 
     fn known(&self) -> MutexGuard<'_, Option<Version>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the `obsolete` versions. A failure does not fail the commit, and the next one tries again, so that no gap is left.
+    fn delete_versions(&self, versions: &Versions, obsolete: Vec<String>) {
+        let mut undeleted = self.undeleted.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_warned = !undeleted.is_empty();
+        undeleted.extend(obsolete);
+        while let Some(name) = undeleted.front() {
+            if let Err(error) = versions.storage.delete(&format!("{}{name}", versions.key)) {
+                if !has_warned {
+                    warn!(table = self.location, %error, "old metadata files cannot be deleted");
+                }
+                return;
+            }
+            undeleted.pop_front();
+        }
     }
 
     /// Notes `version` in the metadata of the next one. Returns the file names of the versions that are to be deleted.
@@ -225,6 +246,11 @@ impl Catalog for DirectoryCatalog {
         Ok(())
     }
 
+    fn drop_table(&self, _clock: &dyn Clock) -> Result<()> {
+        let (storage, key) = self.stores.lock().unwrap_or_else(PoisonError::into_inner).resolve(&self.location)?;
+        delete_table(&storage, &format!("{key}/"), "metadata/")
+    }
+
     fn commit(&self, base: &Arc<Metadata>, change: &Change, clock: &dyn Clock) -> Result<Option<Arc<Metadata>>> {
         let Some(known) = self.known().clone().filter(|known| Arc::ptr_eq(&known.metadata, base)) else {
             return Ok(None);
@@ -245,7 +271,7 @@ impl Catalog for DirectoryCatalog {
         let metadata = Arc::new(next);
         *self.known() = Some(Version { number, object, metadata: Arc::clone(&metadata) });
         versions.write_hint(number)?;
-        obsolete.iter().try_for_each(|name| versions.storage.delete(&format!("{}{name}", versions.key)))?;
+        self.delete_versions(&versions, obsolete);
         Ok(Some(metadata))
     }
 }
@@ -264,11 +290,20 @@ fn apply(change: &Change, metadata: &mut Metadata) {
             metadata.snapshots.push(Arc::clone(snapshot));
             metadata.properties.extend(properties.clone());
         }
-        Change::AddColumns { schema, last_column_id } => {
+        Change::Alter { schema, last_column_id, spec, properties } => {
             metadata.current_schema_id = schema.schema_id;
             metadata.last_column_id = *last_column_id;
-            metadata.schemas.push(schema.clone());
+            metadata.default_spec_id = spec.spec_id;
+            metadata.properties.extend(properties.clone());
+            if metadata.schema_with_id(schema.schema_id).is_none() {
+                metadata.schemas.push(schema.clone());
+            }
+            if metadata.spec(spec.spec_id).is_err() {
+                metadata.partition_specs.push(spec.clone());
+                metadata.others.insert("last-partition-id".to_owned(), metadata.last_partition_id().into());
+            }
         }
+        Change::RemoveReferences(names) => metadata.refs.retain(|name, _| !names.contains(name)),
         Change::RemoveSnapshots(ids) => {
             let ids: HashSet<i64> = ids.iter().copied().collect();
             metadata.snapshots.retain(|snapshot| !ids.contains(&snapshot.snapshot_id));

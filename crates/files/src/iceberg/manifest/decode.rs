@@ -14,6 +14,9 @@ pub fn read_list(table: &Table, snapshot: &Snapshot) -> Result<Vec<Manifest>> {
     if snapshot.key_id.is_some() {
         return Err(encrypted());
     }
+    if let Some(urls) = snapshot.manifests.as_ref().filter(|_| snapshot.manifest_list.is_empty()) {
+        return urls.iter().map(|url| unlisted_manifest(table, url, snapshot)).collect();
+    }
     read_records(table, &snapshot.manifest_list, |record| {
         let count = |status: &str| {
             // version 1 had other names for the same field ids
@@ -68,6 +71,33 @@ pub fn read_manifest(table: &Table, manifest: &Manifest, with_details: bool) -> 
         }))
     })?;
     Ok(entries.into_iter().flatten().collect())
+}
+
+/// Describes the manifest at `url` for a `snapshot` of format version 1 that has no manifest list.
+fn unlisted_manifest(table: &Table, url: &str, snapshot: &Snapshot) -> Result<Manifest> {
+    accept_any_field_name();
+    let content = table.read(url, None)?;
+    let mut entries = apache_avro::Reader::new(&content[..]).map_err(|error| damaged(format!("\"{url}\": {error}")))?;
+    let spec_id: Option<i32> =
+        entries.user_metadata().get("partition-spec-id").and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
+    // Added and deleted entries name the snapshot that has written the manifest.
+    let writer = entries.find_map(|entry| {
+        let entry = entry.ok()?;
+        let entry = Record::of(&entry)?;
+        entry.integer("snapshot_id").filter(|_| entry.integer("status") != Some(Status::Existing as i64))
+    });
+    Ok(Manifest {
+        path: url.to_owned(),
+        size: content.len() as i64,
+        spec_id: spec_id.unwrap_or(0),
+        has_deletes: false,
+        sequence_number: 0,
+        min_sequence_number: 0,
+        snapshot_id: writer.unwrap_or(snapshot.snapshot_id),
+        counts: None,
+        partitions: None,
+        first_row_id: None,
+    })
 }
 
 fn content_file(record: Record, spec_id: i32, with_details: bool) -> Result<ContentFile> {

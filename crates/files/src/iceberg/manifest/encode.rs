@@ -87,17 +87,41 @@ fn encode<'t, T: 't>(
 ) -> Result<Vec<u8>> {
     accept_any_field_name();
     let written = || {
-        let schema = Schema::parse_str(&record_schema(name, columns).to_string())?;
-        let mut writer = Writer::with_codec(&schema, Vec::new(), Codec::Deflate(DeflateSettings::default()))?;
-        for (key, value) in header {
-            writer.add_user_metadata((*key).to_owned(), value)?;
-        }
+        let text = record_schema(name, columns).to_string();
+        let schema = Schema::parse_str(&text)?;
+        let marker = uuid::Uuid::new_v4().into_bytes();
+        let start = file_header(text, header, marker);
+        let mut writer =
+            Writer::append_to_with_codec(&schema, start, Codec::Deflate(DeflateSettings::default()), marker)?;
         for row in rows {
             writer.unvalidated_append_value(record(columns, row))?;
         }
         writer.into_inner()
     };
     written().map_err(|error| Error::internal(format!("cannot write a {name}: {error}")))
+}
+
+/// The header of an Avro file. In the library's own, the schema would lack the attributes of logical types, such as `adjust-to-utc`.
+fn file_header(schema: String, metadata: &[(&str, String)], marker: [u8; 16]) -> Vec<u8> {
+    fn push_length(bytes: &mut Vec<u8>, length: usize) {
+        let mut zigzag = length << 1;
+        while zigzag >= 0x80 {
+            bytes.push(zigzag as u8 | 0x80);
+            zigzag >>= 7;
+        }
+        bytes.push(zigzag as u8);
+    }
+    let mut entries = vec![("avro.schema", schema), ("avro.codec", "deflate".to_owned())];
+    entries.extend_from_slice(metadata);
+    let mut bytes = b"Obj\x01".to_vec();
+    push_length(&mut bytes, entries.len());
+    for text in entries.iter().flat_map(|(key, value)| [*key, value.as_str()]) {
+        push_length(&mut bytes, text.len());
+        bytes.extend(text.as_bytes());
+    }
+    push_length(&mut bytes, 0);
+    bytes.extend(marker);
+    bytes
 }
 
 /// Writes the manifests of one snapshot for one partition spec.
@@ -231,12 +255,15 @@ fn avro_type(kind: &Type, field_id: i32) -> Json {
         decimal["scale"] = json!(scale);
         return decimal;
     }
+    let timestamp =
+        |name: &str| json!({"type": "long", "logicalType": name, "adjust-to-utc": kind.name().contains("tz")});
     match kind.name() {
         "date" => json!({"type": "int", "logicalType": "date"}),
         "time" => json!({"type": "long", "logicalType": "time-micros"}),
-        "timestamp" | "timestamptz" => json!({"type": "long", "logicalType": "timestamp-micros"}),
-        "timestamp_ns" | "timestamptz_ns" => json!({"type": "long", "logicalType": "timestamp-nanos"}),
+        "timestamp" | "timestamptz" => timestamp("timestamp-micros"),
+        "timestamp_ns" | "timestamptz_ns" => timestamp("timestamp-nanos"),
         "binary" => json!("bytes"),
+        "uuid" => json!({"type": "fixed", "name": format!("uuid_{field_id}"), "size": 16, "logicalType": "uuid"}),
         name => kind.fixed_length().map_or_else(|| json!(name), fixed),
     }
 }

@@ -28,7 +28,7 @@ impl Position {
     }
 
     /// The position from which `snapshot` is read next.
-    fn before(snapshot: Option<&Arc<Snapshot>>) -> Position {
+    pub fn before(snapshot: Option<&Arc<Snapshot>>) -> Position {
         snapshot.map_or_else(Position::default, |snapshot| Position {
             snapshot_id: snapshot.parent_snapshot_id,
             sequence_number: snapshot.sequence_number,
@@ -53,7 +53,7 @@ enum Choice {
     Snapshot(i64),
     Tag(String),
     AsOf(i64),
-    /// Only appended rows: from the branch's head on, after it, from its oldest snapshot on, from the one with this id on, or after it.
+    /// Only new rows or changes: from the branch's head on, after it, from its oldest snapshot on, from the one with this id on, or after it.
     FromHead,
     AfterHead,
     FromOldest,
@@ -99,6 +99,11 @@ impl Start {
             _ if self.branch != MAIN => format!(", branch '{}'", self.branch),
             _ => String::new(),
         }
+    }
+
+    /// True if a follower begins with all rows of the table.
+    pub fn has_all_rows(&self) -> bool {
+        matches!(self.choice, Choice::Head)
     }
 
     /// See [`Source::relative_start`](highwater_connector::Source::relative_start).

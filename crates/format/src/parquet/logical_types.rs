@@ -1,7 +1,8 @@
-//! Annotates encoded variants with Parquet's logical type VARIANT. The library does that only with an experimental feature.
+//! Annotates variants and UUIDs with Parquet's logical types. The library does that only with further features.
 
+use crate::conversion::UUID;
 use arrow::datatypes::Schema;
-use parquet::arrow::ArrowSchemaConverter;
+use parquet::arrow::{ArrowSchemaConverter, PARQUET_FIELD_ID_META_KEY};
 use parquet::basic::{LogicalType, Repetition, Type as PhysicalType};
 use parquet::errors::Result;
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
@@ -9,14 +10,26 @@ use std::sync::Arc;
 
 /// The Parquet schema of a file with the columns of `schema`.
 pub(super) fn parquet_schema(schema: &Schema) -> Result<SchemaDescriptor> {
-    Ok(SchemaDescriptor::new(annotate(&ArrowSchemaConverter::new().convert(schema)?.root_schema_ptr())?))
+    let uuids = schema.flattened_fields().into_iter().filter(|field| field.metadata().contains_key(UUID));
+    let uuids: Vec<i32> =
+        uuids.filter_map(|field| field.metadata().get(PARQUET_FIELD_ID_META_KEY)?.parse().ok()).collect();
+    Ok(SchemaDescriptor::new(annotate(&ArrowSchemaConverter::new().convert(schema)?.root_schema_ptr(), &uuids)?))
 }
 
-fn annotate(node: &TypePtr) -> Result<TypePtr> {
+/// `uuids` has the field ids of the UUIDs.
+fn annotate(node: &TypePtr, uuids: &[i32]) -> Result<TypePtr> {
+    let info = node.get_basic_info();
+    if info.has_id() && uuids.contains(&info.id()) {
+        let leaf = Type::primitive_type_builder(node.name(), PhysicalType::FIXED_LEN_BYTE_ARRAY)
+            .with_length(16)
+            .with_repetition(info.repetition())
+            .with_id(Some(info.id()));
+        return leaf.with_logical_type(Some(LogicalType::Uuid)).build().map(Arc::new);
+    }
     let Type::GroupType { basic_info, fields } = node.as_ref() else { return Ok(Arc::clone(node)) };
     let has_parts = matches!(&fields[..], [first, second] if is_part(first, "metadata") && is_part(second, "value"));
     if node.is_schema() || !has_parts {
-        let fields = fields.iter().map(annotate).collect::<Result<_>>()?;
+        let fields = fields.iter().map(|field| annotate(field, uuids)).collect::<Result<_>>()?;
         return Ok(Arc::new(Type::GroupType { basic_info: basic_info.clone(), fields }));
     }
     let group = Type::group_type_builder(node.name())

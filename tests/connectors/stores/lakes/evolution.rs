@@ -1,0 +1,213 @@
+//! Tables whose columns and partitions are changed by a declaration or by another engine, and tables that are rolled back.
+
+use super::*;
+use crate::support::iceberg::catalog;
+use serde_json::{Value, json};
+use std::fs;
+
+/// Runs `INSERT INTO t VALUES …` for the table with these `columns`, and returns the log as success or as failure.
+fn insert(table: &Definition, columns: &str, values: &str) -> Result<String, String> {
+    let sql = format!("CREATE TABLE t {columns} WITH ({}); INSERT INTO t VALUES {values};", table.sql());
+    let output = highwater("run", &sql, tempfile::tempdir().unwrap().path()).output().unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    if output.status.success() { Ok(log) } else { Err(log) }
+}
+
+/// Lets Iceberg's library make `changes`, such as `rename a b; drop c`.
+fn alter(table: &Definition, changes: &str) {
+    java("alter", &table.java_name(), &[("changes", changes)]);
+}
+
+/// The actions called `name` in all commits of a Delta table.
+fn actions(table: &Definition, name: &str) -> Vec<Value> {
+    let log: String = table.files_like("0*.json").iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    log.lines().filter_map(|line| serde_json::from_str::<Value>(line).unwrap().get(name).cloned()).collect()
+}
+
+fn commit_action(table: &Definition, action: &Value) {
+    let version = table.files_like("0*.json").len();
+    fs::write(table.folder().join(format!("_delta_log/{version:020}.json")), format!("{action}\n")).unwrap();
+}
+
+/// Widens columns, adds a nested field, renames a column, drops a NOT NULL and changes the partitions.
+fn evolve_by_declaration(table: &Definition) {
+    let before = "(id INT, amt DECIMAL(4, 1), shop STRING, note STRING NOT NULL, items ARRAY<ROW<n INT>>)";
+    insert(table, before, "(1, 1.5, 'a', 'x', ARRAY[ROW(1)])").unwrap();
+    let after =
+        "(id BIGINT, amount DECIMAL(12, 1), shop STRING, items ARRAY<ROW<tag STRING, n BIGINT>>) PARTITIONED BY (shop)";
+    let table = table.with("sink.renamed-from.amount", "amt").with("sink.auto-create", "true");
+    insert(&table, after, "(3000000000, 1234567.5, 'b', ARRAY[ROW('t', 4000000000)])").unwrap();
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn an_iceberg_table_follows_its_declaration() {
+    let folder = tempfile::tempdir().unwrap();
+    for table in [in_catalog(catalog()), in_directory(server::local(&folder))] {
+        evolve_by_declaration(&table);
+        assert_eq!(
+            table.java_lines(),
+            ["1\t1.5\ta\tx\t[Record(1, null)]", "3000000000\t1234567.5\tb\tnull\t[Record(4000000000, t)]"]
+        );
+        assert!(java("files", &table.java_name(), &[]).iter().any(|path| path.contains("/shop=b/")));
+        // The table has had this schema before.
+        insert(&table.with("sink.renamed-from.key", "id"), "(`key` BIGINT, shop STRING)", "(5, 'c')").unwrap();
+        insert(&table.with("sink.renamed-from.id", "key"), "(id BIGINT, shop STRING)", "(6, 'c')").unwrap();
+        assert_eq!(table.java_lines()[2..], ["5\tnull\tc\tnull\tnull", "6\tnull\tc\tnull\tnull"]);
+    }
+}
+
+#[test]
+fn a_delta_table_follows_its_declaration() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta();
+    evolve_by_declaration(&table);
+    assert_eq!(
+        query("", &table, "SELECT concat_ws(' ', id, amount, shop, note, items[1].n, items[1].tag) AS r FROM t"),
+        [r#"{"r":"1 1.5 a x 1"}"#, r#"{"r":"3000000000 1234567.5 b 4000000000 t"}"#]
+    );
+    assert_eq!(table.files_like("shop=*/*.parquet").len(), 2);
+    assert_eq!(actions(&table, "protocol").pop().unwrap()["readerFeatures"], json!(["columnMapping"]));
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn a_sink_follows_the_changes_of_another_engine_also_after_a_restart() {
+    let table = in_catalog(catalog()).with("format-version", "3").with("partition.by", "bucket(2, id)");
+    let mut run = Run::start(&table, 1);
+    run.commit(&[(1, Some((Some("a"), 1))), (2, Some((Some("b"), 2)))]);
+    let uncommitted = run.prepare(&[&[(2, Some((Some("c"), 3)))]]);
+    alter(&table, "rename id key; rename n old; add n long; drop kind; default n 7; partition key");
+    run.committer.commit(&uncommitted).unwrap();
+    run.commit(&[(3, Some((Some("d"), 4)))]);
+    assert!(java("files", &table.java_name(), &[]).iter().any(|path| path.contains("/key=3/")));
+    let mut run = Run::start(&table, 1);
+    run.commit(&[(1, Some((Some("e"), 5)))]);
+    assert_eq!(table.java_lines(), ["1\t5\t7", "2\t3\tnull", "3\t4\t7"]);
+
+    alter(&table, "add kind string");
+    assert_refused(run.try_commit(&[(3, Some((Some("f"), 6)))]), "must be written again");
+    Run::start(&table, 1).commit(&[(3, Some((Some("f"), 6)))]);
+    assert_eq!(table.java_lines()[2], "3\t6\t7\tf");
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn nested_fields_are_known_by_id() {
+    let table = in_catalog(catalog());
+    let columns = "(r ROW<a INT, b INT, c INT>)";
+    insert(&table, columns, "(CAST(ROW(1, 2, 3) AS ROW<a INT, b INT, c INT>))").unwrap();
+    alter(&table, "rename r.a z; rename r.b a; drop r.c; add r.b string");
+    let log = insert(&table, columns, "(CAST(ROW(4, 5, 6) AS ROW<a INT, b INT, c INT>))").unwrap();
+    assert!(log.contains(r#""r.a" was renamed to "z""#) && log.contains(r#""r.c" was dropped"#), "{log}");
+    assert_eq!(table.java_lines(), ["Record(1, 2, null)", "Record(4, 5, null)"]);
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn a_uuid_can_be_a_key_and_a_partition() {
+    const ID: &str = "123e4567-e89b-12d3-a456-426614174000";
+    let table = in_catalog(catalog());
+    insert(&table, "(n INT)", "(0)").unwrap();
+    alter(&table, "add id uuid; add code fixed[2]; partition id; bucket id");
+    let columns = "(id STRING, n INT, code BYTES, PRIMARY KEY (id) NOT ENFORCED)";
+    insert(&table, columns, &format!("('{ID}', 1, x'0102')")).unwrap();
+    insert(&table, columns, &format!("('{}', 2, NULL)", ID.to_uppercase())).unwrap();
+    let filter = json!({"type": "eq", "term": "id", "value": ID}).to_string();
+    assert_eq!(java("rows", &table.java_name(), &[("where", &filter)]), [format!("2\t{ID}\tnull")]);
+    assert!(insert(&table, columns, "('abc', 3, NULL)").unwrap_err().contains("abc does not fit UUID"));
+}
+
+#[test]
+fn a_running_sink_follows_renames_in_a_delta_table() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("delta.columnMapping.mode", "id").with("partition.by", "kind");
+    let rename = |pairs: [[&str; 2]; 2], partition: &str| {
+        let mut metadata = actions(&table, "metaData").pop().unwrap();
+        for [from, to] in pairs.map(|names| names.map(|name| format!(r#""name":"{name}""#))) {
+            metadata["schemaString"] = json!(metadata["schemaString"].as_str().unwrap().replace(&from, &to));
+        }
+        metadata["partitionColumns"] = json!([partition]);
+        commit_action(&table, &json!({"metaData": metadata}));
+    };
+    let mut run = Run::start(&table, 1);
+    run.commit(&inserts(0..6));
+    rename([["id", "key"], ["kind", "sort"]], "sort");
+    run.commit(&inserts(4..8));
+    Run::start(&table, 1).commit(&inserts(7..9));
+    rename([["key", "id"], ["sort", "kind"]], "kind");
+    assert_eq!(table.lines(), lines_after(&inserts(0..9)));
+}
+
+#[test]
+fn upserts_write_a_change_data_feed() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("delta.enableChangeDataFeed", "true");
+    let mut run = Run::start(&table, 2);
+    run.commit(&inserts(0..4));
+    let prepared = run.prepare(&[&[(1, Some((None, 5))), (2, None), (8, Some((None, 8)))], &[(8, Some((None, 9)))]]);
+    run.committer.commit(&prepared).unwrap();
+    let [cdc] = &actions(&table, "cdc")[..] else { panic!("only the second commit needs a file") };
+    let path = table.folder().join(cdc["path"].as_str().unwrap());
+    let file = Definition::default().with("path", path.to_str().unwrap()).files("parquet");
+    assert_eq!(
+        query("", &file, "SELECT concat_ws(' ', id, n, _change_type) AS r FROM t"),
+        ["1 1 update_preimage", "1 5 update_postimage", "2 2 delete", "8 9 insert"]
+            .map(|r| json!({"r": r}).to_string())
+    );
+}
+
+#[test]
+fn appended_rows_get_fresh_row_ids() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("write.upsert.enabled", "false");
+    let mut run = Run::start(&table, 1);
+    let features = ["rowTracking", "domainMetadata"];
+    commit_action(
+        &table,
+        &json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 7, "writerFeatures": features}}),
+    );
+    run.commit(&inserts(0..3));
+    run.commit(&inserts(3..5));
+    assert_eq!(Vec::from_iter(actions(&table, "add").iter().map(|add| add["baseRowId"].clone())), [0, 3]);
+    assert_refused(Run::with_clock(&table.with("write.upsert.enabled", "true"), 1, context().clock), "rowTracking");
+}
+
+#[test]
+fn a_rollback_is_reported_once_and_a_dropped_table_is_not_created_again() {
+    use crate::support::sources::{Program, folder_with};
+    let lake = tempfile::tempdir().unwrap();
+    let [iceberg, delta] = [in_directory(server::local(&lake)), server::local(&lake).delta()];
+    let sinks = [("i", &iceberg), ("d", &delta)].map(|(name, table)| {
+        format!("CREATE TABLE {name} WITH ({}, 'sink.rolling.interval' = '0 s') AS SELECT * FROM s;", table.sql())
+    });
+    let folder = folder_with(&format!(
+        "SET 'pipeline.name' = 'p'; SET 'checkpoint_store' = 'c'; SET 'checkpoint_interval' = '100 ms';
+        CREATE TABLE s (id BIGINT) WITH ('connector' = 'file', 'path' = 'in/', 'format' = 'csv', 'scan.follow' = 'true'); {}",
+        sinks.concat()
+    ));
+    fs::create_dir(folder.path().join("in")).unwrap();
+    let warnings_of_run = |number: usize| {
+        fs::write(folder.path().join(format!("in/{number}.csv")), "1\n").unwrap();
+        let mut run = Program::run(folder.path(), "--workers 1", None);
+        run.until(|_| [&iceberg, &delta].iter().all(|table| table.files_like("part-*.parquet").len() == number));
+        let count = run.log().matches("was rolled back").count();
+        run.stop();
+        count
+    };
+    assert_eq!(warnings_of_run(1), 0);
+    ownership::edit_metadata(&iceberg, |metadata| {
+        metadata["current-snapshot-id"] = metadata["snapshots"][0]["snapshot-id"].clone();
+    });
+    commit_action(&delta, &json!({"commitInfo": {"operation": "RESTORE", "operationParameters": {"version": "1"}}}));
+    assert_eq!([warnings_of_run(2), warnings_of_run(3)], [2, 0]);
+
+    for table in [&iceberg, &delta] {
+        let backup = lake.path().join("backup");
+        fs::rename(table.folder(), &backup).unwrap();
+        let mut run = Program::run(folder.path(), "--workers 1", None);
+        assert!(!run.wait().success() && run.log().contains("was dropped or renamed"), "{}", run.log());
+        assert!(!table.folder().exists());
+        fs::rename(&backup, table.folder()).unwrap();
+    }
+}

@@ -1,0 +1,10 @@
+<!-- The jars with which Spark reads and writes Iceberg and Delta tables. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>highwater</groupId><artifactId>spark</artifactId><version>1</version>
+  <dependencies>
+    <dependency><groupId>org.apache.iceberg</groupId><artifactId>iceberg-spark-runtime-4.0_2.13</artifactId><version>1.11.0</version></dependency>
+    <dependency><groupId>io.delta</groupId><artifactId>delta-spark_2.13</artifactId><version>4.0.0</version></dependency>
+    <dependency><groupId>io.delta</groupId><artifactId>delta-storage</artifactId><version>4.0.0</version></dependency>
+  </dependencies>
+</project>
