@@ -193,3 +193,25 @@ pub fn check_random_changes_through_kills(database: &Database) {
     let markers = read_back(&mirror.broker.address(), "highwater.killed_.group.m.progress");
     assert!(tables.iter().all(|table| markers.iter().any(|marker| marker.key.contains(table))));
 }
+
+pub fn check_record_that_is_too_large(database: &Database) {
+    let mirror = Mirror::new(database, "sized");
+    let path = mirror.folder.path().join("pipeline.sql");
+    let text = std::fs::read_to_string(&path).unwrap().replace("'50 ms'", "'300 ms'");
+    std::fs::write(path, text.replace("'sink.transaction.bytes'", "'properties.message.max.bytes'")).unwrap();
+    for table in ["sized_a", "sized_b"] {
+        mirror.execute(&format!(
+            "CREATE TABLE {table} (id int PRIMARY KEY, n int, note text); INSERT INTO {table} VALUES (1, 1, '')"
+        ));
+    }
+    let mut run = Program::start(mirror.folder.path(), "run pipeline.sql --no-progress --log info --workers 2", None);
+    run.until(|run| run.log().contains("kafka: publishes") && mirror.events("sized_a").len() == 1);
+    mirror
+        .execute("DELETE FROM sized_a; INSERT INTO sized_a VALUES (2, 2, repeat('x', 5000)); UPDATE sized_b SET n = 2");
+    run.until(|run| run.log().lines().any(|line| line.contains("is set aside: ") && line.contains("too large")));
+    run.until(|_| mirror.events("sized_b").len() == 2);
+    assert_eq!(summaries(&mirror.events("sized_a")), ["1 r null 1"]);
+    mirror.execute("UPDATE sized_a SET note = ''");
+    run.until(|run| run.log().contains("no longer set aside") && mirror.events("sized_a").len() >= 3);
+    assert_eq!(summaries(&mirror.events("sized_a")), ["1 r null 1", "1 d 1 null", "2 r null 2"]);
+}

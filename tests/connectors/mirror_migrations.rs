@@ -189,6 +189,21 @@ impl Database<'_> {
         assert_eq!((self.query)("SELECT concat(id, '') FROM copy_life2"), ["3"]);
     }
 
+    /// Copies a table that has only a unique key, as the link tables of many MySQL applications do.
+    pub fn check_unique_key_as_key(&self) {
+        self.migrate("linked", "CREATE TABLE $t (a int NOT NULL, b int NOT NULL, v int UNIQUE, UNIQUE (b, a))");
+        let folder = self.mirror("linked", [""; 3]);
+        let mut run = supervised(folder.path(), "");
+        for statements in [
+            "INSERT INTO $t (a, b) VALUES (1, 1), (1, 2), (2, 1)",
+            "UPDATE $t SET a = 3 WHERE b = 2; DELETE FROM $t WHERE a = 2",
+            "ALTER TABLE $t DROP INDEX b, ADD UNIQUE (a); UPDATE $t SET b = 0",
+        ] {
+            self.migrate("linked", statements);
+            self.await_copies(&mut run, "linked");
+        }
+    }
+
     /// Checks `on-drop`, a view that loses its column, `scan.on-gap`, and the removal of a pipeline that cannot be planned.
     pub fn check_mirror_options(&self, schema: &str) {
         self.migrate("opted1", CREATE);

@@ -3,10 +3,12 @@
 //! A gap is often found in the middle of a database's log, where the next generation would find it only by running into it again. A record is
 //! settled by the first checkpoint of a later generation, which has the new snapshot or says that it is awaited.
 
-use crate::seal::checksum;
+use crate::seal::{checksum, seal, unseal};
 use crate::store::Store;
+use highwater_connector::table_status::TableStatus;
 use highwater_core::error::Result;
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 const FOLDER: &str = "gaps";
 
@@ -52,6 +54,38 @@ impl Gaps {
     pub fn contains(&self, table: &str) -> bool {
         self.digests.contains(&digest(table))
     }
+}
+
+/// A table that is set aside because its copy has refused a row. Only the next generation learns of it, so any other restart tries the table at once.
+#[derive(Serialize, Deserialize)]
+pub struct Refusal {
+    /// The row and the reason.
+    pub status: TableStatus,
+    /// The number of snapshots that have been refused since.
+    pub repeats: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Refusals {
+    tables: BTreeMap<String, Refusal>,
+}
+
+impl Refusal {
+    /// Records the `refusals` with which `generation` ends, by table.
+    pub fn record(store: &Store, generation: u64, refusals: BTreeMap<String, Refusal>) -> Result<()> {
+        store.create(&refusals_path(generation), seal(&Refusals { tables: refusals })?).map(drop)
+    }
+
+    /// The refusals that the predecessor of `generation` has recorded.
+    pub fn read_before(store: &Store, generation: u64) -> Result<BTreeMap<String, Refusal>> {
+        let path = refusals_path(generation.saturating_sub(1));
+        let Some(bytes) = store.get(&path)? else { return Ok(BTreeMap::new()) };
+        unseal(&bytes).map(|Refusals { tables }| tables).map_err(|error| store.about(&path, error))
+    }
+}
+
+fn refusals_path(generation: u64) -> String {
+    format!("{FOLDER}/{generation}-refusals")
 }
 
 fn digest(table: &str) -> String {

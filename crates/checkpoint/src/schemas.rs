@@ -44,6 +44,9 @@ pub struct StoredCopy {
     pub resync: Resync,
     /// The generation whose checkpoint was restored when the last change was found.
     pub resync_from: u64,
+    /// True if that correction is a rewrite which checkpoints do not wait for. A checkpoint in which the table is absent still needs it.
+    #[serde(default)]
+    pub is_rewritten_later: bool,
 }
 
 /// See [`StoredCopy::status`].

@@ -41,6 +41,7 @@ mod parameters;
 mod renames;
 #[cfg(feature = "mysql")]
 mod retention;
+mod reused_keys;
 #[cfg(feature = "mysql")]
 mod schemas;
 #[cfg(feature = "mysql")]

@@ -321,6 +321,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let receivers = first_receivers(&self.local.workers, self.scope.peers());
         let streams = source(self.scope, id, definition, Rc::clone(&self.inboxes), receivers, self.local);
         let snapshots = Rc::clone(&self.local.snapshots);
+        let rounds = Rc::clone(&self.local.rounds);
         let reports = broadcast(streams.reports, &self.local.workers);
         let bootstrap = Rc::clone(&self.local.bootstrap);
         let may_be_awaited = is_lookup_table(self.plan, id);
@@ -329,6 +330,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let observe = move |report: &Report| {
             last_reports.iter().for_each(|reports| reports.on_report(report));
             snapshots.on_report(report);
+            rounds.borrow_mut().on_report(report);
             if may_be_awaited {
                 bootstrap.on_report(report);
             }

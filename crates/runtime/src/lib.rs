@@ -312,6 +312,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         committed: Rc::default(),
         acknowledgements: Rc::default(),
         snapshots: Rc::default(),
+        rounds: Rc::default(),
         absent: Rc::default(),
         bootstrap: Rc::default(),
         file_scans: Arc::clone(file_scans),

@@ -81,6 +81,7 @@ struct StepMetrics {
     inputs: Vec<StepId>,
     release: Release,
     waits_for_watermark: bool,
+    functions: Vec<String>,
     zone: Option<Zone>,
     /// One entry for each worker of this process; empty until the step is built there. A step that only connects edges has no
     /// operator and stays empty.
@@ -422,6 +423,7 @@ impl Metrics {
             inputs: step.inputs.iter().map(|input| input.from).collect(),
             release: Release::of(plan, id),
             waits_for_watermark: facts::waits_for_watermark(&plan.steps[id].action),
+            functions: step.action.external_functions().into_iter().collect(),
             zone: step.zone,
             role: match step.action {
                 Action::Source(_) => Role::Source,

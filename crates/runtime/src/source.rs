@@ -9,6 +9,7 @@ pub(crate) mod acknowledgements;
 pub(crate) mod alignment;
 pub(crate) mod bootstrap;
 pub(crate) mod ceilings;
+pub(crate) mod commits;
 mod deletion_times;
 pub(crate) mod discovery;
 pub(crate) mod file_scans;
@@ -44,6 +45,7 @@ use crate::steps::poller::Poller;
 use absent::AWAITED_SNAPSHOT;
 use alignment::Alignment;
 use bootstrap::{Backlog, awaited_tables, is_lookup_table, log_wait};
+use commits::{CommitReader, has_whole_commits};
 use footprint::Footprint;
 use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::Batch;
@@ -274,6 +276,8 @@ struct Reader {
     reached: Watermark,
     /// True once all workers have read the source's snapshot.
     snapshot_read: bool,
+    /// Set if epochs end between the commits of a lake table.
+    commits: Option<CommitReader>,
     /// For the report of the open epoch.
     reset: Option<Reset>,
     /// Time since which this worker has had no split; `None` while it has some.
@@ -394,9 +398,13 @@ impl Reader {
         if worker == 0 && local.replay.is_none() {
             log_wait(&local.plan, &step.table, &awaited_tables);
         }
+        if let Some(ranges) = file_scans::ranges_of_table(&local.plan, id, &step).filter(|_| local.replay.is_none()) {
+            step.source.restrict(&ranges, local.checkpoints.is_some());
+        }
         let step = tracked(step, &local);
         Reader {
             id,
+            commits: has_whole_commits(&local.plan, &step).then(CommitReader::default),
             row_builder: row_builder_of(id, &step, &local),
             emitted: Vec::new(),
             lookups: lookups_of(&local.plan, id),
@@ -436,7 +444,7 @@ impl Reader {
         if let Some(replay) = self.replay.take() {
             return self.replay_turn(replay, outbox);
         }
-        while let Some(order) = inbox.pop_front() {
+        while let Some(order) = inbox.pop_front_if(|order| !self.must_finish_commit(order)) {
             match order {
                 Order::Read { splits, wall, .. } => {
                     if self.splits.is_none() {
@@ -458,6 +466,11 @@ impl Reader {
                 Order::Forget { splits, .. } => {
                     let own = self.splits.iter_mut().flatten();
                     own.for_each(|open| open.is_obsolete |= splits.binary_search(&open.number).is_ok());
+                }
+                Order::Admit { ends, .. } => {
+                    if let Some(commits) = &mut self.commits {
+                        commits.admit(ends, self.order == RowOrder::AcrossSplits);
+                    }
                 }
                 Order::Release { ceiling, .. } => self.ceiling = Some(ceiling),
                 Order::Close { epoch, checkpoint, wall } => {
@@ -512,7 +525,22 @@ impl Reader {
             outbox.push(Event::Closed(report, self.epoch));
             return Ok(Turn::Again);
         }
-        Ok(if read || self.ended() { Turn::Again } else { Turn::Pause })
+        let has_order = inbox.front().is_some_and(|order| !self.must_finish_commit(order));
+        Ok(if read || has_order || self.ended() { Turn::Again } else { Turn::Pause })
+    }
+
+    /// True if `order` would end the epoch inside a commit of a lake table, and has to wait.
+    fn must_finish_commit(&mut self, order: &Order) -> bool {
+        // the tables that this one waits for are loaded only as epochs end
+        if !matches!(order, Order::Close { .. } | Order::Stop { .. }) || !self.awaited_tables.is_empty() {
+            return false;
+        }
+        let unread = self.first_unread_split();
+        self.commits.as_mut().is_some_and(|commits| commits.delays_end(unread, self.local.context.clock.monotonic()))
+    }
+
+    fn first_unread_split(&self) -> Option<u32> {
+        self.splits.iter().flatten().find(|open| !open.ended).map(|open| open.number)
     }
 
     /// Asks the splits to call `waker` when they have new rows. True if all will, so that the source need not poll.

@@ -22,6 +22,7 @@ use crate::dataflow::exchange::{Packet, Router};
 use crate::dataflow::local::Local;
 use crate::dataflow::routes::{is_exchanged, partitioned_sink};
 use crate::metrics::{Busy, StepCounters};
+use crate::source::resumption::restart_after_refusal;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
@@ -68,7 +69,8 @@ impl Site {
         if self.local.control.failed() {
             return None;
         }
-        work().map_err(|error| self.fail(error.within(format!("step \"{}\"", self.name())))).ok()
+        let result = work().map_err(|error| restart_after_refusal(error, self.id, &self.local));
+        result.map_err(|error| self.fail(error.within(format!("step \"{}\"", self.name())))).ok()
     }
 
     /// Ends the run with `error`, and with the place of the record that caused it, if a source of this worker finds one.

@@ -8,8 +8,9 @@ mod snapshots;
 use crate::http::webhooks::json_lines;
 use crate::migrations::Database;
 use crate::support::sources::{Changes, Program, folder_with, refused, source, wait_for};
-use highwater::connector::Source;
+use highwater::connector::{Context, Source, SplitStart};
 use highwater::error::Result;
+use highwater::time::SystemClock;
 use mysql::prelude::Queryable;
 use mysql::{Conn, LocalInfileHandler};
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Waker;
 use std::time::Duration;
 
 const KEYED: &str = "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED";
@@ -504,4 +506,52 @@ fn a_table_joins_a_mirror_at_a_commit() {
 #[ignore = "needs MySQL"]
 fn json_columns_are_variants() {
     with_database(crate::variants::databases::check_json_columns);
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_locked_copy_stops_no_other_and_catches_up_later() {
+    let server = Server::turn();
+    let (source, copy) = (server.database("locking"), server.database("locking_copy"));
+    for database in [&source, &copy] {
+        database.sql("CREATE TABLE a (id int PRIMARY KEY, n int); CREATE TABLE b LIKE a");
+    }
+    source.sql("INSERT INTO a VALUES (1, 0); INSERT INTO b VALUES (1, 0)");
+    let folder = mirror_between(&source.0, &copy.0);
+    let mut run = Program::run(folder.path(), "", None);
+    let mut reader = copy.connect();
+    let mut copied = || reader.query_first::<(i32, i32), _>("SELECT a.n, b.n FROM a, b").unwrap();
+    run.until(|_| copied() == Some((0, 0)));
+    for (n, lock) in [(1, "LOCK TABLES a READ"), (2, "SELECT * FROM a FOR UPDATE")] {
+        let mut holder = copy.connect();
+        ["BEGIN", lock].iter().for_each(|statement| holder.query_drop(statement).unwrap());
+        source.sql(&format!("UPDATE a, b SET a.n = {n}, b.n = {n}"));
+        run.until(|_| copied() == Some((n - 1, n)));
+        drop(holder);
+        run.until(|_| copied() == Some((n, n)));
+    }
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_mirror_takes_a_unique_key_for_a_missing_primary_key() {
+    with_database(|database| database.check_unique_key_as_key());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_quiet_table_stays_caught_up_while_others_are_written() {
+    let server = Server::turn();
+    server.sql("CREATE TABLE unwritten (id int PRIMARY KEY, v text); CREATE TABLE beside_unwritten (id int)");
+    let options = ", 'scan.startup.mode' = 'latest-offset', 'heartbeat.interval' = '100 ms'";
+    let source = server.table("unwritten", KEYED, options).unwrap();
+    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+    let starts = Vec::from_iter(source.splits(&context).unwrap().into_iter().map(SplitStart::whole));
+    let mut split = source.open(&starts, &context).unwrap().remove(0);
+    wait_for(|| split.poll(1).ok().filter(|_| split.caught_up()));
+    server.sql("INSERT INTO beside_unwritten VALUES (1)");
+    wait_for(|| (!split.wake_on_rows(Waker::noop())).then_some(()));
+    assert!(split.caught_up());
+    server.sql("INSERT INTO unwritten VALUES (1, 'a')");
+    wait_for(|| (!split.caught_up()).then_some(()));
 }

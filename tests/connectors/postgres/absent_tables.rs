@@ -22,6 +22,15 @@ fn mirror(from: &str, into: &str, statements: &str) -> tempfile::TempDir {
     ))
 }
 
+/// Such a transaction would hold up the snapshots of other tests on a shared server.
+fn server_with_prepared_transactions() -> Server {
+    let mut server = Server::start();
+    server.sql("ALTER SYSTEM SET max_prepared_transactions = 1");
+    server.stop();
+    server.restart();
+    server
+}
+
 /// The keys in the copies of `a` and `b`.
 fn copied(url: &str) -> String {
     sql(url, "SELECT concat(ARRAY(SELECT id FROM copies.a ORDER BY 1), ARRAY(SELECT id FROM copies.b ORDER BY 1))")
@@ -82,11 +91,7 @@ fn a_table_without_a_privilege_is_left_out_of_the_first_snapshot() {
 #[test]
 #[ignore = "slow, needs PostgreSQL"]
 fn other_tables_go_on_while_a_snapshot_waits_for_a_transaction() {
-    // the transaction would hold up the snapshots of other tests
-    let mut server = Server::start();
-    server.sql("ALTER SYSTEM SET max_prepared_transactions = 1");
-    server.stop();
-    server.restart();
+    let server = server_with_prepared_transactions();
     let url = server.database("postgres");
     sql(&url, TABLES);
     let folder = mirror(&url, &url, "");
@@ -142,4 +147,47 @@ fn a_scan_gives_way_to_a_migration() {
     wait_for(|| matches!(splits[1].poll(1).unwrap(), Polled::Rows { .. }).then_some(()));
     sql(&url, "SET lock_timeout = '60 s'; ALTER TABLE t ADD v int");
     refused(wait_for(|| Some(splits[1].poll(60_000)).filter(Result::is_err)), "has given way");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn other_tables_go_on_while_a_copy_waits_to_be_written_again() {
+    let server = server_with_prepared_transactions();
+    let url = server.database("postgres");
+    sql(&url, &format!("{TABLES}; INSERT INTO a VALUES (3); UPDATE a SET day = '2024-01-01'"));
+    let folder = mirror(&url, &url, "");
+    let mut run = Program::start(folder.path(), SUPERVISED, None);
+    run.until(|_| copied(&url) == "{1,2,3}{1}");
+    run.stop();
+    server.sql("BEGIN; SELECT txid_current(); PREPARE TRANSACTION 'report'");
+    // The kept rows have NULL under the new name, so a mere comparison would miss the update.
+    sql(&url, "ALTER TABLE a RENAME day TO due; DELETE FROM a WHERE id = 1; UPDATE a SET due = NULL WHERE id = 2");
+    let start_and_write = |id: u32| {
+        let mut run = Program::start(folder.path(), SUPERVISED, None);
+        sql(&url, &format!("UPDATE b SET id = {id}"));
+        run.until(|_| copied(&url) == format!("{{1,2,3}}{{{id}}}"));
+        assert_eq!(sql(&url, "SELECT count(due) FROM copies.a"), "3");
+        run
+    };
+    start_and_write(2).stop();
+    let mut run = start_and_write(3);
+    server.sql("COMMIT PREPARED 'report'");
+    run.until(|_| copied(&url) == "{2,3}{3}");
+    assert_eq!(sql(&url, "TABLE copies.a ORDER BY id"), sql(&url, "TABLE a ORDER BY id"));
+}
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_locked_copy_stops_no_other_and_catches_up_later() {
+    let server = server_with_prepared_transactions();
+    let url = server.database("postgres");
+    sql(&url, TABLES);
+    let folder = mirror(&url, &url, "");
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| copied(&url) == "{1,2}{1}");
+    sql(&url, "BEGIN; LOCK copies.a IN SHARE MODE; PREPARE TRANSACTION 'index'");
+    sql(&url, "UPDATE a SET id = 3 WHERE id = 1; INSERT INTO b VALUES (2)");
+    run.until(|run| run.log().contains("another session has locked") && copied(&url) == "{1,2}{1,2}");
+    sql(&url, "COMMIT PREPARED 'index'");
+    run.until(|_| copied(&url) == "{2,3}{1,2}");
 }

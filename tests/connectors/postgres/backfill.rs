@@ -259,3 +259,9 @@ fn a_mirror_writes_an_event_for_each_change_once_through_kills() {
 fn json_columns_are_variants() {
     with_database("json_columns", crate::variants::databases::check_json_columns);
 }
+
+#[test]
+#[ignore = "needs PostgreSQL and kcat"]
+fn a_record_that_its_topic_refuses_sets_only_its_table_aside() {
+    with_database("large_event", crate::events::check_record_that_is_too_large);
+}

@@ -246,7 +246,8 @@ impl Split for FeedSplit {
     }
 
     fn caught_up(&self) -> bool {
-        self.chunk.is_none() && self.handle.receiver.is_empty() && self.handle.shared.caught_up.load(SeqCst)
+        // A queued chunk without records only moves the cursor, as every transaction of another table does.
+        self.chunk.is_none() && self.handle.shared.places.is_empty() && self.handle.shared.caught_up.load(SeqCst)
     }
 
     fn lag_bytes(&self) -> Option<u64> {

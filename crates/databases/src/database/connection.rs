@@ -31,6 +31,10 @@ pub trait Connection: Send {
 
     /// Begins a transaction in which each statement sees what others have committed.
     fn begin(&mut self) -> Result<()>;
+    /// Lets the statements of the open transaction, and possibly of later ones, wait for a lock for one second at most.
+    fn limit_lock_waits(&mut self) -> Result<()>;
+    /// True if `error` says that a statement has reached that limit.
+    fn is_lock_timeout(&self, error: &Error) -> bool;
     /// Runs a statement of standard SQL without parameters.
     fn run(&mut self, statement: &str) -> Result<()>;
     /// Makes `writes` in order. A row that the server refuses is an error of kind `Data`.

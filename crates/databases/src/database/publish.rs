@@ -331,6 +331,9 @@ impl DatabasePublisher {
             connection.run("ROLLBACK")?;
             return Err(error);
         }
+        if self.writer.tables.len() > 1 && self.writer.tables.iter().any(|table| table.may_set_aside) {
+            connection.limit_lock_waits()?;
+        }
         if !attempt.defers_constraints {
             connection.run("SET CONSTRAINTS ALL IMMEDIATE")?;
         }

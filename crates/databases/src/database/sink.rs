@@ -112,7 +112,7 @@ impl Sink for TableSink {
 
     fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
         let stager = self.stager(shard, shards, context)?;
-        let mut table = TableWriter::new(&self.definition, Ok(self.start(context)?), false);
+        let mut table = TableWriter::new(&self.definition, Ok(self.start(context)?), false, &context.clock);
         table.has_other_writers = context.workers > 1;
         let (tables, index) = self.tables().clone();
         let thread = tables.thread_for(index);
@@ -215,7 +215,7 @@ impl GroupMember for TableSink {
                 Err(error) if shards[0].may_set_aside && sink.definition.can_start_aside(&error) => Err(error),
                 target => Ok(target?),
             };
-            let mut writer = TableWriter::new(&sink.definition, target, shards[0].may_set_aside);
+            let mut writer = TableWriter::new(&sink.definition, target, shards[0].may_set_aside, &context.clock);
             writer.has_other_writers = shards.len() < context.workers;
             tables.push((writer, shards));
         }

@@ -20,6 +20,7 @@ use arrow::row::{RowConverter, SortField};
 use highwater_connector::chunks::deletions;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Clock;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,13 @@ const ATTEMPTS_MIN: u32 = 4;
 /// The time after which a blocked row gives up its old values, for which another writer may be waiting.
 const VACATE_AFTER: Duration = Duration::from_secs(1);
 
+/// The time for which all tables wait for a lock on a copy before that is set aside, and for a lock on another table before the transaction fails.
+const COPY_LOCK_WAIT: Duration = Duration::from_secs(4);
+const LOCK_WAIT: Duration = Duration::from_secs(60);
+
+/// The time for which a locked copy gets no statements, because each one delays the other tables.
+const LOCKED_PAUSE: Duration = Duration::from_secs(10);
+
 /// The rows of a table that are not written yet.
 #[derive(Clone)]
 pub(super) struct TableWriter {
@@ -57,10 +65,18 @@ pub(super) struct TableWriter {
     /// True if other connections write further shards of the table.
     pub has_other_writers: bool,
     blocked: Vec<Records>,
+    /// The time of the last statement, if that found the copy locked.
+    locked_at: Option<Duration>,
+    clock: Arc<dyn Clock>,
 }
 
 impl TableWriter {
-    pub fn new(definition: &Arc<Definition>, target: Result<Arc<Target>>, may_set_aside: bool) -> Self {
+    pub fn new(
+        definition: &Arc<Definition>,
+        target: Result<Arc<Target>>,
+        may_set_aside: bool,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
         TableWriter {
             definition: Arc::clone(definition),
             target,
@@ -70,6 +86,8 @@ impl TableWriter {
             waits: !may_set_aside,
             has_other_writers: false,
             blocked: Vec::new(),
+            locked_at: None,
+            clock: Arc::clone(clock),
         }
     }
 
@@ -95,11 +113,12 @@ impl TableWriter {
         self.waiting_rows() > WAITING_MAX
     }
 
-    /// The statements for the first chunk. None if a row of it is sure to be refused.
+    /// The statements for the first chunk. None if a row of it is sure to be refused, or if the table was locked.
     pub fn next_writes(&mut self) -> Result<Option<Vec<Write>>> {
         self.supersede()?;
         let parts = self.split_by_change(&self.chunks[0])?;
-        let are_accepted = parts.iter().all(|(change, part)| self.check(*change, &part.rows).is_ok());
+        let are_accepted =
+            self.locked_at.is_none() && parts.iter().all(|(change, part)| self.check(*change, &part.rows).is_ok());
         Ok(are_accepted.then(|| parts.iter().map(|(change, part)| self.write_of(*change, part)).collect()))
     }
 
@@ -241,8 +260,8 @@ impl TableWriter {
         }
         let error = match self.check(change, &records.rows) {
             Err(error) => error,
-            Ok(()) => match attempt(connection, &[self.write_of(change, records)])? {
-                // No row is to blame, but something like a privilege.
+            Ok(()) => match self.attempt_while_locked(connection, &[self.write_of(change, records)])? {
+                // No row is to blame, but something like a privilege or a lock.
                 Some(error) if error.kind() == ErrorKind::Invalid => {
                     let error = error.within(self.definition.place(connection));
                     if !self.may_set_aside {
@@ -273,6 +292,27 @@ impl TableWriter {
         Ok(())
     }
 
+    /// Repeats an [`attempt`] that has waited for a lock in vain. A copy that stays locked refuses the rows.
+    fn attempt_while_locked(&mut self, connection: &mut dyn Connection, writes: &[Write]) -> Result<Option<Error>> {
+        let start = self.clock.monotonic();
+        while self.locked_at.is_none_or(|time| time + LOCKED_PAUSE <= start) {
+            let timeout = match attempt(connection, writes)? {
+                Some(error) if connection.is_lock_timeout(&error) => error,
+                outcome => {
+                    self.locked_at = None;
+                    return Ok(outcome);
+                }
+            };
+            let now = self.clock.monotonic();
+            if self.may_set_aside && (self.locked_at.is_some() || now - start >= COPY_LOCK_WAIT) {
+                self.locked_at = Some(now);
+            } else if now - start >= LOCK_WAIT {
+                return Err(timeout.within(self.definition.place(connection)));
+            }
+        }
+        Ok(Some(Error::invalid("another session has locked the table or one of its rows")))
+    }
+
     fn with_advice(&self, connection: &mut dyn Connection, error: Error) -> Result<Error> {
         let advice = match connection.violation(&error) {
             None => return Ok(error),
@@ -299,6 +339,11 @@ pub(super) fn attempt(connection: &mut dyn Connection, writes: &[Write]) -> Resu
         Ok(()) => None,
         Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
             connection.run("ROLLBACK TO SAVEPOINT highwater")?;
+            Some(error)
+        }
+        Err(error) if connection.is_lock_timeout(&error) => {
+            // With innodb_rollback_on_timeout, the whole transaction is gone.
+            connection.run("ROLLBACK TO SAVEPOINT highwater").map_err(|_| error.clone())?;
             Some(error)
         }
         Err(error) => return Err(error),

@@ -5,12 +5,13 @@
 //! ```
 //! An action reaches grandchildren only through the index of the table between. If that table's snapshot is of another moment than theirs,
 //! some are missed. So each connection searches for orphans once it has caught up, and asks the server what has become of them.
+//! A key that is [updated and reused](super::reused_keys) meanwhile cannot be followed, so its children take their snapshots again.
 
 mod child;
 
 use super::catalog::SourceTable;
-use super::child_rows::{NULL, Values, project};
-use super::foreign_keys::{Action, ForeignKey, ForeignKeys};
+use super::child_rows::{NULL, Values, hash, project};
+use super::foreign_keys::{Action, ForeignKey, ForeignKeys, UpdatedKey};
 use super::values::{LoggedColumn, undecodable};
 use crate::cdc::{Feeds, TableNames, unlogged};
 use child::{Child, Reference};
@@ -74,6 +75,8 @@ struct Mapped {
     /// The children that read this table.
     readers: Vec<usize>,
     referrers: Vec<Reference>,
+    /// The children that an update of this table can reach, each with the index of that [`UpdatedKey`].
+    updated: Vec<(usize, usize)>,
 }
 
 impl<'a> Cascades<'a> {
@@ -195,18 +198,33 @@ impl<'a> Cascades<'a> {
             |names: &TableNames| self.is_same(&names.table, &table) && self.is_same(&names.database, &database);
         let readers = Vec::from_iter((0..self.children.len()).filter(|child| is_read(&self.children[*child].names)));
         let referrers = self.references_to(&database, &table);
+        let mut updated = Vec::new();
+        for (child, Child { rows, .. }) in self.children.iter().enumerate() {
+            let keys = rows.links.updated_keys.iter().enumerate();
+            let keys =
+                keys.filter(|(_, key)| self.is_same(&key.table, &table) && self.is_same(&key.database, &database));
+            updated.extend(keys.map(|(key, _)| (child, key)));
+        }
         self.mapped.remove(&map.table_id());
-        if !readers.is_empty() || !referrers.is_empty() {
+        if !readers.is_empty() || !referrers.is_empty() || !updated.is_empty() {
             // a table gets a new id whenever the server opens it again
             self.mapped.retain(|_, known| known.map.table_name() != table || known.map.database_name() != database);
             let map = map.clone().into_owned();
             let columns = LoggedColumn::all(&map, version).map_err(undecodable)?;
-            self.mapped.insert(map.table_id(), Mapped { map, columns, readers, referrers });
+            self.mapped.insert(map.table_id(), Mapped { map, columns, readers, referrers, updated });
         }
         Ok(())
     }
 
     fn on_rows(&self, mapped: &Mapped, rows: &RowsEventData, feeds: &mut Feeds) -> Result<()> {
+        for (child, key) in &mapped.updated {
+            let child = &self.children[*child];
+            let feed = &feeds[child.feed];
+            if !feed.is_in_old_transaction() {
+                self.check_updated_key(child, *key, mapped, rows, feed.cursor().offset)
+                    .map_err(|error| error.within(feed.place()))?;
+            }
+        }
         let is_in_step = self.search_from.is_none() && !self.lacks_parents;
         let may_have_orphans = |reference: &Reference| !is_in_step && self.key_of(*reference).is_parent_a_child;
         let acts = (rows.columns_before_image().is_some() || mapped.referrers.iter().any(may_have_orphans))
@@ -247,6 +265,47 @@ impl<'a> Cascades<'a> {
                     }
                     (None, _) => {}
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a gap if the effect on `child` of `rows`, which are at `offset` and may change its [`UpdatedKey`] of this `index`, is unknown.
+    fn check_updated_key(
+        &self,
+        child: &Child,
+        index: usize,
+        mapped: &Mapped,
+        rows: &RowsEventData,
+        offset: u64,
+    ) -> Result<()> {
+        let UpdatedKey { table, columns, through, .. } = &child.rows.links.updated_keys[index];
+        let find = |name: &String| self.children.iter().find(|other| same_name(&other.names.table, name));
+        let unread = through.iter().find(|name| find(name).is_none());
+        let is_ahead =
+            child.may_be_ahead_of(offset) || through.iter().filter_map(find).any(|other| other.may_be_ahead_of(offset));
+        if !is_ahead && unread.is_none() {
+            return Ok(());
+        }
+        let key_of = |row: BinlogRow| -> Result<Values> {
+            let own = mapped.columns.iter().filter(|column| columns.iter().any(|name| same_name(&column.name, name)));
+            own.map(|column| Ok(column.value(&row, self.charsets)?.as_sql(false))).collect()
+        };
+        for change in rows.rows(&mapped.map) {
+            let (before, after) = change.map_err(undecodable)?;
+            let old = before.map(key_of).transpose()?;
+            let new = after.map(key_of).transpose()?;
+            if old == new {
+                continue;
+            }
+            if let Some(between) = unread.filter(|_| old.is_some() && new.is_some()) {
+                return Err(unlogged(&format!(
+                    "an update of a key of table {table} may have cascaded through table {between}, which is not being read"
+                )));
+            }
+            let [old, new] = [old, new].map(|key| key.map(|key| hash(index, &key)));
+            if is_ahead && child.rows.state().reused_keys.note(old, new) {
+                return Err(unlogged(&format!("a key of table {table} was updated and used again during a snapshot")));
             }
         }
         Ok(())

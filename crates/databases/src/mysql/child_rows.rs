@@ -4,6 +4,7 @@
 //! time that the log shows a parent's deletion, the children are gone.
 
 use super::foreign_keys::Links;
+use super::reused_keys::ReusedKeys;
 use super::values;
 use crate::cdc::{Layout, write_text};
 use arrow::datatypes::{DataType, FieldRef};
@@ -61,6 +62,9 @@ pub(super) struct IndexState {
     pub is_from_snapshot: bool,
     /// The offset before which the snapshot may have the effects of transactions; none until the log is opened.
     pub snapshot_end: Option<u64>,
+    /// The end of the log when the server was last asked about rows of the table.
+    pub fetched_at: u64,
+    pub reused_keys: ReusedKeys,
 }
 
 /// The `values` at `positions`.
@@ -69,7 +73,7 @@ pub(super) fn project(values: &Values, positions: &[usize]) -> Values {
 }
 
 /// Equal for values that a collation may take for equal: it ignores case, accents and punctuation.
-fn hash(seed: usize, values: &Values) -> u64 {
+pub(super) fn hash(seed: usize, values: &Values) -> u64 {
     let mut hasher = DefaultHasher::new();
     for value in values {
         hasher.write_usize(seed);

@@ -35,10 +35,21 @@ pub(super) struct ForeignKey {
     pub is_parent_a_child: bool,
 }
 
+/// Columns whose logged updates can change a table's rows.
+#[derive(PartialEq)]
+pub(super) struct UpdatedKey {
+    pub database: String,
+    pub table: String,
+    pub columns: Vec<String>,
+    /// The tables between, whose referenced columns pass the update on.
+    pub through: Vec<String>,
+}
+
 /// The foreign keys of one table that are followed.
 #[derive(PartialEq)]
 pub(super) struct Links {
     pub keys: Vec<ForeignKey>,
+    pub updated_keys: Vec<UpdatedKey>,
     /// The columns that an action needs, by name and by index into the layout: the primary key, those of `keys`, and those that other keys refer to.
     pub columns: Vec<(String, usize)>,
 }
@@ -98,7 +109,27 @@ impl ForeignKeys {
             }
         }
         let columns = columns.into_iter().map(|column| (names[column].clone(), column)).collect();
-        (!keys.is_empty()).then_some(Links { keys, columns })
+        let updated_keys = keys.iter().flat_map(|key| self.find_updated_keys(key, &[])).collect();
+        (!keys.is_empty()).then_some(Links { keys, updated_keys, columns })
+    }
+
+    /// The keys whose updates reach the table of `key`, from which they go on `through` further tables.
+    fn find_updated_keys(&self, key: &ForeignKey, through: &[String]) -> Vec<UpdatedKey> {
+        if key.on_update == Action::None || through.contains(&key.parent) {
+            return Vec::new();
+        }
+        let mut found = vec![UpdatedKey {
+            database: key.parent_database.clone(),
+            table: key.parent.clone(),
+            columns: key.parent_columns.clone(),
+            through: through.to_vec(),
+        }];
+        let through = [through, std::slice::from_ref(&key.parent)].concat();
+        let is_referenced = |column: &String| key.parent_columns.iter().any(|own| same_name(own, column));
+        for above in self.of_table(&key.parent).filter(|above| above.columns.iter().any(is_referenced)) {
+            found.extend(self.find_updated_keys(above, &through));
+        }
+        found
     }
 
     /// Warns of the keys of `table` that `links` lacks.

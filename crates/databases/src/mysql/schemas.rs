@@ -3,7 +3,7 @@
 use super::catalog::{check_readable, version_of};
 use super::server::{Server, query};
 use super::target::storage;
-use super::{ddl, renames};
+use super::{STARTUP_MODE, ddl, renames};
 use crate::database::mapping::Column;
 use crate::scan::{CHANGES, ON_GAP};
 use highwater_connector::catalog::{Catalog, CatalogColumn, DescribedTable, Rename, TableFilter, Versions};
@@ -21,11 +21,11 @@ SELECT table_name, table_schema, engine FROM information_schema.tables WHERE tab
 
 const COLUMNS: &str = "\
 SELECT table_name, column_name, column_type, data_type, character_set_name, character_maximum_length, numeric_precision, numeric_scale, \
-  is_nullable = 'NO', column_default IS NOT NULL, coalesce(generation_expression, '') <> '' \
+  is_nullable = 'NO', column_default IS NOT NULL, coalesce(generation_expression, '') <> '', column_key = 'PRI' \
 FROM information_schema.columns WHERE table_schema = DATABASE() ORDER BY ordinal_position";
 
 type ColumnRow =
-    (String, String, String, String, Option<String>, Option<usize>, Option<u8>, Option<i8>, bool, bool, bool);
+    (String, String, String, String, Option<String>, Option<usize>, Option<u8>, Option<i8>, bool, bool, bool, bool);
 
 const KEYS: &str = "\
 SELECT table_name, column_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND index_name = 'PRIMARY' \
@@ -37,6 +37,8 @@ const ROUNDS_MAX: usize = 100;
 struct MysqlCatalog {
     server: Server,
     retracts: bool,
+    /// True if updates and deletions are read from the log.
+    needs_keys: bool,
     /// True if the statement that adds a column with a default leads to a snapshot. The catalog may no longer have that default.
     notices_defaults: bool,
     clock: Arc<dyn Clock>,
@@ -50,7 +52,9 @@ struct Listed {
     engine: Option<String>,
     /// Each with its character set.
     columns: Vec<(Column, Option<String>)>,
-    key: Vec<String>,
+    primary_key: Vec<String>,
+    /// The columns by which the server identifies rows. Without a primary key, it takes the first unique key that is NOT NULL.
+    row_key: Vec<String>,
 }
 
 /// The catalog of the database that `options` name.
@@ -58,6 +62,7 @@ pub(super) fn open(options: &Options, context: &Context) -> Result<Arc<dyn Catal
     Ok(Arc::new(MysqlCatalog {
         server: Server::read(options)?,
         retracts: options.choice(&CHANGES)? == "all",
+        needs_keys: options.choice(&CHANGES)? == "all" && options.choice(&STARTUP_MODE)? != "snapshot",
         notices_defaults: options.text_if_given(&ON_GAP) != Some("fail"),
         clock: Arc::clone(&context.clock),
         conn: Mutex::default(),
@@ -117,13 +122,17 @@ impl MysqlCatalog {
                 is_not_null,
                 has_default,
                 is_generated,
+                is_in_row_key,
             ) = row;
             let storage = storage(&base, type_name.contains("unsigned"), length, precision.zip(scale));
             let column = Column { name, type_name, base, storage, is_not_null, has_default, is_generated };
-            listed.entry(table).and_modify(|table| table.columns.push((column, charset)));
+            listed.entry(table).and_modify(|table| {
+                table.row_key.extend(is_in_row_key.then(|| column.name.clone()));
+                table.columns.push((column, charset));
+            });
         }
         for (table, column) in query::<(String, String)>(conn, KEYS, ())? {
-            listed.entry(table).and_modify(|table| table.key.push(column));
+            listed.entry(table).and_modify(|table| table.primary_key.push(column));
         }
         let wanted = listed.iter().filter(|(name, table)| {
             let is_scratch = migrated_table(name).is_some_and(|other| listed.contains_key(other));
@@ -134,7 +143,12 @@ impl MysqlCatalog {
         Ok(wanted.map(|(name, table)| self.describe_table(name, table)).collect())
     }
 
-    fn describe_table(&self, name: &str, Listed { database, engine, columns, key }: &Listed) -> DescribedTable {
+    fn describe_table(
+        &self,
+        name: &str,
+        Listed { database, engine, columns, primary_key, row_key }: &Listed,
+    ) -> DescribedTable {
+        let key = if primary_key.is_empty() && self.needs_keys { row_key } else { primary_key };
         let types: Vec<_> =
             columns.iter().map(|(column, set)| (column.name.clone(), column.type_name.clone(), set.clone())).collect();
         let charsets: BTreeMap<String, String> = types
@@ -162,7 +176,7 @@ impl MysqlCatalog {
             ..TableSchema::default()
         };
         let nullable: String = schema.columns.iter().map(|column| if column.is_nullable { '1' } else { '0' }).collect();
-        let version = format!("{}.{nullable}", version_of(&types, key.iter()));
+        let version = format!("{}.{nullable}.{}", version_of(&types, primary_key.iter()), version_of(&[], key.iter()));
         let read = Vec::from_iter(types.into_iter().filter(|(name, ..)| schema.has_column(name)));
         let keyless =
             (self.retracts && key.is_empty()).then(|| Error::invalid("it has no primary key").help("add one"));

@@ -5,7 +5,7 @@
 use super::catalog::quoted;
 use super::parameters::parameters;
 use super::server::{RESPONSE_TIMEOUT, Server};
-use super::session::{SEVERAL_ROWS, Session, code};
+use super::session::{LOCK_WAIT_TIMEOUT, SEVERAL_ROWS, Session, code};
 use super::target::{NOTICES_DELETIONS, column_names, for_sinks};
 use super::{PROGRESS_TABLE, TABLE_NAME, ddl, marker};
 use crate::database::connection::{Change, Connection, Definition, MarkerRow, PROGRESS, Target, Violation, Write};
@@ -49,7 +49,13 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let connect = move || {
         let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
         let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
-        let connection = SinkConnection { session, location: server.display()?, backend: None, packet_bytes };
+        let connection = SinkConnection {
+            session,
+            location: server.display()?,
+            backend: None,
+            packet_bytes,
+            limits_lock_waits: false,
+        };
         Ok(Box::new(connection) as Box<dyn Connection>)
     };
     let progress = options.text(&PROGRESS_TABLE);
@@ -163,6 +169,7 @@ struct SinkConnection {
     backend: Option<String>,
     /// The server's `max_allowed_packet`. It closes the connection for a larger statement.
     packet_bytes: usize,
+    limits_lock_waits: bool,
 }
 
 impl SinkConnection {
@@ -257,6 +264,15 @@ impl Connection for SinkConnection {
 
     fn begin(&mut self) -> Result<()> {
         self.session.run("START TRANSACTION")
+    }
+
+    fn limit_lock_waits(&mut self) -> Result<()> {
+        self.limits_lock_waits = true;
+        self.session.run("SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1")
+    }
+
+    fn is_lock_timeout(&self, error: &Error) -> bool {
+        self.limits_lock_waits && code(error) == Some(LOCK_WAIT_TIMEOUT)
     }
 
     fn run(&mut self, statement: &str) -> Result<()> {

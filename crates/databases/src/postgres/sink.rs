@@ -32,7 +32,8 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         client.run("SELECT set_config('jit', 'off', false) WHERE current_setting('jit', true) = 'on'")?;
         marker::limit_idle_time(&client)?;
         let location = server.address()?.display();
-        Ok(Box::new(SinkConnection { client, location, statements: HashMap::new() }) as Box<dyn Connection>)
+        Ok(Box::new(SinkConnection { client, location, statements: HashMap::new(), limits_lock_waits: false })
+            as Box<dyn Connection>)
     };
     Ok(TableSink::new(
         "postgres",
@@ -62,6 +63,7 @@ struct SinkConnection {
     location: String,
     /// The prepared statements, by their texts.
     statements: HashMap<String, Statement>,
+    limits_lock_waits: bool,
 }
 
 impl SinkConnection {
@@ -144,6 +146,15 @@ impl Connection for SinkConnection {
 
     fn begin(&mut self) -> Result<()> {
         self.client.run("BEGIN ISOLATION LEVEL READ COMMITTED")
+    }
+
+    fn limit_lock_waits(&mut self) -> Result<()> {
+        self.limits_lock_waits = true;
+        self.client.run("SET LOCAL lock_timeout TO '1s'")
+    }
+
+    fn is_lock_timeout(&self, error: &Error) -> bool {
+        self.limits_lock_waits && has_code(error, &SqlState::LOCK_NOT_AVAILABLE)
     }
 
     fn run(&mut self, statement: &str) -> Result<()> {

@@ -19,7 +19,7 @@ use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Defers `rows`, the corrections and the changes for the sink at `site`. `reports` are those of the `sources` whose snapshots it waits for.
-/// No checkpoint is taken before these end.
+/// No checkpoint is taken before these end, unless the table is absent.
 pub(crate) fn defer_changes<'scope>(
     rows: Rows<'scope>,
     router: Router,
@@ -40,6 +40,7 @@ pub(crate) fn defer_changes<'scope>(
         held: Some(LastChanges::new(key, &site)),
         backfill_times: site.local.backfill().state_times(first).start..first,
         watermarks: Watermarks::new(&sources, scope.peers(), 0),
+        awaits_absent_table: sources.iter().any(|source| site.local.host_of(*source as usize).is_some()),
         sources,
         is_due: false,
     };
@@ -90,6 +91,7 @@ struct Deferral {
     backfill_times: std::ops::Range<Epoch>,
     /// The sources whose snapshots have not ended.
     sources: Vec<u32>,
+    awaits_absent_table: bool,
     watermarks: Watermarks,
     is_due: bool,
 }
@@ -107,8 +109,14 @@ impl Deferral {
                 self.sources.retain(|source| *source != report.source);
             }
             self.watermarks.complete(input.reports.drain(..));
-            // a source that ends with its snapshot reports no reset
-            self.is_due = self.sources.is_empty() || self.watermarks.checkpoint() || self.watermarks.has_ended();
+            let is_checkpoint = self.watermarks.checkpoint() || self.watermarks.has_ended();
+            self.is_due = if self.awaits_absent_table {
+                // earlier steps may merge epochs by now, and hold rows of the snapshot until the checkpoint
+                self.sources.is_empty() && is_checkpoint
+            } else {
+                // a source that ends with its snapshot reports no reset
+                self.sources.is_empty() || is_checkpoint
+            };
         }
         if self.is_due && !held.emit_next(out)? {
             self.held = None;

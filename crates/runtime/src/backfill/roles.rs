@@ -66,6 +66,8 @@ pub struct Backfill {
     pub(crate) converted: BTreeMap<StepId, DroppedTable>,
     /// The keyed sinks that are not corrected, but whose changes also wait until the new snapshots are read.
     pub(crate) deferred: BTreeSet<StepId>,
+    /// The mirrored sources whose copies may wait beyond a checkpoint. The next start writes them again if this run has not.
+    pub(crate) rewritten_later: BTreeSet<StepId>,
     /// The new database tables that corrected sinks wait for. Their first snapshots count as new ones: no checkpoint has a part of them.
     pub(crate) awaited_tables: BTreeSet<String>,
     /// The steps whose state gets the columns that it lacks, each with these.
@@ -120,6 +122,7 @@ impl Backfill {
         rereads: BTreeMap::new(),
         converted: BTreeMap::new(),
         deferred: BTreeSet::new(),
+        rewritten_later: BTreeSet::new(),
         completed_columns: BTreeMap::new(),
         awaited_columns: BTreeMap::new(),
         null_columns: BTreeMap::new(),

@@ -8,6 +8,7 @@
 use super::changed_sinks::drop_outputs;
 use crate::backfill::Resyncs;
 use crate::dataflow::local::Local;
+use crate::source::absent::AWAITED_SNAPSHOT;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
@@ -43,12 +44,16 @@ struct Planned<'a> {
     table_name: &'a str,
     /// True if the copy can be compared with the table and repaired.
     is_comparable: bool,
+    /// True if no other sink reads the table.
+    is_only_sink: bool,
 }
 
 impl<'a> Planned<'a> {
     fn all(plan: &'a Plan, mirror: &'a Mirror) -> Vec<Self> {
         let sources: BTreeMap<&String, &SourceStep> = plan.sources().map(|(_, step)| (&step.table, step)).collect();
         let sinks: BTreeMap<_, _> = plan.sinks().map(|(id, step)| (&step.table, (id, step))).collect();
+        let mut sink_counts = vec![0; plan.steps.len()];
+        plan.sinks().flat_map(|(id, _)| plan.sources_of(id)).for_each(|source| sink_counts[source] += 1);
         let planned = plan.copies.iter().filter_map(|copy| {
             let &(id, sink) = sinks.get(&copy.sink)?;
             Some(Planned {
@@ -60,6 +65,7 @@ impl<'a> Planned<'a> {
                 step: &plan.steps[id].name,
                 table_name: copy.into.get("table-name").map_or("", |option| &option.text),
                 is_comparable: copy.comparison_obstacle().is_none(),
+                is_only_sink: plan.sources_of(id).into_iter().all(|source| sink_counts[source] == 1),
             })
         });
         planned.collect()
@@ -81,6 +87,8 @@ pub(super) struct ChangedSchemas {
     /// The sinks whose targets may have rows that no state knows of.
     with_unknown_rows: Vec<String>,
     pub resyncs: Resyncs,
+    /// The tables that may be absent although their copies are written again, because a later start would repeat that.
+    pub rewritten_later: BTreeSet<String>,
 }
 
 impl ChangedSchemas {
@@ -125,7 +133,10 @@ impl ChangedSchemas {
     /// The sink step that wrote the copy of `table` before the table was renamed.
     fn find_former_name(&self, table: &Planned, renames: &[Rename]) -> Option<String> {
         let has_own_copy = self.before.copies.get(table.step).is_some_and(|copy| copy.status != CopyStatus::Gone);
-        if has_own_copy || !table.can_resync() || table.sink.sink.evolution().is_none() {
+        if has_own_copy
+            || !table.can_resync()
+            || !table.sink.sink.evolution().is_some_and(|target| target.renames_tables())
+        {
             return None;
         }
         let is_same_table = |copy: &StoredCopy| match table.schema.id {
@@ -148,11 +159,12 @@ impl ChangedSchemas {
             Some(step) => self.before.copies.get(step),
             None => self.before.copies.get(table.step).filter(|copy| table.sink.target.has_name(&copy.target)),
         };
+        let target_name = table.sink.sink.evolution().and_then(|target| target.target_name());
         let mut copy = StoredCopy {
             source: table.source.table.clone(),
             table: table.table.clone(),
             target: table.sink.target.name.clone(),
-            table_name: table.table_name.to_owned(),
+            table_name: target_name.unwrap_or_else(|| table.table_name.to_owned()),
             schema: table.schema.clone(),
             status: CopyStatus::Written,
             ..stored.cloned().unwrap_or_default()
@@ -181,10 +193,12 @@ impl ChangedSchemas {
                 .help("take a new snapshot by raising 'scan.snapshot.version', or remove 'scan.on-gap' = 'fail'"));
         }
         let restored = manifest.as_ref().map_or(self.generation, |manifest| manifest.generation);
+        let was_absent = splits.iter().any(|split| split.name == AWAITED_SNAPSHOT);
         let unfinished = match stored.status {
             _ if former_step.is_some() => Resync::Refill,
             CopyStatus::Gone => Resync::Refill,
             CopyStatus::Abandoned if splits.is_empty() => Resync::Refill,
+            _ if was_absent && stored.is_rewritten_later => stored.resync.max(Resync::Rewrite),
             _ if restored >= stored.changed_in => Resync::None,
             _ if restored >= stored.resync_from => stored.resync,
             _ => stored.resync.max(Resync::Rewrite),
@@ -194,6 +208,7 @@ impl ChangedSchemas {
             copy.changed_in = self.generation;
             copy.resync_from = restored;
             copy.resync = resync;
+            copy.is_rewritten_later &= was_absent;
         }
         copy.pending.extend(changes);
         copy.former_columns.extend(stored.schema.columns.iter().map(|column| column.name.clone()));
@@ -212,6 +227,10 @@ impl ChangedSchemas {
             manifest.into_iter().for_each(|manifest| forget_copy(manifest, table));
         } else if resync == Resync::Rewrite && !is_altered {
             resync = Resync::Compare;
+        }
+        if resync == Resync::Rewrite && table.is_only_sink {
+            copy.is_rewritten_later = true;
+            self.rewritten_later.insert(copy.source.clone());
         }
         self.resyncs.insert(copy.source.clone(), resync);
         self.now.copies.insert(table.step.clone(), copy);
@@ -336,6 +355,13 @@ fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename]) -> 
     let mut difference = Difference::between(&before, table.schema, &present_name);
     for returned in stored.former_columns.iter().filter(|name| table.schema.has_column(name)) {
         difference.replace_column(returned, table.schema);
+    }
+    for new in &table.schema.columns {
+        if let Some(old) = before.columns.iter().find(|old| old.name == new.name)
+            && table.sink.sink.evolution().is_some_and(|target| !target.can_widen(&old.data_type, &new.data_type))
+        {
+            difference.replace_column(&new.name, table.schema);
+        }
     }
     let permit = |change: SchemaChange| match change {
         SchemaChange::DropColumn(_) if !table.mirror.drops => None,

@@ -252,7 +252,9 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let mut found = found.import(store, generation)?;
         translate(&mut found, plan);
         let schemas = ChangedSchemas::find(plan, store, generation, Some(&mut found), start_options.accept_gap)?;
-        let decision = decide(&found, false, &schemas.resyncs)?;
+        let mut decision = decide(&found, false, &schemas.resyncs)?;
+        let rewritten_later = plan.sources().filter(|(_, step)| schemas.rewritten_later.contains(&step.table));
+        decision.backfill.rewritten_later = rewritten_later.map(|(id, _)| id).collect();
         decision.expect_possible()?;
         schemas.apply(local, store)?;
         decision.report(plan, &found);
@@ -491,9 +493,15 @@ pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
     let was_unstaged = |sink: &SinkStep| {
         manifest.predates_lineages() && sink.sink.staging().is_some_and(|staging| staging.is_required())
     };
-    let restored = plan
-        .sinks()
-        .filter(|(_, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table) || was_unstaged(sink));
+    // a table of a lake may be created after the first checkpoint
+    let has_target = |sink: &SinkStep| {
+        let saved = manifest.sinks.iter().find(|saved| saved.table == sink.table);
+        if sink.sink.staging().is_some_and(|staging| staging.shared_commits().is_some()) {
+            return saved.is_some_and(|saved| saved.shards.iter().any(Option::is_some));
+        }
+        saved.is_some() || was_unstaged(sink)
+    };
+    let restored = plan.sinks().filter(|(_, sink)| has_target(sink));
     restored.filter_map(|(_, sink)| sink.sink.staging()).for_each(|staging| staging.expect_target());
 }
 

@@ -10,6 +10,7 @@ use crate::source::acknowledgements::Acknowledgements;
 use crate::source::alignment::Backlogs;
 use crate::source::bootstrap::Bootstrap;
 use crate::source::ceilings::LastReports;
+use crate::source::commits::Rounds;
 use crate::source::file_scans::FileScans;
 use crate::source::logs::Logs;
 use crate::source::snapshots::Snapshots;
@@ -80,6 +81,8 @@ pub struct Local {
     pub acknowledgements: Rc<Acknowledgements>,
     /// The snapshots that sources are reading; on worker 0 only.
     pub snapshots: Rc<Snapshots>,
+    /// The commits of lake tables that sources are reading; on worker 0 only.
+    pub rounds: Rc<RefCell<Rounds>>,
     /// The tables whose snapshots are taken while the others go on; on worker 0 only.
     pub absent: Rc<AbsentTables>,
     /// The progress of each source through its initial backlog.

@@ -8,10 +8,13 @@ use super::assignment::{Assignment, warn_of_idle_workers};
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
 use crate::source::absent::{AWAITED_SNAPSHOT, AbsentTable};
+use crate::source::bootstrap::is_lookup_table;
+use crate::source::commits::has_whole_commits;
 use crate::source::discovery::{Discovery, Found, added_during_stop};
 use crate::source::logs::Cut;
 use crate::source::reservations::{owner_in_run, reserve_splits, start_logs};
 use crate::steps::poller::Poller;
+use highwater_checkpoint::gaps::Refusal;
 use highwater_checkpoint::manifest::SplitState;
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
@@ -74,6 +77,13 @@ pub enum Order {
         source: u32,
         /// The source's new ceiling.
         ceiling: Ceiling,
+    },
+    /// These [commits](crate::source::commits) of a lake table may be read.
+    Admit {
+        /// The source's step.
+        source: u32,
+        /// For each commit, the number after that of its last split.
+        ends: Vec<u32>,
     },
 }
 
@@ -169,7 +179,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     .poll(&local)
                     .map(|found| found.into_iter().flat_map(|found| assigner.more(found, &local)).collect()),
             };
-            match reads {
+            match reads.map(|orders| Orders::from_iter(orders.into_iter().chain(admit_commits(&local, peers)))) {
                 Ok(orders) if orders.is_empty() => {}
                 Ok(orders) => send(&mut output, now, orders),
                 Err(error) => {
@@ -222,7 +232,10 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     if !is_whole {
                         local.partial_epochs.insert(epoch);
                     }
-                    let checkpoint = is_whole && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
+                    local.rounds.borrow_mut().on_tick();
+                    let checkpoint = is_whole
+                        && !local.rounds.borrow().is_reading()
+                        && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
                     // processing time goes on where the machine's clock is set back
                     wall = wall.max(local.context.clock.wall());
                     let close = Order::Close { epoch, checkpoint, wall };
@@ -260,11 +273,25 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
     orders
 }
 
+/// The orders that begin the next round of commits, if it is due.
+fn admit_commits(local: &Local, peers: u64) -> Orders {
+    let mut orders = Orders::new();
+    if !local.control.stopping() {
+        for (source, ends) in local.rounds.borrow_mut().begin(|source| is_lookup_table(&local.plan, source)) {
+            orders
+                .extend((0..peers).map(|worker| (worker, Order::Admit { source: source as u32, ends: ends.clone() })));
+        }
+    }
+    orders
+}
+
 /// Decides when a run that was asked to stop may do so. Its last checkpoint must have no part of a transaction, or of a snapshot that
 /// cannot be resumed.
 #[derive(Default)]
 struct StopCondition {
     has_warned: bool,
+    /// The epoch in which it began to wait for a lake table.
+    first_epoch: Option<Epoch>,
 }
 
 impl StopCondition {
@@ -279,6 +306,16 @@ impl StopCondition {
 
     fn is_met(&mut self, epoch: Epoch, local: &Local) -> bool {
         if local.takes_checkpoints() && local.snapshots.delay_stop(local.control.draining()) {
+            return false;
+        }
+        if local.takes_checkpoints() && local.rounds.borrow().is_reading() {
+            // the reports of a small commit take a few epochs, too
+            let is_slow = epoch > *self.first_epoch.get_or_insert(epoch) + local.plan.settings.inflight_epochs as u64;
+            if is_slow && !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    "the pipeline stops once it has read up to a commit of its lake tables; if it is killed, the next run resumes from the last checkpoint"
+                );
+            }
             return false;
         }
         let cut = local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic());
@@ -357,6 +394,10 @@ impl SplitAssigner {
         let mut known = BTreeMap::new();
         let mut listed: BTreeMap<StepId, Vec<AssignedSplit>> = BTreeMap::new();
         let mut of_logs = start_logs(local)?;
+        let mut refusals = match local.checkpoints.as_ref().filter(|own| !own.beginning.absent.is_empty()) {
+            Some(checkpoints) => Refusal::read_before(&checkpoints.store, checkpoints.beginning.generation)?,
+            None => BTreeMap::new(),
+        };
         for (id, source) in local.plan.sources() {
             if let Some(host_id) = local.host_of(id)
                 && let Action::Source(host) = &local.plan.steps[host_id].action
@@ -366,6 +407,7 @@ impl SplitAssigner {
                     name: source.table.clone(),
                     source: Arc::clone(&source.source),
                     owner: owner_in_run(source, local),
+                    refusal: refusals.remove(&source.table),
                     counters: local.counters(id),
                 };
                 local.absent.add(table, host_id, &host.source);
@@ -406,14 +448,14 @@ impl SplitAssigner {
         let snapshot_workers = if local.logs.tables() > SNAPSHOT_WORKERS { SNAPSHOT_WORKERS } else { usize::MAX };
         let assigner = SplitAssigner { peers, assignment, snapshot_workers, names, wall };
         let sources = local.plan.sources().zip(listed.into_values());
-        let orders = sources.flat_map(|((id, source), splits)| assigner.assign(id, source, splits)).collect();
+        let orders = sources.flat_map(|((id, source), splits)| assigner.assign(id, source, splits, local)).collect();
         Ok((assigner, Discovery::start(local, known)?, orders))
     }
 
     /// The orders that follow from a search during the run.
     fn more(&self, Found { source, new, obsolete, ceiling }: Found, local: &Local) -> Orders {
         let (_, step) = local.plan.sources().find(|(id, _)| *id == source).expect("only sources find splits");
-        let mut orders = self.assign(source, step, new.into_iter().map(AssignedSplit::whole).collect());
+        let mut orders = self.assign(source, step, new.into_iter().map(AssignedSplit::whole).collect(), local);
         orders.retain(|(_, order)| !matches!(order, Order::Read { splits, .. } if splits.is_empty()));
         if !obsolete.is_empty() {
             let forget = Order::Forget { source: source as u32, splits: obsolete };
@@ -436,7 +478,12 @@ impl SplitAssigner {
     }
 
     /// Assigns splits: one order for each worker.
-    fn assign(&self, source: StepId, step: &SourceStep, splits: Vec<AssignedSplit>) -> Orders {
+    fn assign(&self, source: StepId, step: &SourceStep, splits: Vec<AssignedSplit>, local: &Local) -> Orders {
+        if has_whole_commits(&local.plan, step) {
+            let unread = splits.iter().filter(|split| split.watermark != Watermark::END);
+            let commits = unread.map(|split| (split.number, step.source.commit_of(split.start.id())));
+            local.rounds.borrow_mut().add(source, &Vec::from_iter(commits));
+        }
         let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
         for split in splits {
             self.names.iter().for_each(|names| names.note(source, split.number, &split.start.name));

@@ -54,6 +54,12 @@ pub struct Facts {
     /// The tables that are behind the others, sorted by state and name.
     #[serde(default)]
     pub tables: Vec<TableStatus>,
+    /// Processor time of the run's processes and their Python processes, if a server has measured it.
+    #[serde(default)]
+    pub cpu_seconds: Option<f64>,
+    /// Their memory, as the memory limit counts it.
+    #[serde(default)]
+    pub memory_bytes: Option<u64>,
     /// The steps, in the plan's order.
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
@@ -97,6 +103,9 @@ pub struct StepFacts {
     /// True if it holds rows until the watermark has passed them, or their window.
     #[serde(default)]
     pub waits_for_watermark: bool,
+    /// The names of the Python functions that it calls.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub functions: Vec<String>,
     /// The step's state on each worker, in order.
     pub workers: Vec<WorkerFacts>,
 }
@@ -500,6 +509,7 @@ impl Metrics {
                 inputs: step.inputs.clone(),
                 release: step.release.clone(),
                 waits_for_watermark: step.waits_for_watermark,
+                functions: step.functions.clone(),
                 workers: step.counters().map(|(_, cells)| cells.facts(step.role, now)).collect(),
             };
             let ahead = step.zone.zip(facts.watermark()).map(|(zone, mark)| zone.offset_at(mark));
@@ -525,6 +535,8 @@ impl Metrics {
             ready_since: (ready_since != 0).then_some(ready_since),
             delays: (0..self.steps.len()).filter_map(delay).collect(),
             tables: self.table_statuses(),
+            cpu_seconds: None,
+            memory_bytes: None,
             steps,
             splits,
             open_transactions: Vec::new(),
@@ -564,6 +576,8 @@ impl Facts {
         // epochs and checkpoints are known where worker 0 is
         let mut all = processes.next()?;
         for other in processes {
+            all.cpu_seconds = all.cpu_seconds.zip(other.cpu_seconds).map(|(sum, more)| sum + more);
+            all.memory_bytes = all.memory_bytes.zip(other.memory_bytes).map(|(sum, more)| sum + more);
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);
             all.tables.extend(other.tables);

@@ -1,6 +1,7 @@
 //! Processor time and memory of a process, as the operating system reports them.
 
 use highwater_core::error::{Error, Result};
+use highwater_core::memory::{Purpose, accounts};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use std::time::Duration;
@@ -16,6 +17,22 @@ pub fn cpu() -> Result<Duration> {
 /// As [`cpu`], of the child processes that have ended and were waited for.
 pub fn cpu_of_children() -> Result<Duration> {
     cpu_of(UsageWho::RUSAGE_CHILDREN)
+}
+
+/// As [`cpu`], together with that of its subprocesses, running or ended.
+pub fn cpu_with_subprocesses() -> Result<Duration> {
+    Ok(cpu()? + cpu_of_children()? + subprocesses().map(|id| of_process(id).0).sum::<Duration>())
+}
+
+/// As [`anonymous_memory`], together with that of its subprocesses.
+pub fn memory_with_subprocesses() -> u64 {
+    anonymous_memory() + subprocesses().map(anonymous_memory_of).sum::<u64>()
+}
+
+fn subprocesses() -> impl Iterator<Item = u32> {
+    accounts()
+        .into_iter()
+        .filter_map(|(purpose, ..)| if let Purpose::Subprocess(id) = purpose { Some(id) } else { None })
 }
 
 fn cpu_of(target: UsageWho) -> Result<Duration> {

@@ -38,7 +38,7 @@ use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use write::{Backlog, Writer};
 
-/// Least time between cuts while there is no new checkpoint. They let an idle table be maintained.
+/// Least time between cuts while there is no new checkpoint. They commit the records of the last one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A message to the writer of a shard.

@@ -11,6 +11,7 @@ use super::spool::Spool;
 use crate::metrics::StepCounters;
 use crate::process::control::RunControl;
 use crossbeam_channel::{Receiver, Sender, bounded};
+use highwater_checkpoint::gaps::Refusal;
 use highwater_connector::log::LogTable;
 use highwater_connector::table_status::TableStatus;
 use highwater_connector::{Context, Owner, Phase, Polled, Source, Split, SplitStart};
@@ -31,6 +32,9 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), longest: D
 
 /// A pause is at least so many times as long as the scans that have failed, which bounds their load on the database.
 const PAUSE_FACTOR: u32 = 4;
+
+/// Pauses before the attempts for a table whose copy has refused a row. Each one that fails restarts the run.
+const REFUSED_BACKOFF: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(600) };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -54,7 +58,16 @@ pub struct AbsentTable {
     pub name: String,
     pub source: Arc<dyn Source>,
     pub owner: Option<Owner>,
+    pub refusal: Option<Refusal>,
     pub counters: Arc<StepCounters>,
+}
+
+impl AbsentTable {
+    /// The time from the start of the run to the first attempt.
+    fn delay(&self) -> Duration {
+        let Some(refusal) = &self.refusal else { return Duration::ZERO };
+        (0..refusal.repeats).fold(REFUSED_BACKOFF.first, |pause, _| REFUSED_BACKOFF.after(pause))
+    }
 }
 
 /// The tables that join the connection of one running table.
@@ -76,9 +89,10 @@ pub(super) struct Taken {
 impl AbsentTables {
     /// Adds a table that is to join the connection of the source `host` with step `host_id`.
     pub fn add(&self, table: AbsentTable, host_id: StepId, host: &Arc<dyn Source>) {
-        table
-            .counters
-            .set_table_status(Some(TableStatus::snapshotting(&table.name, "the log does not have all its rows")));
+        table.counters.set_table_status(Some(match &table.refusal {
+            Some(refusal) => refusal.status.clone(),
+            None => TableStatus::snapshotting(&table.name, "the log does not have all its rows"),
+        }));
         let mut unstarted = self.unstarted.borrow_mut();
         unstarted
             .entry(host_id)
@@ -146,10 +160,19 @@ struct SnapshotTask {
 impl SnapshotTask {
     fn run(mut self, sender: &Sender<Vec<Taken>>) {
         let mut pause = BACKOFF.first;
+        let start = self.context.clock.monotonic();
+        let mut delayed = std::mem::take(&mut self.group.tables);
         while let Some(hold) = self.hold.upgrade().filter(|_| !self.control.is_ending()) {
+            let elapsed = self.context.clock.monotonic().saturating_sub(start);
+            self.group.tables.extend(delayed.extract_if(.., |table| table.delay() <= elapsed));
+            if self.group.tables.is_empty() {
+                drop(hold);
+                self.context.clock.sleep(BACKOFF.first);
+                continue;
+            }
             let (taken, wasted) = self.attempt(hold);
             self.group.tables.retain(|table| taken.iter().all(|taken| taken.id != table.id));
-            if sender.send(taken).is_err() || self.group.tables.is_empty() {
+            if sender.send(taken).is_err() || (self.group.tables.is_empty() && delayed.is_empty()) {
                 return;
             }
             self.context.clock.sleep(pause.max(wasted * PAUSE_FACTOR));

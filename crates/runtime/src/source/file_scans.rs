@@ -4,9 +4,9 @@
 //! restricts the other input, as the constants of filters do. Neither changes a result.
 
 use super::bootstrap::is_lookup_table;
-use highwater_connector::Gives;
+use highwater_connector::{Gives, RowOrder};
 use highwater_core::batch::BATCH_ROWS;
-use highwater_format::ranges::{ColumnRanges, ValueRange};
+use highwater_format::ranges::{Bound, ColumnRanges, ValueRange, ValueSet};
 use highwater_plan::ranges::KeyRanges;
 use highwater_plan::{Action, JoinScope, Plan, SourceStep, StepId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,16 +78,35 @@ impl FileScans {
         let step = as_scan(plan, id)?;
         let mut progress = self.progress();
         let Progress { keys, needed, .. } = &mut *progress;
-        let ranges = needed.entry(id).or_insert_with(|| {
-            let schema = step.source.schema();
-            let columns = step.columns.iter().zip(plan.needed_ranges(keys).swap_remove(id));
-            columns
-                .filter(|(_, range)| *range != ValueRange::ALL)
-                .filter_map(|(value, range)| Some((Arc::clone(schema.fields().get(value.as_column()?)?), range)))
-                .collect()
-        });
+        let ranges =
+            needed.entry(id).or_insert_with(|| by_column(step, plan.needed_ranges(Some(keys)).swap_remove(id)));
         Some(Arc::clone(ranges))
     }
+}
+
+/// The ranges outside of which source `id` may skip whole files of a lake table, also in a run with checkpoints.
+pub fn ranges_of_table(plan: &Plan, id: StepId, step: &SourceStep) -> Option<ColumnRanges> {
+    if step.source.row_order() != RowOrder::Unordered || matches!(plan.settings.tick, Tick::Rows(_)) {
+        return None;
+    }
+    let mut needed = plan.needed_ranges(None).swap_remove(id);
+    // Rows that no query needs still move the watermark, so only those before the needed times are skipped. A bounded table has no
+    // watermark until it ends.
+    if let Some(time) = step.time.as_ref().filter(|_| !step.source.bounded() && !step.by_processing_time()) {
+        let earliest = needed[time.column].ranges().first().map_or(Bound::Null, |range| range.start.clone());
+        needed.fill(ValueSet::all());
+        needed[time.column] = ValueSet::between(earliest, Bound::Greatest);
+    }
+    Some(by_column(step, needed))
+}
+
+/// The `needed` values of the columns of `step`, for those columns of its source that they restrict.
+fn by_column(step: &SourceStep, needed: Vec<ValueSet>) -> ColumnRanges {
+    let schema = step.source.schema();
+    let restricted = step.columns.iter().zip(needed).filter(|(_, values)| *values != ValueSet::all());
+    restricted
+        .filter_map(|(column, values)| Some((Arc::clone(schema.fields().get(column.as_column()?)?), values)))
+        .collect()
 }
 
 /// Step `id`, if it reads bounded files whose rows decide neither a watermark nor the end of an epoch.

@@ -24,6 +24,7 @@ impl Inboxes {
     pub fn deliver(&self, order: &Order) {
         let receivers = match *order {
             Order::Read { source, .. }
+            | Order::Admit { source, .. }
             | Order::Forget { source, .. }
             | Order::SnapshotRead { source, .. }
             | Order::Release { source, .. } => source as StepId..=source as StepId,

@@ -1,6 +1,7 @@
 //! One turn of a source: which splits it polls, in which order, and how much it may read.
 
 use super::alignment::Queue;
+use super::commits::CommitReader;
 use super::footprint::Footprint;
 use super::logs::TurnEnd;
 use super::pacing::Pacer;
@@ -8,7 +9,7 @@ use super::rehearsal::Emitted;
 use super::{Event, Open, Reader};
 use arrow::compute::concat_batches;
 use highwater_connector::bad::{Refused, dead_letters};
-use highwater_connector::{Phase, Polled, RowOrder};
+use highwater_connector::{Gives, Phase, Polled, RowOrder};
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::time::{Reset, Watermark};
@@ -68,6 +69,8 @@ struct Limits {
     in_flight_bytes: usize,
     rows_per_split: u64,
     rows_per_batch: usize,
+    /// The number of the first split whose commit must not be read yet.
+    splits_end: u32,
     /// True if the end of the epoch waits for this source to reach a commit, so that it must not wait for others.
     is_awaited: bool,
 }
@@ -75,6 +78,9 @@ struct Limits {
 impl Limits {
     /// The number of rows that the next batch of `open` may have.
     fn rows_of(&self, open: &Open) -> usize {
+        if open.number >= self.splits_end {
+            return 0;
+        }
         self.rows_per_split.saturating_sub(open.rows_in_epoch).min(self.rows_per_batch as u64) as usize
     }
 }
@@ -129,9 +135,12 @@ impl Reader {
             self.local.early_tick.request();
         }
         // with twice the budget, every transaction that fits into the budget fits into the epoch
-        let is_awaited = self.local.logs.begin_turn(self.id, self.epoch);
+        let is_awaited = self.local.logs.begin_turn(self.id, self.epoch)
+            || self.commits.as_ref().is_some_and(CommitReader::is_awaited);
         let budget = if is_awaited { budget.saturating_mul(2) } else { budget };
-        let room_for_calls = self.pacer.as_ref().filter(|_| !is_awaited).map_or(usize::MAX, Pacer::room);
+        // the calls for a commit of appended rows may take hours
+        let is_paced = !is_awaited || (self.commits.is_some() && self.step.source.gives() == Gives::Rows);
+        let room_for_calls = self.pacer.as_ref().filter(|_| is_paced).map_or(usize::MAX, Pacer::room);
         let waits_for_memory = self.waits_for_memory(rows_per_split != u64::MAX, is_awaited);
         let room = if waits_for_memory { 0 } else { self.local.lookup_room.least(&self.lookups).min(room_for_calls) };
         if self.in_flight_bytes >= budget || room == 0 {
@@ -142,8 +151,14 @@ impl Reader {
         let turn_bytes = if room < BATCH_ROWS * ROOMY_BATCHES { room.min(1) } else { bytes_max };
         let before = self.in_flight_bytes;
         let rows_per_batch = rows_max.min(room.max(1));
-        let limits =
-            Limits { in_flight_bytes: budget.min(before + turn_bytes), rows_per_split, rows_per_batch, is_awaited };
+        let splits_end = self.commits.as_ref().map_or(u32::MAX, CommitReader::limit);
+        let limits = Limits {
+            in_flight_bytes: budget.min(before + turn_bytes),
+            rows_per_split,
+            rows_per_batch,
+            splits_end,
+            is_awaited,
+        };
         let earlier = self.emitted.len();
         match self.order {
             RowOrder::AcrossSplits => self.read_in_sequence(&limits, outbox)?,
@@ -159,11 +174,16 @@ impl Reader {
         if is_awaited {
             let end = match self.in_flight.back() {
                 Some((epoch, bytes)) if *epoch == self.epoch && *bytes >= budget => TurnEnd::EpochFull,
-                _ if waits_for_memory && !self.is_finishing() => TurnEnd::EpochFull,
+                _ if (waits_for_memory || room_for_calls == 0) && !self.is_finishing() => TurnEnd::EpochFull,
                 _ if self.in_flight_bytes > before || before >= limits.in_flight_bytes => TurnEnd::Progressing,
                 _ => TurnEnd::Empty,
             };
-            self.local.logs.end_turn(self.id, self.epoch, end, self.local.context.clock.monotonic());
+            let now = self.local.context.clock.monotonic();
+            self.local.logs.end_turn(self.id, self.epoch, end, now);
+            // a lookup may be full of rows that other workers have read for later epochs, and that wait for this one
+            let may_be_stuck = end == TurnEnd::Progressing && room == 0 && !self.is_finishing();
+            let end = if may_be_stuck { TurnEnd::Empty } else { end };
+            self.commits.iter_mut().for_each(|commits| commits.end_turn(end, now));
         }
         Ok(self.in_flight_bytes > before)
     }
@@ -260,6 +280,9 @@ impl Reader {
     /// Handles what split `turn` gave at the monotonic time `now`. True if that was a batch.
     fn handle(&mut self, turn: usize, polled: Polled, now: Duration, outbox: &mut Vec<Event>) -> Result<bool> {
         let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else { return Ok(false) };
+        if !matches!(polled, Polled::Pending) {
+            self.commits.iter_mut().for_each(|commits| commits.on_progress(open.number, now));
+        }
         match polled {
             Polled::Pending => drop(open.empty_since.get_or_insert(now)),
             Polled::Ended => open.end(&mut self.reached),

@@ -112,6 +112,8 @@ impl Reader {
             }
         }
         self.epoch += 1;
+        let is_inside_commit =
+            self.commits.as_ref().is_some_and(|commits| commits.is_inside(self.first_unread_split()));
         let mut report = Report {
             source: self.id as u32,
             worker: self.worker as u32,
@@ -123,7 +125,8 @@ impl Reader {
             grows,
             waits,
             waking: false,
-            loading: self.splits.as_ref().is_none_or(|splits| splits.iter().any(|open| open.backlog != Backlog::Read)),
+            loading: is_inside_commit
+                || self.splits.as_ref().is_none_or(|splits| splits.iter().any(|open| open.backlog != Backlog::Read)),
             when_all_idle,
             wall: self.wall,
             checkpoint,

@@ -4,11 +4,12 @@
 use super::absent::AWAITED_SNAPSHOT;
 use crate::backfill::roles::Backfill;
 use crate::dataflow::local::Local;
-use highwater_checkpoint::gaps::Gaps;
+use highwater_checkpoint::gaps::{Gaps, Refusal};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_connector::SplitStart;
 use highwater_connector::log::LogTable;
+use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::{Action, Plan, SourceStep, StepId, upstream};
@@ -147,10 +148,11 @@ fn needed_sources(plan: &Plan, backfill: &Backfill, is_first_run: bool) -> BTree
     let sinks = plan.sinks().map(|(id, _)| id).filter(|id| {
         plan.sources_of(*id).len() > 1 || upstream(&plan.steps, *id, |step| &step.inputs).any(begins_empty)
     });
-    let waiting = backfill.awaited_columns.keys().chain(&backfill.deferred).chain(backfill.corrected.keys());
-    let read = sinks.chain(waiting.copied()).flat_map(|id| plan.sources_of(id));
+    let rewritten = backfill.deferred.iter().chain(backfill.corrected.keys()).flat_map(|id| plan.sources_of(*id));
+    let rewritten = rewritten.chain(backfill.converted.keys().copied());
+    let read = sinks.chain(backfill.awaited_columns.keys().copied()).flat_map(|id| plan.sources_of(id));
     let joined_by_arrival = plan.processing_time_joins().flatten().flatten();
-    read.chain(joined_by_arrival).chain(backfill.converted.keys().copied()).collect()
+    read.chain(joined_by_arrival).chain(rewritten.filter(|id| !backfill.rewritten_later.contains(id))).collect()
 }
 
 /// Turns an `error` that concerns only source `id` into a restart without its table, if the others can go on. The run itself cannot, because
@@ -172,6 +174,32 @@ pub fn restart_without_table(error: Error, id: StepId, step: &SourceStep, local:
         Ok(()) => Error::replan(error.to_string()).help("the table is set aside until a snapshot of it can be read"),
         Err(unrecorded) => unrecorded,
     }
+}
+
+/// As [`restart_without_table`], if step `id` is the copy of a mirrored table and `error` is about a row that no checkpoint has yet.
+pub fn restart_after_refusal(error: Error, id: StepId, local: &Local) -> Error {
+    let plan = &local.plan;
+    let (Action::Sink(sink), Some(checkpoints), ErrorKind::Data) =
+        (&plan.steps[id].action, &local.checkpoints, error.kind())
+    else {
+        return error;
+    };
+    let find_source = |table: &str| plan.sources().find(|(_, step)| step.table == table);
+    let copy = plan.copies.iter().find(|copy| copy.sink == sink.table);
+    let Some((source, step)) = copy.and_then(|copy| find_source(&copy.source)) else { return error };
+    let status = TableStatus::set_aside(&step.table, &error);
+    let restart = restart_without_table(error, source, step, local);
+    if !restart.is_replan() {
+        return restart;
+    }
+    let generation = checkpoints.beginning.generation;
+    let recorded = Refusal::read_before(&checkpoints.store, generation).and_then(|mut refusals| {
+        refusals.retain(|table, _| find_source(table).is_some_and(|(id, _)| local.host_of(id).is_some()));
+        let repeats = refusals.get(&step.table).map_or(0, |earlier| earlier.repeats + 1);
+        refusals.insert(step.table.clone(), Refusal { status, repeats });
+        Refusal::record(&checkpoints.store, generation, refusals)
+    });
+    recorded.err().unwrap_or(restart.help("the table is set aside until its copy accepts a snapshot of it"))
 }
 
 /// With `'scan.on-gap' = 'snapshot'`, records a gap in the checkpoint store and turns it into a retryable error, so that the pipeline

@@ -1,4 +1,4 @@
-//! The epochs that end inside a snapshot or a transaction of a database. Views do not show them (ADR 31).
+//! The epochs that end inside a snapshot or a transaction of a database, or inside a commit of a lake table. Views do not show them (ADR 31).
 
 use highwater_core::time::Epoch;
 use std::cell::RefCell;
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// Passes those epochs from the metronome to the operator of the views. Both are on worker 0.
 #[derive(Default)]
 pub struct PartialEpochs {
-    /// None if no view reads a database, so that views need not wait for one.
+    /// None if no view reads such a source, so that views need not wait for one.
     epochs: RefCell<Option<BTreeSet<Epoch>>>,
 }
 

@@ -11,6 +11,7 @@ use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
 use crate::sink::ProgressStream;
 use crate::source::Reports;
+use crate::source::commits::has_whole_commits;
 use crate::steps::epoch_buffer::EpochBuffer;
 use crate::steps::{Rows, Site, least};
 use highwater_core::batch::Batch;
@@ -50,6 +51,12 @@ pub fn serve<'scope>(
     let mut held = Vec::new();
     // for each view, the tables that it reads and that are absent at the start
     let mut awaited: Vec<Vec<StepId>> = Vec::new();
+    let is_viewed = |source: &StepId| views.iter().any(|view| local.plan.sources_of(view.site.id).contains(source));
+    let lakes = local.plan.sources().filter(|(id, step)| has_whole_commits(&local.plan, step) && is_viewed(id));
+    let lakes: Vec<u32> = lakes.map(|(id, _)| id as u32).collect();
+    if !lakes.is_empty() {
+        local.partial_epochs.watch();
+    }
     for ViewInput { rows, router, site, watermarks } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
         if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
@@ -125,6 +132,9 @@ pub fn serve<'scope>(
             while let Some((epoch, gathered)) = stash.complete(frontiers) {
                 if add(gathered.items, &mut held).is_none() {
                     return;
+                }
+                if gathered.reports.iter().any(|report| report.loading && lakes.contains(&report.source)) {
+                    partial_epochs.insert(epoch);
                 }
                 withheld = (epoch + 1 < first || partial_epochs.advance_to(epoch)).then_some(epoch);
                 for ((writer, watermarks), (_, site, _)) in held.iter_mut().zip(&inputs) {

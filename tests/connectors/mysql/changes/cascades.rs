@@ -18,14 +18,14 @@ const TABLES: &str = "CREATE TABLE author (name varchar(9) PRIMARY KEY); \
     CREATE TABLE reply (id binary(2) PRIMARY KEY, review int, answers binary(2), \
       FOREIGN KEY (review) REFERENCES review (id) ON DELETE SET NULL, FOREIGN KEY (answers) REFERENCES reply (id) ON DELETE CASCADE)";
 
-fn write_randomly(source: &Server, random: &mut Pcg64, count: usize, updates_keys: bool) {
+fn write_randomly(source: &Server, random: &mut Pcg64, count: usize) {
     let mut conn = source.connect();
     for _ in 0..count {
         let [a, b, c] = [9, 9, 60].map(|end| random.random_range(0..end));
         let at = ["2024-01-01", "2024-01-01 10:00:00.5"][c % 2];
         let statement = match random.random_range(0..24) {
             0 => format!("DELETE FROM author WHERE name = 'a{a}'"),
-            1 | 2 if updates_keys => format!("UPDATE author SET name = 'a{b}' WHERE name = 'a{a}'"),
+            1 | 2 => format!("UPDATE author SET name = 'a{b}' WHERE name = 'a{a}'"),
             3 => format!("REPLACE INTO book VALUES ('a{a}', '{at}', 'again')"),
             4 => format!("DELETE FROM reply WHERE id IN ('{a}', '{c}')"),
             5..8 => format!("INSERT INTO author VALUES ('a{a}')"),
@@ -66,11 +66,11 @@ fn actions_of_foreign_keys_are_followed_without_new_snapshots() {
     source.sql(TABLES);
     let folder = mirror_between(&source.0, &copy.0);
     for flags in ["--no-restart", "--no-restart --workers 2"] {
-        write_randomly(&source, &mut random, 150, true);
+        write_randomly(&source, &mut random, 150);
         let mut run = start(folder.path(), flags);
         for _ in 0..3 {
             run.until(|_| contents(&copy) == contents(&source));
-            write_randomly(&source, &mut random, 60, true);
+            write_randomly(&source, &mut random, 60);
         }
         source.sql("SET foreign_key_checks = 0; DELETE FROM author LIMIT 2");
         run.until(|_| contents(&copy) == contents(&source));
@@ -99,8 +99,7 @@ fn actions_of_foreign_keys_are_followed_through_snapshots_and_migrations() {
     for (flags, migration) in steps {
         let mut run = start(folder.path(), flags);
         for round in 0..80 {
-            // a key that is updated and then used again during a snapshot is a documented limit
-            write_randomly(&source, &mut random, 10, false);
+            write_randomly(&source, &mut random, 10);
             if round == 30 {
                 source.sql(migration);
             }
@@ -109,4 +108,28 @@ fn actions_of_foreign_keys_are_followed_through_snapshots_and_migrations() {
         run.until(|_| contents(&copy) == contents(&source));
         run.stop();
     }
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn parent_keys_that_are_reused_during_a_snapshot_leave_no_wrong_children() {
+    let server = Server::turn();
+    let (source, copy) = (server.database("swapped"), server.database("swapped_copy"));
+    source.sql(TABLES);
+    source.sql(
+        "INSERT INTO author VALUES ('a'), ('b'); INSERT INTO book SELECT name, '2024-01-01', name FROM author; \
+         INSERT INTO review SELECT ascii(author), author, at, NULL, note FROM book; CREATE TABLE a_gate (id int PRIMARY KEY)",
+    );
+    // Tables are scanned in turn, so the lock holds the others back after their place in the log was chosen.
+    let mut gate = source.connect();
+    gate.query_drop("LOCK TABLES a_gate WRITE").unwrap();
+    let folder = mirror_between(&source.0, &copy.0);
+    let mut run = start(folder.path(), "--workers 1");
+    let waiting = "SELECT 1 FROM information_schema.processlist WHERE state = 'Waiting for table metadata lock'";
+    run.until(|_| gate.query_first::<u8, _>(waiting).unwrap().is_some());
+    for (old, new) in [("a", "c"), ("b", "a")] {
+        source.sql(&format!("UPDATE author SET name = '{new}' WHERE name = '{old}'"));
+    }
+    drop(gate);
+    run.until(|run| run.log().contains("updated and used again") && contents(&copy) == contents(&source));
 }

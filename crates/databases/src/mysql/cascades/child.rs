@@ -1,7 +1,7 @@
 //! A table whose rows the actions of foreign keys change: the records for such changes, and the questions to the server about them.
 
 use crate::cdc::{Feeds, TableNames};
-use crate::mysql::catalog::{SourceTable, quoted};
+use crate::mysql::catalog::{LogFiles, SourceTable, quoted};
 use crate::mysql::child_rows::{ChildRows, Values};
 use crate::mysql::foreign_keys::Action;
 use crate::mysql::server::query;
@@ -39,6 +39,11 @@ pub(super) struct Reference {
 }
 
 impl Child<'_> {
+    /// True if a snapshot or a [fetch](Child::fetch) may have seen the effects of the transaction at `offset`.
+    pub fn may_be_ahead_of(&self, offset: u64) -> bool {
+        offset < self.snapshot_end.max(self.rows.state().fetched_at)
+    }
+
     /// True if `ON UPDATE CASCADE` can change a linked column at one of `positions`.
     pub fn has_cascaded_updates(&self, positions: &[usize]) -> bool {
         let mut keys = self.rows.links.keys.iter().zip(&self.rows.foreign_keys);
@@ -129,6 +134,10 @@ impl Child<'_> {
                 let values = Values::from_iter((0..row.len()).map(encode));
                 found.insert(values[..width].to_vec(), values);
             }
+        }
+        if !rows.is_empty() && !self.rows.links.updated_keys.is_empty() {
+            let end = LogFiles::list(conn)?.end()?;
+            self.rows.state().fetched_at = end;
         }
         Ok(rows.iter().map(|row| found.remove(&row[..width])).collect())
     }

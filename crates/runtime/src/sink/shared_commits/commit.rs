@@ -6,7 +6,7 @@ use crate::dataflow::exchange::Packet;
 use crate::sink::jobs::Jobs;
 use crate::sink::publisher::{check_history, check_not_ahead};
 use crate::steps::poller::Poller;
-use highwater_connector::commits::{Committable, Committer};
+use highwater_connector::commits::{Committable, Committer, maintenance_interval};
 use highwater_connector::{Context, ShardName, Sink};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
@@ -22,7 +22,10 @@ use tracing::{info, warn};
 enum Job {
     Open,
     Commit(Vec<Committable>),
+    /// Follows each commit, and ends its cut.
     Maintain,
+    /// History also expires while nothing is committed.
+    MaintainIdle,
 }
 
 /// Builds the operator. Its capability keeps the run from ending before the last commit.
@@ -54,7 +57,9 @@ pub(super) fn commit(
     let mut jobs =
         Jobs::start("commit table", &target.site, &target.checkpoints, move |job: &mut Job| Ok(table.work(job)?))?;
     let mut poller = Poller::new(scope, builder.operator_info().address);
+    let idle_max = maintenance_interval(required(target.sink.as_ref())?.interval());
     builder.build(move |mut capabilities| {
+        let mut idle_since = Duration::ZERO;
         let mut held = capabilities.pop();
         let mut prepared: Vec<Option<Committable>> = Vec::new();
         jobs.submit(Job::Open);
@@ -77,15 +82,18 @@ pub(super) fn commit(
             if held.is_none() {
                 return;
             }
+            let now = target.site.local.context.clock.monotonic();
             match jobs.poll() {
                 Ok(None) => {}
                 Ok(Some((job, markers))) => {
                     poller.found();
+                    idle_since = now;
                     target.outbox.borrow_mut().published.extend((0..).zip(markers.clone()));
                     match job {
                         Job::Open => progress.markers = Some(markers),
                         Job::Commit(_) => jobs.submit(Job::Maintain),
                         Job::Maintain => progress.is_committing = false,
+                        Job::MaintainIdle => {}
                     }
                 }
                 Err(error) => {
@@ -93,7 +101,7 @@ pub(super) fn commit(
                     return target.fail(error);
                 }
             }
-            if prepared.len() == target.shards.len() {
+            if jobs.is_idle() && prepared.len() == target.shards.len() {
                 jobs.submit(Job::Commit(prepared.drain(..).flatten().collect()));
                 poller.found();
             }
@@ -101,6 +109,9 @@ pub(super) fn commit(
                 poller.wait();
             } else if frontiers[0].frontier().is_empty() {
                 held = None;
+            } else if now >= idle_since + idle_max {
+                jobs.submit(Job::MaintainIdle);
+                poller.wait();
             } else {
                 poller.rest(Duration::MAX);
             }
@@ -130,7 +141,7 @@ impl TableCommitter {
         match job {
             Job::Commit(committables) if !committables.is_empty() => committer.commit(committables)?,
             Job::Open | Job::Commit(_) => {}
-            Job::Maintain => {
+            Job::Maintain | Job::MaintainIdle => {
                 if let Err(error) = committer.maintain() {
                     warn!(table = self.shards[0].table, %error, "cannot maintain the table now");
                 }
