@@ -157,6 +157,22 @@ fn an_inferred_variant_gives_the_results_of_a_string() {
 }
 
 #[test]
+fn an_empty_string_in_a_record_is_null() {
+    let folder = Folder::new();
+    let file = folder.file("t.avro", "avro");
+    folder.writing("v STRING", "{\"v\":\"\"}\n{\"v\":\"[1]\"}\n", &file).succeeds(&[]);
+    assert_eq!(folder.query("v VARIANT", &file, "SELECT * FROM t"), "{\"v\":[1]}\n{\"v\":null}\n");
+}
+
+#[test]
+fn columns_are_spelled_as_the_keys_and_aliases_that_name_them() {
+    let folder = Folder::new();
+    let input = folder.input("json", r#"{"v":{"userId":7,"tags":["a"]}}"#);
+    let rows = folder.query("v VARIANT", &input, "SELECT v.userId, u.* FROM t, UNNEST(v.tags) AS u (oneTag)");
+    assert_eq!(rows, "{\"userId\":7,\"oneTag\":\"a\"}\n");
+}
+
+#[test]
 fn a_pattern_reads_keys_as_they_are_spelled() {
     let folder = Folder::new();
     let records = [1, 2].map(|n| format!("{{\"ts\":{n},\"v\":{{\"userId\":{n}}}}}\n")).concat();

@@ -15,7 +15,7 @@ const CRATES: [(&str, &[&str]); 20] = [
     ("files", &["connector"]),
     ("databases", &["connector"]),
     ("plan", &["connector"]),
-    ("builtin", &["kafka", "files", "databases", "plan"]),
+    ("builtin", &["kafka", "files", "databases", "functions"]),
     ("pgtext", &["format"]),
     ("functions", &["plan", "pgtext"]),
     ("sql", &["functions"]),

@@ -12,7 +12,7 @@ mod shape;
 mod spec;
 mod yaml;
 
-use crate::describe::files::{names_descriptor, read_descriptors};
+use crate::describe::files::Outline;
 use crate::fragment::Fragment;
 use crate::relations::{Table, TrailingClauseText};
 use crate::{Relation, Text};
@@ -166,11 +166,11 @@ pub fn lower(graph: &Graph, text: Text, connectors: &dyn Connectors) -> Result<P
 
 /// As [`files_of`](crate::files_of), for a graph.
 pub fn files_of(text: Text) -> Recording {
-    bundle::record(|| read_descriptors(&values_of(text, names_descriptor))).1
+    bundle::record(|| outline(text).read_files(text)).1
 }
 
-/// The texts that `text` has, at any depth, under the keys that are `wanted`.
-fn values_of(text: Text, wanted: fn(&str) -> bool) -> Vec<String> {
+/// The outline of a graph. Each key with a scalar value, at any depth, counts as an option.
+pub fn outline(text: Text) -> Outline {
     let mut open = Vec::from_iter(yaml::load(text, &mut Vec::new()));
     let mut found = Vec::new();
     while let Some(node) = open.pop() {
@@ -178,12 +178,12 @@ fn values_of(text: Text, wanted: fn(&str) -> bool) -> Vec<String> {
             yaml::Value::Scalar(..) => {}
             yaml::Value::List(items) => open.extend(items),
             yaml::Value::Map(entries) => entries.into_iter().for_each(|(key, node)| match &node.value {
-                yaml::Value::Scalar(value, _) if wanted(key.text()) => found.push(value.text().to_owned()),
+                yaml::Value::Scalar(value, _) => found.push((key.text().to_lowercase(), value.text().to_owned())),
                 _ => open.push(node),
             }),
         }
     }
-    found
+    Outline::of_options(found)
 }
 
 /// The JSON Schema of such documents, for editors. The file docs/pipeline.schema.json holds it.

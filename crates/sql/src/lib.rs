@@ -36,8 +36,8 @@ mod session;
 mod text;
 mod view_query;
 
-pub use describe::console::{Limit, Request, materialized, request, statement_end, view_name};
-pub use describe::files::files_of;
+pub use describe::console::{Limit, Request, materialized, request, resolve_subject, statement_end, view_name};
+pub use describe::files::{Outline, files_of};
 pub use describe::flink::other_in_flink;
 pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
 pub use describe::inferred::{avro_columns, json_columns, schema_columns};
@@ -45,6 +45,7 @@ pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
 pub use legacy::api::{has_decimals, plan_with_doubles, sets_revision};
 pub use names::tables::table_of_source;
+pub use planner::tables::sinks::needs_checkpoints;
 pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
 pub use session::views::all_rows;

@@ -140,6 +140,7 @@ impl<'a> Relations<'a> {
             ending: TrailingClauses::default(),
             columns_inferred: false,
             inherits_from: None,
+            catalog: None,
             hinted: None,
             like: None,
             wrong: Vec::new(),
@@ -165,6 +166,18 @@ impl<'a> Relations<'a> {
                     is_inferred: false,
                 }
             })),
+        }
+        if let Columns::Like(schema) = &parts.columns
+            && let Some(field) = schema
+                .fields()
+                .iter()
+                .find(|field| self.session.casing.typed_name(field.name()) != &DeclaredField::of(field).name)
+        {
+            self.session.warnings.push(format!(
+                "sink '{}' writes names in lower case, such as '{}': list its columns to keep their capitals",
+                parts.name.text(),
+                field.name()
+            ));
         }
         if let Some((column, value)) = &parts.watermark {
             keep(element(text, watermark_words(text, column, value), &mut table));

@@ -1,5 +1,6 @@
 //! A script that ends with a SELECT over tables that end. Its result is that of a [query of views](crate::view_query).
 
+use crate::planner::tables::emit::is_unbounded_input;
 use crate::session::Session;
 use crate::session::schema_inference::{SharedSamples, plan_with_samples};
 use crate::text::dialect::normal;
@@ -27,7 +28,7 @@ pub fn with_prelude(prelude: &str, text: Text) -> Result<String> {
 }
 
 /// Plans the SELECT at the end of `text`, after its declarations. Those of the `tables` that it does not declare are of connector
-/// `memory`, which tells their columns.
+/// `memory`, which tells their columns. If it reads an unbounded table, its sink gets the rows as they come.
 ///
 /// # Errors
 /// As [`plan`](crate::plan), for the first statement that is wrong.
@@ -109,7 +110,10 @@ fn planned(
                     let error = Error::invalid("this query gives its result once, when all rows are read");
                     return Err(text.error_at(error.help("leave out EMIT, ALLOWED LATENESS and LATE INTO"), start));
                 }
-                return Ok(session.query_at_end(&select.query, start, connectors, |_| Ok(()))?.query);
+                let plan = |emit_final| session.plan_ad_hoc(&select.query, start, connectors, |_| Ok(()), emit_final);
+                let planned =
+                    plan(true).or_else(|error| if is_unbounded_input(&error) { plan(false) } else { Err(error) });
+                return Ok(planned?.query);
             }
             _ => {
                 let error = Error::invalid("only declarations can come before the one SELECT");

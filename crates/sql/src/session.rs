@@ -76,6 +76,8 @@ pub(crate) struct Session<'a> {
     pub broken: BTreeSet<String>,
     /// True if a SET names `idle_timeout`.
     is_idle_timeout_set: bool,
+    /// True if a SET names `expression_errors`, even with its default.
+    is_expression_errors_set: bool,
     /// The names that queries with a hint STATE_TTL read, also through views.
     hinted: BTreeSet<String>,
     clock_views: temporal_filters::ClockViews,
@@ -135,6 +137,7 @@ impl<'a> Session<'a> {
             mirrors: mirrors::Expanded::default(),
             broken: BTreeSet::new(),
             is_idle_timeout_set: false,
+            is_expression_errors_set: false,
             hinted: BTreeSet::new(),
             clock_views: Default::default(),
             views_with_fixed_join_order: BTreeSet::new(),
@@ -156,6 +159,7 @@ impl<'a> Session<'a> {
         let texts = texts.chain(overrides.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         settings::set_dialect_defaults(&mut self.settings, texts.clone());
         self.is_idle_timeout_set |= texts.clone().any(|(key, _)| settings::names_idle_timeout(key));
+        self.is_expression_errors_set |= texts.clone().any(|(key, _)| key.eq_ignore_ascii_case("expression_errors"));
         let mut dialect = Dialect::default();
         let set = |(key, value): (&String, &OptionText)| {
             settings::set(&mut self.settings, &mut dialect, key, value.clone()).err()

@@ -7,6 +7,7 @@ mod bare_values;
 pub(crate) mod calls;
 mod capitals;
 pub(crate) mod configuration;
+pub(crate) mod create_catalog;
 pub(crate) mod create_function;
 pub(crate) mod create_mirror;
 pub(crate) mod create_table;

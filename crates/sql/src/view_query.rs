@@ -112,7 +112,7 @@ fn prepare(
     extracts_keys: bool,
 ) -> Result<PreparedQuery> {
     let prepare = |session: &Session, query: &ast::Query, start| {
-        let plan = |query: &ast::Query| session.query_at_end(query, start, connectors, refuse_volatile_calls);
+        let plan = |query: &ast::Query| session.plan_ad_hoc(query, start, connectors, refuse_volatile_calls, true);
         let mut generic = query.clone();
         if extracts_keys
             && let Some(keys) = keys::extract_keys(&mut generic, text.sql, views).filter(|keys| !keys.is_empty())
@@ -266,13 +266,14 @@ impl Session<'_> {
         self.catalog.tables.insert(name.to_owned(), Arc::new(table));
     }
 
-    /// Plans `query` to give its result when all input has ended. `check` may refuse its logical plan.
-    pub(crate) fn query_at_end(
+    /// Plans `query` without its ORDER BY and LIMIT, which the caller applies to the rows. `check` may refuse its logical plan.
+    pub(crate) fn plan_ad_hoc(
         &self,
         query: &ast::Query,
         start: Location,
         connectors: &dyn Connectors,
         check: fn(&LogicalPlan) -> datafusion_common::Result<()>,
+        emit_final: bool,
     ) -> Result<PreparedQuery> {
         let mut query = query;
         while let ast::SetExpr::Query(inner) = query.body.as_ref()
@@ -285,7 +286,7 @@ impl Session<'_> {
         if let Some(whole) = self.queries().plan_unchecked(query, start)
             && check(&whole).is_ok()
             && !has_ttl_hint(&whole)
-            && let Ok(prepared) = self.lower_query(whole, query, start, connectors)
+            && let Ok(prepared) = self.lower_query(whole, query, start, connectors, emit_final)
         {
             return Ok(prepared);
         }
@@ -304,7 +305,7 @@ impl Session<'_> {
             let query = self.queries().with_rewritten_syntax(query);
             plan = self.queries().logical(&query).map_err(|error| self.queries().located(error, &query, start))?;
         }
-        self.lower_query(plan, query, start, connectors)
+        self.lower_query(plan, query, start, connectors, emit_final)
     }
 
     /// Optimises the logical `plan` of `query`, and plans its steps.
@@ -314,6 +315,7 @@ impl Session<'_> {
         query: &ast::Query,
         start: Location,
         connectors: &dyn Connectors,
+        emit_final: bool,
     ) -> Result<PreparedQuery> {
         let locate = |error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start);
         let mut arrangement = SortAndLimit::default();
@@ -330,12 +332,12 @@ impl Session<'_> {
         let numbered = numbered.collect();
         let written = plan.clone();
         let plan = project(plan, numbered)
-            .and_then(|plan| self.queries().optimize_for(plan, true))
+            .and_then(|plan| self.queries().optimize_for(plan, emit_final))
             .and_then(with_empty_values)
             .map_err(locate)?;
         let is_small = constant_bytes(&plan).is_ok_and(|bytes| bytes <= CONSTANT_BYTES_MAX);
         let table = printed(&plan, 0, &NameCasing::default());
-        let mut plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
+        let mut plan = self.steps(&[Query { emit_final, ..Query::at_end(plan, table, start) }], connectors)?;
         let sink = plan.sinks().map(|(id, _)| id).next();
         if let Some(sink) = sink {
             plan.steps[sink].schema = self.with_spellings(&plan.steps[sink].schema, query, &written);

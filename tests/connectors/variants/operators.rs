@@ -22,7 +22,7 @@ const SCALARS: [&str; 12] = [
 ];
 
 /// Over the documents `a` and `b`, the keys `k` and `l`, and the position `n`. An error counts as NULL on both sides.
-const EXPRESSIONS: [&str; 29] = [
+const EXPRESSIONS: [&str; 34] = [
     "a -> k",
     "a -> k -> l",
     // jsonb takes a scalar for an array of one element here
@@ -50,6 +50,11 @@ const EXPRESSIONS: [&str; 29] = [
     "jsonb_set(a, ARRAY[k, l], b)",
     "jsonb_set(a, ARRAY[k], b, false)",
     "jsonb_insert(a, ARRAY[k], b, n > 0)",
+    "a - '{a,0}'::text[]",
+    "jsonb_set(a, '{a}'::text[], b)",
+    "coalesce(a -> k, '[]')",
+    "nullif(a, '{}')",
+    "CASE WHEN n > 0 THEN a ELSE '{}' END",
     "jsonb_strip_nulls(a)",
     "jsonb_typeof(a)",
     "jsonb_array_length(a)",
@@ -109,4 +114,42 @@ fn json_operators_agree_with_postgresql() {
         let differences = sql(&url, &comparisons.collect::<String>());
         assert!(differences.is_empty(), "{differences}");
     });
+}
+
+/// Queries of the table `t`, whose `v` has an array of objects under `items`.
+const QUERIES: [&str; 12] = [
+    "SELECT id, item ->> 'sku' AS sku FROM (SELECT id, jsonb_array_elements(v -> 'items') AS item FROM t) AS items",
+    "SELECT upper(jsonb_array_elements(v -> 'items') ->> 'sku') AS sku FROM t",
+    "SELECT jsonb_object_keys(v) AS k, count(*) AS n FROM t GROUP BY k",
+    "SELECT jsonb_object_keys(jsonb_array_elements(v -> 'items')) AS k FROM t",
+    "SELECT id, ARRAY(SELECT jsonb_array_elements_text(v -> 'tags')) AS tags FROM t",
+    "SELECT e.value, e.ordinality FROM t, jsonb_array_elements(v -> 'items') WITH ORDINALITY AS e",
+    "SELECT value ->> 'sku' AS sku FROM t CROSS JOIN LATERAL jsonb_array_elements(v -> 'items')",
+    "SELECT e ->> 'sku' AS sku, e.value FROM t LEFT JOIN jsonb_array_elements(v -> 'items') AS e ON e.value ? 'value'",
+    "SELECT id, (SELECT sum((e.value ->> 'value')::int) FROM jsonb_array_elements(v -> 'items') AS e) AS n FROM t",
+    "SELECT jsonb_object_keys FROM t, jsonb_object_keys(v)",
+    "SELECT id, (SELECT jsonb_object_agg(key, value) FROM jsonb_each(v) WHERE key <> 'items') AS rest FROM t",
+    "SELECT json_object_agg(id, v -> 'tags') FILTER (WHERE id < 3) AS tags FROM t",
+];
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn set_returning_functions_agree_with_postgresql() {
+    let records = [
+        r#"{"id":1,"v":{"items":[{"sku":"a","value":2},{"sku":"b"}],"tags":["y","x"]}}"#,
+        r#"{"id":2,"v":{"items":[]}}"#,
+        r#"{"id":3,"v":null}"#,
+    ];
+    let folder = super::Folder::new();
+    let input = folder.input("json", &records.join("\n"));
+    let table = format!("SELECT * FROM jsonb_to_recordset('[{}]') AS t (id int, v jsonb)", records.join(","));
+    for query in QUERIES {
+        let ours = folder.query(super::FLAT, &input, &format!("{query} EMIT FINAL")).trim().replace('\n', ",");
+        let sorted = |rows: String| Server::shared().sql(&format!("WITH t AS ({table}) {rows} ORDER BY 1"));
+        assert_eq!(
+            sorted(format!("SELECT jsonb_array_elements('[{ours}]')")),
+            sorted(format!("SELECT to_jsonb(result) FROM ({query}) AS result")),
+            "{query}"
+        );
+    }
 }

@@ -36,6 +36,8 @@ fn statements_that_only_flink_needs_change_nothing() {
     let ours = format!("{ORDERS}{OUT}{READ}");
     for before in [
         "DROP TABLE IF EXISTS orders; DROP TEMPORARY VIEW IF EXISTS v;",
+        "DROP TABLE orders; DROP VIEW v; DROP DATABASE shop CASCADE; SET table.dynamic-table-options.enabled=true;",
+        "SET state.savepoints.dir=s3://bucket/a-1; SET execution.checkpointing.timeout = 10 min;",
         "USE CATALOG default_catalog; USE default_database; USE default_catalog.default_database;",
         "CREATE CATALOG c WITH ('type' = 'generic_in_memory'); USE CATALOG c; CREATE DATABASE IF NOT EXISTS shop; USE shop;",
         "ADD JAR '/opt/flink/lib/flink-sql-connector-kafka.jar'; SET 'parallelism.default' = '4'; SET table.local-time-zone = UTC;",
@@ -47,6 +49,20 @@ fn statements_that_only_flink_needs_change_nothing() {
         &format!("SET 'table.exec.source.idle-timeout' = '30000'; {ours}"),
         &format!("SET 'idle_timeout' = '30 s'; {ours}"),
     );
+}
+
+#[test]
+fn a_setting_needs_no_quotes_and_an_unused_lookup_cache_is_a_note() {
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let text = format!(
+        "SET table.exec.source.idle-timeout=5s;
+        CREATE TABLE t (id INT) WITH ('connector' = 'jdbc', 'url' = 'jdbc:mysql://{address}/web', 'table-name' = 't',
+          'username' = 'reader', 'lookup.cache.max-rows' = '100');
+        SELECT id FROM t;"
+    );
+    let plan = plan(&text, &Builtin::default());
+    assert_eq!(plan.settings.idle_timeout, Some(std::time::Duration::from_secs(5)));
+    assert!(plan.notes.concat().contains("option 'lookup.cache.max-rows' is not needed"));
 }
 
 #[test]

@@ -534,7 +534,14 @@ fn every_setting_is_walked_or_changes_no_result() {
         ["state_ttl", "unbounded_state", "idle_timeout", "when_all_idle", "max_future", "dialect", "state_memory"];
     let of_epochs_and_resources = ["tick", "inflight_bytes", "inflight_epochs", "memory_limit", "pipeline.name"];
     let of_checkpoints = ["checkpoint_store", "checkpoint_interval", "checkpoint_retain", "plan_revision"];
-    let with_tests_of_their_own = ["expression_errors", "temporal_filters", "schema_inference"];
+    let with_tests_of_their_own = [
+        "expression_errors",
+        "temporal_filters",
+        "schema_inference",
+        "inference_sample",
+        "python.files",
+        "python.requirements",
+    ];
     let known = [&walked[..], &of_epochs_and_resources, &of_checkpoints, &with_tests_of_their_own].concat();
     let unknown: Vec<&str> = sql::SETTINGS.iter().map(|spec| spec.name).filter(|name| !known.contains(name)).collect();
     assert_eq!(unknown, [""; 0]);

@@ -24,8 +24,8 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
         Rowwise::new("json_object_keys", |given| types("json_object_keys", given, None, list_of(Utf8)), list_members)
             .documented(
                 "json_object_keys(json)",
-                "Returns the keys of a JSON object.",
-                "json_object_keys('{\"a\": 1, \"b\": 2}') -- [a, b]",
+                "Returns the keys of a JSON object: as rows in a select list or in FROM, and as an ARRAY elsewhere.",
+                "json_object_keys('{\"a\": 1, \"b\": 2}')[2] -- b",
             );
     let each = Rowwise::new("json_each", |given| types("json_each", given, None, map_of(variant_type())), list_members)
         .documented(
@@ -47,8 +47,8 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     )
     .documented(
         "json_array_elements_text(json)",
-        "Returns a JSON array as an ARRAY of texts.",
-        "json_array_elements_text('[1, \"x\"]') -- [1, x]",
+        "The same as json_array_elements, with each element as a text.",
+        "json_array_elements_text('[1, \"x\"]')[2] -- x",
     );
     vec![
         with_alias(keys, "jsonb_object_keys"),
@@ -64,7 +64,7 @@ pub fn array_elements() -> Arc<ScalarUDF> {
     let types = |given: &[DataType]| types("json_array_elements", given, None, list_of(variant_type()));
     let function = Rowwise::new("json_array_elements", types, list_elements).documented(
         "json_array_elements(json)",
-        "Returns a JSON array as an ARRAY of VARIANT.",
+        "Returns the elements of a JSON array: as rows in a select list or in FROM, and as an ARRAY elsewhere.",
         "json_array_elements('[7, 8]')[2] -- 8",
     );
     with_alias(function, "jsonb_array_elements")

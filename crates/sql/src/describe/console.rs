@@ -1,7 +1,9 @@
 //! Statements typed at a shell: where they end, and the few that only a shell has.
 
 use crate::text::dialect::{DIALECT, normal};
-use crate::text::place::offset;
+use crate::text::namespace::table_names::subject;
+use crate::text::place::{Text, offset};
+use crate::text::{Kind, nesting, statements};
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use std::ops::Range;
@@ -11,7 +13,7 @@ use std::ops::Range;
 pub enum Request {
     /// Only comments and white space.
     Nothing,
-    /// `CREATE TABLE`, `CREATE VIEW`, `CREATE FUNCTION` or `SET`, which stay in force. The name of the table or view, if it can be read.
+    /// `CREATE TABLE`, `CREATE VIEW`, `CREATE FUNCTION`, `CREATE CATALOG`, `USE` or `SET`, which stay in force. The name of the table or view, if it can be read.
     Declare(Option<String>),
     /// `INSERT INTO`, or several of them in a statement set.
     Insert,
@@ -96,7 +98,7 @@ pub fn request(statement: &str) -> Result<Request> {
     Ok(match words.as_slice() {
         _ if tokens.is_empty() => Request::Nothing,
         ["QUIT" | "EXIT"] => Request::Leave,
-        ["SET", ..] => Request::Declare(None),
+        ["SET" | "USE", ..] | ["CREATE" | "DROP", "CATALOG" | "DATABASE", ..] => Request::Declare(None),
         ["CREATE", "FUNCTION" | "AGGREGATE", ..] => Request::Declare(None),
         ["CREATE", ..] => Request::Declare(relation_name(tokens)),
         ["INSERT" | "BEGIN" | "EXECUTE", ..] => Request::Insert,
@@ -139,6 +141,21 @@ pub fn request(statement: &str) -> Result<Request> {
         }
         _ => Request::Select(limit(statement, tokens)),
     })
+}
+
+/// Looks up the table or view that `statement` creates, drops or describes, after the declarations in `before`. Returns the name of
+/// its [`Relation`](crate::Relation), and a text that has this relation also if it is the undeclared table of a catalog.
+pub fn resolve_subject(before: Text, statement: &str) -> Option<(String, String)> {
+    let tokens = tokens(statement);
+    let at = subject(&tokens)?.at;
+    let written = statement
+        .get(offset(statement, tokens[at.start].span.start)..offset(statement, tokens[at.end - 1].span.end))?;
+    let sql = format!("{}\n;EXPLAIN INSERT INTO {written} SELECT 1", before.sql);
+    let name = nesting::with_stack(|| match statements::parse(Text { sql: &sql, ..before }).pop()?.kind {
+        Kind::Explain(insert) => insert.table.as_ref().map(normal),
+        _ => None,
+    })?;
+    Some((name, sql))
 }
 
 fn named(name: Option<String>, usage: &str) -> Result<String> {

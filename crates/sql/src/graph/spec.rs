@@ -49,6 +49,8 @@ const SETTING_FIELDS: &[Field] = &[
     setting(15),
     setting(16),
     setting(17),
+    setting(18),
+    setting(19),
 ];
 
 /// Field for a setting of SQL, by its index. SQL calls the first one `pipeline.name`.
@@ -61,8 +63,8 @@ const fn setting(position: usize) -> Field {
     may(SETTINGS[position].name, shape, SETTINGS[position].about)
 }
 
-// The last setting is `schema_inference`, and the sources of a graph always declare their columns.
-const _: () = assert!(PIPELINE.fields.len() == SETTINGS.len() - 1);
+// The last two settings are about inference, and the sources of a graph always declare their columns.
+const _: () = assert!(PIPELINE.fields.len() == SETTINGS.len() - 2);
 
 const NAME: Field = must("name", Shape::Name, "what others call it in their `from`");
 const CONNECTOR: Field = must("connector", Shape::Scalar, "what kind of table it is");

@@ -21,6 +21,10 @@ impl Text<'_> {
                 (Some(text), Some(help)) if !help.starts_with("did you mean") => {
                     Some(format!("a string needs single quotes: '{text}'; double quotes are for identifiers"))
                 }
+                _ if text.starts_with("unknown column") && self.is_before_lambda_arrow(span) => Some(
+                    "if this is a lambda: only transform, filter, reduce, any_match, all_match and array_first take one, after the array"
+                        .to_owned(),
+                ),
                 (_, help) => help,
             };
             match help {
@@ -29,6 +33,14 @@ impl Text<'_> {
             }
         });
         self.error_over(own_error, span)
+    }
+
+    /// True if `->` follows `span`, and no constant key or position of JSON follows that.
+    fn is_before_lambda_arrow(&self, span: Span) -> bool {
+        let excerpt = self.excerpt(span);
+        let rest: String = excerpt.text.chars().skip((excerpt.column + excerpt.length).saturating_sub(1)).collect();
+        let body = rest.trim_start().strip_prefix("->").unwrap_or_default();
+        body.trim_start().starts_with(|first: char| first.is_alphabetic() || first == '(')
     }
 }
 
@@ -136,6 +148,12 @@ const RULES: &[Rule] = &[
     (r"Invalid qualifier (\S+)", |c| {
         (format!("the FROM of this SELECT has no table '{}'", &c[1]), "list the columns of an outer query one by one")
     }),
+    (r"Placeholder '(\S+)' was not provided a value", |c| {
+        (
+            format!("parameter {} has no value", &c[1]),
+            "write the value in its place; only the PostgreSQL port binds parameters",
+        )
+    }),
     (r"Field (\S+) not found in struct", |c| (format!("unknown field '{}'", &c[1]), "")),
     (r"'(\w+)' does not support zero arguments", |c| (format!("function '{}' needs arguments", &c[1]), "")),
     (r"Function '(\w+)' expects (\d+) arguments? but received (\d+)", |c| {
@@ -163,6 +181,9 @@ fn rephrase(error: &DataFusionError) -> Rephrased {
             SchemaError::FieldNotFound { field, valid_fields } => {
                 let names: Vec<&str> = valid_fields.iter().map(|field| field.name()).collect();
                 let help = match nearest(field.name(), names.iter().copied()) {
+                    _ if field.name().ends_with(['#', '@']) => {
+                        "write a space before an operator that begins with # or @".into()
+                    }
                     Some(near) => format!("did you mean '{near}'?"),
                     None if WINDOW_COLUMNS.contains(&field.name()) => {
                         "this column comes from a window function: FROM tumble(table, time, INTERVAL '1' MINUTE)".into()
@@ -208,6 +229,9 @@ fn in_our_words(text: &str) -> Rephrased {
     for ((_, rewrite), rule) in RULES.iter().zip(COMPILED.iter()) {
         if let Some(found) = rule.captures(text) {
             let (message, help) = rewrite(&found);
+            if message.contains("does not take") && message.contains(" VARIANT") {
+                return (message, Some("cast the VARIANT first: CAST(payload.price AS DOUBLE)".to_owned()));
+            }
             return (message, candidates.or_else(|| (!help.is_empty()).then(|| help.to_owned())));
         }
     }

@@ -2,10 +2,10 @@
 
 mod changes;
 pub(crate) mod dead_letters;
-mod emit;
+pub(crate) mod emit;
 mod events;
 pub(super) mod keyed;
-mod sinks;
+pub(crate) mod sinks;
 pub(super) mod sources;
 mod values;
 mod view;

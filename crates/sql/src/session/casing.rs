@@ -7,8 +7,9 @@ use crate::text::dialect::normal;
 use crate::text::types::declared;
 use crate::text::walk::walk;
 use arrow::datatypes::{DataType, FieldRef};
+use highwater_core::batch::variant::is_variant;
 use highwater_format::declared::{DeclaredField, parts, same_name};
-use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, Visitor};
+use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, TableFactor, Visitor};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,6 +20,10 @@ pub(crate) struct NameCasing {
     columns: BTreeMap<String, DeclaredField>,
     /// The names of the fields of all ROW types, for columns that select such a field.
     fields: BTreeMap<String, String>,
+    /// The columns of table functions and of aliases in FROM.
+    derived: BTreeMap<String, String>,
+    /// The last names of paths, which may be keys of a VARIANT.
+    keys: BTreeMap<String, String>,
 }
 
 impl NameCasing {
@@ -39,6 +44,22 @@ impl NameCasing {
     pub fn typed_name<'a>(&'a self, name: &'a String) -> &'a String {
         let known = self.columns.get(name).map(|known| &known.name).filter(|typed| same_name(typed, name));
         known.or(self.fields.get(name)).unwrap_or(name)
+    }
+
+    /// Records the columns that a user's table function `returns`.
+    pub fn note_result(&mut self, returns: &DeclaredField) {
+        for part in &returns.parts {
+            self.derived.entry(part.name.to_lowercase()).or_insert_with(|| part.name.clone());
+            self.note_result(part);
+        }
+    }
+
+    /// As [`NameCasing::typed_name`], also for a column that a table function, an alias in FROM or a key of a VARIANT has named.
+    pub fn derived_name<'a>(&'a self, field: &'a FieldRef) -> &'a String {
+        let name = field.name();
+        let key = self.keys.get(name).filter(|_| is_variant(field.data_type()));
+        let is_declared = self.columns.contains_key(name) || self.fields.contains_key(name);
+        key.or(self.derived.get(name)).filter(|_| !is_declared).unwrap_or_else(|| self.typed_name(name))
     }
 
     /// Records a name that a query or a view gives to a column.
@@ -92,6 +113,21 @@ impl Visitor for NameCasing {
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
         if let Expr::Cast { data_type, .. } = expr {
             self.note_fields(&declared("", data_type));
+        }
+        if let Expr::CompoundIdentifier(path) = expr {
+            self.keys.extend(path.last().map(|key| (normal(key), key.value.clone())));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { alias: Some(alias), .. }
+        | TableFactor::Derived { alias: Some(alias), .. }
+        | TableFactor::Function { alias: Some(alias), .. }
+        | TableFactor::TableFunction { alias: Some(alias), .. }
+        | TableFactor::UNNEST { alias: Some(alias), .. } = table
+        {
+            self.derived.extend(alias.columns.iter().map(|column| (normal(&column.name), column.name.value.clone())));
         }
         ControlFlow::Continue(())
     }

@@ -116,6 +116,7 @@ impl Session<'_> {
             let arguments = function.arguments.iter().zip(&function.declared.arguments);
             let arguments =
                 arguments.map(|((name, of), declared)| (name.clone(), spelled_type(declared, of))).collect();
+            self.casing.note_result(returns);
             self.catalog.spellings.note_function(name.clone(), arguments, spelled_type(returns, &function.returns));
         }
         let (aggregate, keyed) = (function.aggregate, function.is_keyed());
@@ -171,10 +172,14 @@ impl Session<'_> {
         Ok(format!("WebAssembly of {}, {}", declared.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]))
     }
 
+    /// The folder to which the paths of code are relative.
+    pub(super) fn code_folder<'f>(&'f self, connectors: &'f dyn Connectors) -> &'f Path {
+        connectors.folder().or(Path::new(self.text.name).parent()).unwrap_or(Path::new(""))
+    }
+
     /// The content of a function's `file`, which the definition names `at` that place.
-    pub(super) fn code_in(&self, file: &str, at: Location, connectors: &dyn Connectors) -> Result<Vec<u8>> {
-        let directory = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
-        let path = connectors.folder().unwrap_or(directory).join(file);
+    fn code_in(&self, file: &str, at: Location, connectors: &dyn Connectors) -> Result<Vec<u8>> {
+        let path = self.code_folder(connectors).join(file);
         let code = bundle::read(Path::new(file), &path).map_err(|error| self.text.error_at(error, at))?;
         code.map_err(|error| {
             let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));

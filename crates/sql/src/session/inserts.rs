@@ -192,6 +192,13 @@ impl Session<'_> {
         let mut exprs = Vec::new();
         for (index, field) in target.fields().iter().enumerate() {
             let value = match targets.iter().position(|target| *target == index) {
+                Some(position)
+                    if field.data_type().is_temporal()
+                        && has_only_literals(&insert.query.body, position)
+                        && given[position].1.is_string() =>
+                {
+                    Expr::Cast(Cast::new(Box::new(Expr::Column(given[position].0.clone())), field.data_type().clone()))
+                }
                 Some(position) => {
                     let (column, data_type) = &given[position];
                     // in a VARIANT the names of fields are data
@@ -245,6 +252,12 @@ impl Session<'_> {
         }
         Ok(named.split_off(insert.partition.len()))
     }
+}
+
+/// True if column `position` of `body` is a literal in each row of VALUES. As in PostgreSQL, a string can then stand for a time.
+fn has_only_literals(body: &SetExpr, position: usize) -> bool {
+    let SetExpr::Values(values) = body else { return false };
+    values.rows.iter().all(|row| matches!(row.get(position), Some(ast::Expr::Value(_))))
 }
 
 /// Casts `value`, which reads `input` and has type `given`, to column `field` of `table`.

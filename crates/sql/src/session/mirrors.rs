@@ -143,6 +143,9 @@ impl<'a> Mirror<'a> {
         let catalog = catalog.filter(|_| mode == Mode::Following && self.follows_migrations());
         let versions = tables.iter().map(DescribedTable::version_entry).collect();
         let mut unmatched = self.read_as_texts(&mut tables)?;
+        if text_of(&self.into, CONNECTOR.name) == "delta" {
+            tables.iter_mut().for_each(read_times_as_texts);
+        }
         if tables.is_empty() {
             let error = Error::invalid(format!("no table matches '{given}'")).external();
             unmatched = vec![error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'")];
@@ -150,7 +153,13 @@ impl<'a> Mirror<'a> {
         if catalog.is_none() {
             // The run would never take these tables up.
             let refusal = |table: &DescribedTable| Some(self.find_obstacle(table)?.about(&table.table.option_value));
-            Error::join(unmatched.into_iter().chain(tables.iter().filter_map(refusal)).collect())
+            let advise_store = |error: Error| match error.advice().map(str::to_owned) {
+                Some(advice) if self.follows_migrations() && mode == Mode::Fixed => {
+                    error.help(format!("{advice}; or SET 'checkpoint_store', and the mirror starts without it"))
+                }
+                _ => error,
+            };
+            Error::join(unmatched.into_iter().chain(tables.iter().filter_map(refusal)).map(advise_store).collect())
                 .map_or(Ok(()), Err)?;
         } else {
             expanded.warnings.extend(unmatched.iter().map(|error| format!("mirror {}: {error} yet", self.name())));
@@ -284,7 +293,7 @@ impl<'a> Mirror<'a> {
         let only_adds =
             text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot";
         let connector = text_of(&self.into, CONNECTOR.name);
-        let applies_changes = connector == "delta" || self.takes(&self.into, &AUTO_CREATE);
+        let applies_changes = self.takes(&self.into, &AUTO_CREATE);
         let needs_key = connector == "upsert-kafka" || (applies_changes && !only_adds);
         (table.key.is_empty() && needs_key).then(|| {
             Error::invalid("it has no primary key, so its changes cannot be applied").help(format!(
@@ -385,6 +394,17 @@ impl<'a> Mirror<'a> {
 
     fn parse(&self, sql: &str) -> Result<Statement> {
         parse_generated(self.text, sql, self.statement.name.span)
+    }
+}
+
+/// Gives type STRING to the times of day in a table, for which Delta Lake has no type.
+fn read_times_as_texts(DescribedTable { table, schema, .. }: &mut DescribedTable) {
+    let declared = table.columns.iter_mut().map(|column| &mut column.data_type);
+    for data_type in declared.chain(schema.columns.iter_mut().map(|column| &mut column.data_type)) {
+        let element = if let DataType::List(item) = &*data_type { item.data_type() } else { &*data_type };
+        if matches!(element, DataType::Time64(_)) {
+            *data_type = DataType::Utf8;
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::text::dialect::normal;
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
-use highwater_functions::python::{Kind, Pool, PythonFunction};
+use highwater_functions::python::{Code, Kind, Pool, PythonFunction};
 use highwater_plan::{Connectors, ExpressionErrors};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +58,7 @@ impl Session<'_> {
         };
         pool.allow_memory(options.bytes(&MEMORY)?);
         let name = normal(&function.name);
-        let (file, table) =
-            (function.file().map_or_else(|| format!("<{name}>"), str::to_owned), fields(&function.table));
+        let table = fields(&function.table);
         let declared = PythonFunction {
             arguments: fields(&function.arguments),
             returns: if kind == Kind::Keyed { DataType::Struct(table.clone()) } else { function.returns.clone() },
@@ -67,15 +66,16 @@ impl Session<'_> {
             declared_arguments: function.declared.arguments.clone(),
             declared_state: function.declared.states.clone(),
             strict: function.strict,
-            code: self.python_code(&function, &file, connectors)?,
+            code: self.python_code(&function, connectors)?,
             entry: function.entry().to_owned(),
             is_tolerant: self.settings.expression_errors != ExpressionErrors::Fail,
+            detects_outages: !self.is_expression_errors_set,
             name,
-            file,
             kind,
             timeout,
         };
-        let about = format!("Python of {}, {}", declared.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]);
+        let about =
+            format!("Python of {}, {}", declared.code.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]);
         match kind {
             Kind::Keyed => self.catalog.add_keyed(declared.into_keyed(table, pool)),
             Kind::Aggregate => {
@@ -87,19 +87,21 @@ impl Session<'_> {
         Ok(about)
     }
 
-    fn python_code(&self, function: &CreateFunction, file: &str, connectors: &dyn Connectors) -> Result<Vec<u8>> {
+    fn python_code(&self, function: &CreateFunction, connectors: &dyn Connectors) -> Result<Code> {
+        let file = function.file().unwrap_or_default();
+        let folder = self.code_folder(connectors);
         let refuse = |message: String, help| self.text.error_at(Error::invalid(message).help(help), function.body.1);
         let code = match &function.body.0 {
-            Body::Inline(code) => dedented(code).into_bytes(),
+            Body::Inline(code) => Code::inline(&normal(&function.name), dedented(code), folder),
             Body::File(_) if file.contains('\n') => {
                 return Err(refuse(
                     "this is no name of a file".into(),
                     "write AS 'file.py:function', or the code between $$ and $$",
                 ));
             }
-            _ => self.code_in(file, function.body.1, connectors)?,
+            _ => Code::read(file, folder).map_err(|error| self.text.error_at(error, function.body.1))?,
         };
-        if code.len() > CODE_BYTES_MAX {
+        if code.source.len() > CODE_BYTES_MAX {
             let message = format!("the code of {}() has more than {} MiB", function.name, CODE_BYTES_MAX >> 20);
             return Err(refuse(message, "let it read its data from a file"));
         }

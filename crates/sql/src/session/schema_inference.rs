@@ -22,13 +22,14 @@ use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_expr::LogicalPlan;
-use highwater_connector::catalog::CatalogTable;
+use highwater_connector::catalog::{CatalogTable, SAMPLED_KEY};
 use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, Options, Sample};
 use highwater_core::batch::variant::variant_type;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_format::avro_inference;
+use highwater_format::declared::with_names;
 use highwater_format::inference::{Inferred, Mode, is_avro_change};
 use highwater_format::variant::binary::decoded_field;
 use highwater_format::{FileFormat, Format};
@@ -37,7 +38,7 @@ use sqlparser::ast::Query;
 use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
-/// Number of records that are read: of the first files, or of each partition of a topic.
+/// Default number of records that are read: of the first files, or of each partition of a topic.
 const RECORDS: usize = 1000;
 
 /// The option with the columns that are in names of directories.
@@ -56,6 +57,12 @@ impl Session<'_> {
             let own = std::mem::take(&mut table.columns);
             let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
             table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
+            if let Some(base) = table.inherits_from.as_ref().and_then(|base| self.definitions.get(base)) {
+                let names = with_names(&base.schema);
+                table.take_catalog_key(&Vec::from_iter(
+                    base.primary_key.iter().map(|index| names.field(*index).name().as_str()),
+                ));
+            }
         }
         if !table.infers_columns() || self.is_declared(&normal(&table.name)) {
             return Ok(());
@@ -74,11 +81,13 @@ impl Session<'_> {
         let input = self.input_digest(&options);
         // Databases and lakes have no format. They are asked at each start, because their own schema decides what can be read.
         let is_stored = format_name(&options).is_some();
+        let mut key = String::new();
         let found = match self.chosen_columns(&name, &input).filter(|_| is_stored) {
             Some(columns) => Ok(columns),
-            None => match sample(&options, connectors) {
+            None => match sample(&options, self.settings.inference_sample.unwrap_or(RECORDS), connectors) {
                 Ok(Sample::Table(described)) => return self.declare_from_catalog(table, described, &input),
                 sample => sample
+                    .inspect(|sample| key = sampled_key(sample))
                     .and_then(|sample| self.columns_of_sample(sample, &options, &name))
                     .and_then(|(columns, legacy)| self.choose_columns(&name, &input, columns, legacy)),
             },
@@ -112,10 +121,15 @@ impl Session<'_> {
             self.store_columns(&name);
         }
         self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
+        table.take_catalog_key(&Vec::from_iter(key.lines()));
         table.columns_inferred = true;
-        self.notes.push(format!(
-            "table \"{name}\": its columns are inferred from its records at the first start; `highwater tables … --format sql` prints them"
-        ));
+        let origin = if table.catalog.is_some() {
+            "those that the catalog has now"
+        } else {
+            "inferred from its records at the first start"
+        };
+        self.notes
+            .push(format!("table \"{name}\": its columns are {origin}; `highwater tables … --format sql` prints them"));
         Ok(())
     }
 
@@ -143,6 +157,9 @@ impl Session<'_> {
         digest.update(&[self.settings.legacy_inference, self.catalog.rules.has(Old::LooseInference)].map(u8::from));
         for (name, option) in options.all().filter(|(name, _)| selects_data(name)) {
             digest.update(format!("{name}\0{}\0", option.text).as_bytes());
+        }
+        if let Some(records) = self.settings.inference_sample {
+            digest.update(records.to_string().as_bytes());
         }
         digest.finalize().to_hex()[..16].to_owned()
     }
@@ -218,7 +235,9 @@ impl Session<'_> {
         casing.note_query(query);
         let speller = self.catalog.spellings.speller(query, Some(&plan));
         let column = |(index, field): (usize, &FieldRef)| {
-            Field::new(casing.typed_name(field.name()), speller.column_type(&plan, index, field.data_type()), true)
+            let is_restored = self.catalog.rules.has(Old::LowerCaseFields);
+            let name = if is_restored { casing.typed_name(field.name()) } else { casing.derived_name(field) };
+            Field::new(name, speller.column_type(&plan, index, field.data_type()), true)
         };
         let schema = self.queries().result_schema(&plan)?;
         let mut columns: Columns = schema.fields().iter().enumerate().map(column).collect();
@@ -233,7 +252,8 @@ impl Session<'_> {
     fn declare(&mut self, table: &mut CreateTable, columns: Columns, is_inferred: bool) -> Result<()> {
         let computed = std::mem::take(&mut table.columns);
         let directories = table.options.get(PARTITION).map(|option| option.text.clone()).unwrap_or_default();
-        let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty());
+        let is_transform = |name: &str| name.ends_with(')') && !table.options.contains_key("path");
+        let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty() && !is_transform(name));
         let mut all = columns;
         for name in directories {
             if !all.iter().any(|column| column.name().eq_ignore_ascii_case(name)) {
@@ -256,6 +276,16 @@ impl Session<'_> {
 }
 
 impl CreateTable {
+    /// Makes the columns `names` the key of a catalog's table, if it has them all and declares no key.
+    fn take_catalog_key(&mut self, names: &[&str]) {
+        if self.primary_key.is_empty() && self.catalog.as_ref().is_some_and(|entry| entry.takes_key) {
+            let column =
+                |name: &&str| self.columns.iter().map(|column| &column.name).find(|own| own.value == *name).cloned();
+            self.primary_key = names.iter().map(column).collect::<Option<_>>().unwrap_or_default();
+            self.key_trusted = !self.primary_key.is_empty();
+        }
+    }
+
     /// True if the table declares no columns but computed ones.
     pub fn infers_columns(&self) -> bool {
         self.wrong.is_empty() && self.columns.iter().all(|column| matches!(column.kind, ColumnKind::Computed { .. }))
@@ -268,10 +298,16 @@ fn format_name(options: &Options) -> Option<&str> {
     given.map(|(_, option)| option.text.as_str())
 }
 
-fn sample(options: &Options, connectors: &dyn Connectors) -> Result<Sample> {
+/// See [`SAMPLED_KEY`].
+fn sampled_key(sample: &Sample) -> String {
+    let Sample::Columns(schema) = sample else { return String::new() };
+    schema.metadata().get(SAMPLED_KEY).cloned().unwrap_or_default()
+}
+
+fn sample(options: &Options, records: usize, connectors: &dyn Connectors) -> Result<Sample> {
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let connector = options.text(&CONNECTOR).and_then(|name| connectors.find(name));
-    connector.map_or(Ok(Sample::Nameless), |connector| connector.sample(options, RECORDS, &context))
+    connector.map_or(Ok(Sample::Nameless), |connector| connector.sample(options, records, &context))
 }
 
 /// The columns of `sample`, and the warnings if they come from records.

@@ -157,9 +157,10 @@ impl Session<'_> {
         Ok(views)
     }
 
-    /// An error for each option of a table that neither reading nor writing has used.
+    /// An error for each option of a table that neither reading nor writing has used. The tuning of lookups only adds to the `notes`.
     fn unused_options(
         &self,
+        notes: &mut Vec<String>,
         read: &Needs,
         written: &BTreeMap<String, Location>,
         connectors: &dyn Connectors,
@@ -171,6 +172,16 @@ impl Session<'_> {
             let written = written.contains_key(&table.name);
             let name = options.text(&CONNECTOR).unwrap_or_default();
             let Some(spec) = connectors.specs().iter().find(|spec| spec.name == name) else { continue };
+            for (name, _) in
+                options.all().filter(|(name, _)| name.starts_with("lookup.cache.") || *name == "lookup.retries")
+            {
+                if (read || written) && options.allow_unused(name) {
+                    notes.push(format!(
+                        "table \"{}\": option '{name}' is not needed: no query looks rows up in it",
+                        table.name
+                    ));
+                }
+            }
             let unused = options.unused(&spec.declared(), read, written);
             wrong.extend(unused.into_iter().map(|error| self.within_table(error, table)));
         }
@@ -498,7 +509,7 @@ impl<'a> Steps<'a> {
         plan.choices = Choices { unbounded, ..session.choices.clone() };
         plan.warnings.extend_from_slice(&session.warnings);
         if wrong.is_empty() {
-            wrong.extend(session.unused_options(read, written, connectors));
+            wrong.extend(session.unused_options(&mut plan.notes, read, written, connectors));
             wrong.extend(session.invalid_steps(&plan, written, failed));
             wrong.extend(highwater_plan::copies::check(&plan).err());
             wrong.extend(plan.check_events().err());

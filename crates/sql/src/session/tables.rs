@@ -6,6 +6,7 @@ use crate::names::spelling::spelled_type;
 use crate::names::tables::{ColumnDef, TableDef};
 use crate::names::time::{clock, time_zone};
 use crate::names::values::flink::Precisions;
+use crate::text::create_catalog::CatalogEntry;
 use crate::text::create_table::{ColumnKind, CreateTable, WatermarkText};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
@@ -60,9 +61,13 @@ impl Session<'_> {
         let translated = translated(std::mem::take(&mut table.options), dialect, connectors.specs());
         let options =
             Options::new(translated.options).with_presets(translated.presets).with_table_name(table.users_name());
+        let options = options.with_folder(self.code_folder(connectors));
         let notes = translated.notes.into_iter().map(|note| format!("table \"{}\": {note}", normal(&table.name)));
         self.notes.extend(notes);
         wrong.extend(translated.wrong);
+        if let Some(entry) = &table.catalog {
+            self.note_catalog_entry(&normal(&table.name), entry, &options);
+        }
         // an unknown connector is reported by `check_options`
         let connector = options.text(&CONNECTOR);
         let connector = connectors.specs().iter().find(|spec| Some(spec.name) == connector);
@@ -122,6 +127,20 @@ impl Session<'_> {
         };
         self.catalog.tables.insert(name, Arc::new(table));
         Ok(())
+    }
+
+    fn note_catalog_entry(&mut self, table: &str, entry: &CatalogEntry, options: &Options) {
+        // Not every table needs all options of its catalog. They are known by their places, because they may have been renamed.
+        for (name, option) in options.all() {
+            if name != "location" && entry.options.values().any(|shared| shared.places == option.places) {
+                options.allow_unused(name);
+            }
+        }
+        if entry.follows_drop {
+            self.warnings.push(format!(
+                "table \"{table}\" keeps the rows that it has, because DROP TABLE would delete them at every restart: drop it with another engine"
+            ));
+        }
     }
 
     fn note_spellings(&mut self, table: &CreateTable) {

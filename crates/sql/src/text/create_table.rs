@@ -4,6 +4,7 @@ pub(super) mod like;
 pub(crate) mod typed;
 
 use super::TrailingClauses;
+use super::create_catalog::CatalogEntry;
 use super::dialect::normal;
 use super::nesting::parse_query;
 use super::parts::{Failure, parse_name, parse_options, parse_type, parse_word};
@@ -43,6 +44,8 @@ pub(crate) struct CreateTable {
     pub inherits_from: Option<String>,
     /// The table that this one stands for with the options of a hint.
     pub hinted: Option<String>,
+    /// Its entry in a catalog of Iceberg or Delta Lake.
+    pub catalog: Option<CatalogEntry>,
     /// Errors that do not keep the rest of the statement from being parsed.
     pub wrong: Vec<Error>,
 }
@@ -64,6 +67,7 @@ impl CreateTable {
             like: None,
             inherits_from: None,
             hinted: None,
+            catalog: None,
             wrong: Vec::new(),
         }
     }

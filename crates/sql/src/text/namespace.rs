@@ -1,14 +1,25 @@
-//! Catalogs and databases, as Flink has them. Here all tables of a text are in one namespace: a table's catalog and database may be written
-//! before its name and are ignored. Only a table whose name another database has already is called `name in database`.
+//! Catalogs and databases, as Flink has them.
+//!
+//! The tables of Iceberg and Delta catalogs are in [`lakes`]. All others are in one namespace: their catalog and database may be written
+//! before the name and are ignored. Only a table whose name another database has already is called `name in database`.
 
+pub(super) mod lakes;
+pub(crate) mod table_names;
+
+use super::Statement;
+use super::create_catalog::parse_create_catalog;
 use super::create_function::catalog_key;
 use super::dialect::normal;
+use super::nesting::parser;
+use super::parts::Failure;
 use super::place::Text;
 use super::tokens::is_words;
 use highwater_core::error::{Error, Result};
+use lakes::{Database, Lakes, option_in};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
+use table_names::{Role, after_condition, dotted, subject, table_names};
 
 /// The catalogs and databases that a text may name.
 #[derive(Debug)]
@@ -19,78 +30,204 @@ pub(super) struct Namespaces {
     current: String,
     /// The databases of the tables and views with each name, in the order of their declarations.
     homes: BTreeMap<String, Vec<String>>,
+    /// The declared tables and views that a DROP has named.
+    dropped: Vec<String>,
+    pub lakes: Lakes,
 }
 
-impl Default for Namespaces {
-    fn default() -> Self {
+const DEFAULT_DATABASE: &str = "default_database";
+
+impl Namespaces {
+    pub fn new(of_flink: bool) -> Self {
         Namespaces {
             catalogs: vec!["default_catalog".into()],
             databases: vec![DEFAULT_DATABASE.into()],
             current: DEFAULT_DATABASE.into(),
             homes: BTreeMap::new(),
+            dropped: Vec::new(),
+            lakes: Lakes::new(of_flink),
         }
     }
-}
 
-const DEFAULT_DATABASE: &str = "default_database";
-
-const ONE_PLACE: &str =
-    "leave it out: all tables of a definition share one namespace, and each is declared by CREATE TABLE";
-
-impl Namespaces {
-    /// Reads a statement about catalogs or databases, or a DROP IF EXISTS of a name for which `is_declared` is false. None for any other
-    /// statement.
-    pub fn read(
-        &mut self,
-        text: Text,
-        statement: &[TokenWithSpan],
-        is_declared: impl Fn(&str) -> bool,
-    ) -> Option<Result<()>> {
-        let names = |skipped: usize| statement[skipped..].iter().take_while(|token| is_part(token)).filter_map(name);
-        if is_words(statement, &["USE", "MODULES"]) {
-            let error = Error::invalid("there are no modules").help("leave it out: functions need none");
-            return Some(Err(text.error_at(error, statement[0].span.start)));
-        }
+    /// Reads a USE, CREATE CATALOG or CREATE DATABASE. None for any other statement.
+    pub fn read(&mut self, text: Text, statement: &[TokenWithSpan]) -> Option<Result<()>> {
         if is_words(statement, &["USE"]) {
-            let catalog = is_words(statement, &["USE", "CATALOG"]);
-            let named: Vec<String> = names(if catalog { 2 } else { 1 }).collect();
-            let known = match named.as_slice() {
-                [one] if catalog => self.catalogs.contains(one),
-                [one] => self.databases.contains(one),
-                [catalog, database] => self.catalogs.contains(catalog) && self.databases.contains(database),
-                _ => return Some(Err(text.error_at(Error::invalid("USE takes a name"), statement[0].span.start))),
-            };
-            self.current = match statement.last().map(|last| &last.token) {
-                Some(Token::Word(database)) if !catalog => database.value.clone(),
-                _ => DEFAULT_DATABASE.into(),
-            };
-            let what = if catalog { "catalog" } else { "database" };
-            let error = || Error::invalid(format!("there is no {what} '{}'", named.join("."))).help(ONE_PLACE);
-            return Some(if known { Ok(()) } else { Err(text.error_at(error(), statement[0].span.start)) });
+            return Some(self.read_use(statement).map_err(|error| text.error_at(error, statement[0].span.start)));
         }
         if is_words(statement, &["CREATE", "CATALOG"]) {
-            let in_memory = statement.iter().any(|token| is_text(token, "generic_in_memory"));
-            if !in_memory {
-                let error = Error::invalid("tables of other catalogs are not known here")
-                    .help("declare each by CREATE TABLE; INCLUDE 'tables.sql' shares declarations between pipelines");
-                return Some(Err(text.error_at(error, statement[0].span.start)));
+            return Some(self.create_catalog(text, statement));
+        }
+        if !is_words(statement, &["CREATE", "DATABASE"]) {
+            return None;
+        }
+        let rest = &statement[after_condition(statement, 2)..];
+        // The sink creates the namespace in a lake together with its first table.
+        if let Some(database) = self.lakes.database(&dotted(rest)) {
+            let location = option_in(statement, "location").map(|location| (database.name, location.to_owned()));
+            self.lakes.catalogs.get_mut(&database.catalog)?.locations.extend(location);
+        } else {
+            self.databases.extend(names(rest).last());
+        }
+        Some(Ok(()))
+    }
+
+    fn read_use(&mut self, statement: &[TokenWithSpan]) -> Result<()> {
+        if is_words(statement, &["USE", "MODULES"]) {
+            return Err(Error::invalid("there are no modules").help("leave it out: functions need none"));
+        }
+        let is_catalog = is_words(statement, &["USE", "CATALOG"]);
+        let rest = &statement[if is_catalog { 2 } else { 1 }..];
+        let named: Vec<String> = names(rest).collect();
+        let parts = dotted(rest);
+        self.lakes.current = match named.as_slice() {
+            [catalog] if is_catalog => {
+                let found = self.lakes.catalogs.get(catalog);
+                found.map(|found| Database { catalog: catalog.clone(), name: found.default_database.clone() })
             }
-            self.catalogs.extend(names(2).last());
-            return Some(Ok(()));
+            _ if 2 * parts.len() == rest.len() + 1 => self.lakes.database(&parts),
+            _ => None,
+        };
+        if let Some(database) = &self.lakes.current {
+            self.current.clone_from(&database.name);
+            return Ok(());
         }
-        if is_words(statement, &["CREATE", "DATABASE"]) {
-            let skipped = if is_words(&statement[2..], &["IF", "NOT", "EXISTS"]) { 5 } else { 2 };
-            self.databases.extend(names(skipped.min(statement.len())).last());
-            return Some(Ok(()));
+        self.current = match statement.last().map(|last| &last.token) {
+            Some(Token::Word(database)) if !is_catalog => database.value.clone(),
+            _ => DEFAULT_DATABASE.into(),
+        };
+        match named.as_slice() {
+            [catalog] if is_catalog => self.check_database(&[catalog.clone(), DEFAULT_DATABASE.into()]),
+            [_] | [_, _] => self.check_database(&named),
+            _ => Err(Error::invalid("USE takes a name")),
         }
-        if is_words(statement, &["DROP"]) {
-            let exists = (1..statement.len()).find(|start| is_words(&statement[*start..], &["IF", "EXISTS"]))?;
-            let function = is_words(&statement[exists - 1..], &["FUNCTION"]);
-            let dropped = names(exists + 2).last()?;
-            let key = if function { catalog_key(&dropped) } else { dropped };
-            return (!is_declared(&key)).then_some(Ok(()));
+    }
+
+    /// Refuses the `parts` of a database's name that is not in a lake, unless the text has declared it.
+    fn check_database(&self, parts: &[String]) -> Result<()> {
+        match parts {
+            [catalog, _, ..] if !self.catalogs.contains(catalog) => {
+                Err(Error::invalid(format!("there is no catalog '{catalog}'"))
+                    .help("declare it first with CREATE CATALOG"))
+            }
+            [.., database] if !self.databases.contains(database) => {
+                Err(Error::invalid(format!("there is no database '{}'", parts.join(".")))
+                    .help("declare it first with CREATE DATABASE, or name it as catalog.database"))
+            }
+            _ => Ok(()),
         }
-        None
+    }
+
+    fn create_catalog(&mut self, text: Text, statement: &[TokenWithSpan]) -> Result<()> {
+        if statement.iter().any(|token| is_text(token, "generic_in_memory")) {
+            self.catalogs.extend(names(&statement[2..]).last());
+            return Ok(());
+        }
+        let parsed = parse_create_catalog(text, &mut parser().with_tokens_with_locations(statement[2..].to_vec()));
+        let catalog = parsed.map_err(|error| match error {
+            Failure::Parser(error) => text.parser_error(error, statement[statement.len() - 1].span.end),
+            Failure::Located(error) => error,
+        })?;
+        let exists = self.catalogs.contains(&catalog.name) || self.lakes.catalogs.contains_key(&catalog.name);
+        if exists && catalog.if_not_exists {
+            return Ok(());
+        }
+        // The tables of a dropped catalog keep its options.
+        if exists || self.lakes.has_tables_in(&catalog.name) {
+            let error = Error::invalid(format!("catalog '{}' is declared twice", catalog.name));
+            return Err(text.error_at(error.help("give it another name"), statement[0].span.start));
+        }
+        let outcome = catalog.error.clone().map_or(Ok(()), Err);
+        self.lakes.catalogs.insert(catalog.name.clone(), catalog);
+        outcome
+    }
+
+    /// Reads a DROP whose names are [resolved](Namespaces::resolve), and returns its note if it deserves one. None for any other
+    /// statement, and for a DROP that is not supported.
+    pub fn read_drop(
+        &mut self,
+        statement: &[TokenWithSpan],
+        is_declared: impl Fn(&str) -> bool,
+    ) -> Option<Option<String>> {
+        if !is_words(statement, &["DROP"]) {
+            return None;
+        }
+        let exists = (1..statement.len()).find(|start| is_words(&statement[*start..], &["IF", "EXISTS"]));
+        let (name, has_note) = if let Some(table) = subject(statement) {
+            let name = normal(table.parts.last()?);
+            self.dropped.extend(is_declared(&name).then(|| name.clone()));
+            let is_known = is_declared(&name) || self.lakes.dropped.contains(&name);
+            (name, is_known)
+        } else if is_words(statement, &["DROP", "CATALOG"]) {
+            self.lakes.drop_catalog(&names(&statement[2..]).last()?);
+            return Some(None);
+        } else if is_words(statement, &["DROP", "DATABASE"]) {
+            let parts = dotted(&statement[after_condition(statement, 2)..]);
+            (normal(parts.last()?), self.lakes.database(&parts).is_some())
+        } else {
+            let name = names(&statement[exists? + 2..]).last()?;
+            let is_function = is_words(&statement[exists? - 1..], &["FUNCTION"]);
+            return (!is_declared(&if is_function { catalog_key(&name) } else { name })).then_some(None);
+        };
+        Some((has_note || exists.is_none()).then(|| format!("DROP of \"{name}\" deletes nothing in external systems")))
+    }
+
+    /// Replaces the names of tables in `statement` by those that plans use. Tables of lakes that it is the first to use are added to
+    /// `declarations`.
+    pub fn resolve(
+        &mut self,
+        text: Text,
+        statement: &mut Vec<TokenWithSpan>,
+        declarations: &mut Vec<Statement>,
+    ) -> Result<()> {
+        if !self.lakes.catalogs.is_empty() {
+            self.resolve_in_lakes(text, statement, declarations)?;
+        }
+        self.separate_twins(statement);
+        self.strip(statement);
+        if self.dropped.is_empty() {
+            return Ok(());
+        }
+        let used = table_names(statement).into_iter().filter(|name| name.role != Role::Dropped);
+        match used.filter_map(|mut name| name.parts.pop()).find(|name| self.dropped.contains(&normal(name))) {
+            Some(name) => {
+                let error = Error::invalid(format!("'{}' was dropped before this statement", normal(&name)))
+                    .help("all statements form one pipeline, in which a name has one meaning: leave the DROP out, or use another name");
+                Err(text.error_over(error, name.span))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn resolve_in_lakes(
+        &mut self,
+        text: Text,
+        statement: &mut Vec<TokenWithSpan>,
+        declarations: &mut Vec<Statement>,
+    ) -> Result<()> {
+        let names = table_names(statement);
+        let first = declarations.len();
+        // From the last to the first, so that the indexes of the others stay valid.
+        for name in names.iter().rev() {
+            let Some((table, qualifiers)) = name.parts.split_last() else { continue };
+            let Some(database) = self.lakes.database(qualifiers) else {
+                if name.role != Role::Dropped {
+                    let qualifiers = Vec::from_iter(qualifiers.iter().map(normal));
+                    self.check_database(&qualifiers).map_err(|error| text.error_over(error, name.parts[0].span))?;
+                }
+                continue;
+            };
+            let home = database.full_name();
+            let is_only_in_text = self.homes.get(&normal(table)).is_some_and(|homes| homes.contains(&home))
+                || (matches!(name.role, Role::Created | Role::Dropped) && !self.lakes.is_stored(statement, &database));
+            if !is_only_in_text {
+                declarations.splice(first..first, self.lakes.resolve(text, statement, name, &database));
+            } else if let Some(qualifier) = qualifiers.first() {
+                let qualifier = TokenWithSpan::new(Token::make_word(&home, Some('"')), qualifier.span);
+                statement.splice(name.at.start..name.at.end - 2, [qualifier]);
+                self.databases.push(home);
+            }
+        }
+        self.lakes.shorten_columns(text, statement, &names)
     }
 
     /// Replaces each call `CURRENT_DATABASE()` by the name of the database.
@@ -105,14 +242,18 @@ impl Namespaces {
     }
 
     /// Records the table or view that `statement` declares, and renames those that have the name of one in an earlier database.
-    pub fn separate_twins(&mut self, statement: &mut [TokenWithSpan]) {
+    fn separate_twins(&mut self, statement: &mut [TokenWithSpan]) {
         let current = self.databases.iter().find(|known| known.eq_ignore_ascii_case(&self.current));
-        let current = current.unwrap_or(&self.current).clone();
+        let current = self.lakes.current.as_ref().map_or(current.unwrap_or(&self.current).clone(), Database::full_name);
         let mut declares = is_words(statement, &["CREATE"]);
         // for each name in FROM that has no alias, the table that it means; None if it means several
         let mut unaliased: BTreeMap<String, Option<Token>> = BTreeMap::new();
         for place in 1..statement.len() {
             let Some((table, database)) = self.table_at(statement, place) else { continue };
+            if self.lakes.has_table(&table) {
+                declares = false;
+                continue;
+            }
             let database = database.unwrap_or_else(|| current.clone());
             let homes = self.homes.entry(table.clone()).or_default();
             if std::mem::take(&mut declares) && !homes.contains(&database) {
@@ -159,7 +300,7 @@ impl Namespaces {
     }
 
     /// Removes catalogs and databases before the names of tables.
-    pub fn strip(&self, statement: &mut Vec<TokenWithSpan>) {
+    fn strip(&self, statement: &mut Vec<TokenWithSpan>) {
         let mut place = 0;
         while place + 2 < statement.len() {
             let parts: Vec<String> = statement[place..]
@@ -195,6 +336,11 @@ fn name(token: &TokenWithSpan) -> Option<String> {
         Token::Word(word) => Some(normal(&word.clone().into_ident(token.span))),
         _ => None,
     }
+}
+
+/// The names with which `tokens` start, up to the next clause.
+fn names(tokens: &[TokenWithSpan]) -> impl Iterator<Item = String> {
+    tokens.iter().take_while(|token| is_part(token)).filter_map(name)
 }
 
 /// True if the last clause that `tokens` begin, outside of closed parentheses, is FROM.

@@ -1,6 +1,6 @@
 //! Parts that several statements have: names, types, options.
 
-use super::place::Text;
+use super::place::{Text, offset};
 use super::types::arrow_type;
 use arrow::datatypes::DataType;
 use highwater_connector::OptionText;
@@ -30,12 +30,13 @@ pub(crate) fn parse_name(text: Text, parser: &mut Parser) -> Result<Ident, Failu
     let ObjectName(parts) = parser.parse_object_name(false)?;
     match <[_; 1]>::try_from(parts).ok().and_then(|[part]| part.as_ident().cloned()) {
         Some(name) => Ok(name),
-        None => {
-            Err(Failure::Located(text.error_at(
-                Error::invalid("qualified names are not supported here: there are no catalogs or schemas"),
+        None => Err(Failure::Located(
+            text.error_at(
+                Error::invalid("this name has an unknown catalog or database")
+                    .help("declare it first with CREATE CATALOG or CREATE DATABASE; only tables and views are in one"),
                 at,
-            )))
-        }
+            ),
+        )),
     }
 }
 
@@ -104,6 +105,24 @@ pub(super) fn parse_option_value(text: Text, parser: &mut Parser, name: Span) ->
     Ok(OptionText { text: value, places })
 }
 
+/// As [`parse_option_value`], for SET. Flink takes its value without quotes too: `5s`, `1 min`, `file:///tmp/a`.
+pub(super) fn parse_setting_value(text: Text, parser: &mut Parser, name: Span) -> Result<OptionText, ParserError> {
+    let [first, second, third] = parser.peek_tokens_with_location();
+    let is_quoted =
+        matches!(first.token, Token::SingleQuotedString(_) | Token::Word(Word { quote_style: Some(_), .. }));
+    if is_quoted || second.token == Token::EOF {
+        return parse_option_value(text, parser, name);
+    }
+    let has_unit =
+        matches!((&first.token, &second.token, &third.token), (Token::Number(..), Token::Word(_), Token::EOF));
+    let mut span = parser.next_token().span;
+    while parser.peek_token_ref().token != Token::EOF && (has_unit || parser.peek_token_ref().span.start == span.end) {
+        span.end = parser.next_token().span.end;
+    }
+    let value = text.sql.get(offset(text.sql, span.start)..offset(text.sql, span.end)).unwrap_or_default();
+    Ok(OptionText { text: value.to_owned(), places: Some((text.excerpt(name), text.excerpt(span))) })
+}
+
 /// Consumes the next word if it is `word`, and returns true then. For words that are no keywords of sqlparser.
 pub(crate) fn parse_word(parser: &mut Parser, word: &str) -> bool {
     let found = matches!(&parser.peek_token().token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word));
@@ -121,6 +140,9 @@ pub(super) fn parse_options(
     wrong: &mut Vec<Error>,
 ) -> Result<(), Failure> {
     parser.expect_token(&Token::LParen)?;
+    if parser.consume_token(&Token::RParen) {
+        return Ok(());
+    }
     loop {
         let at = parser.peek_token().span.start;
         let key = parse_dotted(parser)?;

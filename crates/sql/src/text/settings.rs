@@ -96,6 +96,12 @@ const SCHEMA_INFERENCE: OptionSpec = OptionSpec::both(
     Preset::Is("lossless"),
     "the types for tables that declare no columns; `legacy` infers those of 0.3.0, without instants, maps and variants",
 );
+const INFERENCE_SAMPLE: OptionSpec = OptionSpec::both(
+    "inference_sample",
+    Takes::Whole(1, 1_000_000),
+    Preset::None("1,000"),
+    "the number of lines of files, or of records of each partition, from which columns are inferred; a new value infers them again",
+);
 const MEMORY_LIMIT: OptionSpec = OptionSpec::both(
     "memory_limit",
     Takes::Bytes,
@@ -120,6 +126,20 @@ const PLAN_REVISION: OptionSpec = OptionSpec::both(
     Takes::Choice(&["1", "2", "3"]),
     Preset::None("the newest that fits the pipeline's state"),
     "the revision of the rules by which all queries are planned; without it, only queries from earlier releases keep lower numbers",
+);
+
+/// Only `highwater submit` reads this.
+pub(crate) const PYTHON_FILES: OptionSpec = OptionSpec::both(
+    "python.files",
+    Takes::Text,
+    Preset::None("the folder of the definition"),
+    "the files, folders and patterns that `submit` sends as the Python project, separated by commas",
+);
+pub(crate) const PYTHON_REQUIREMENTS: OptionSpec = OptionSpec::both(
+    "python.requirements",
+    Takes::Text,
+    Preset::None("none are checked"),
+    "a requirements file or `pyproject.toml` whose packages the interpreter must have before the pipeline starts",
 );
 
 /// This and the next two are not among the [`SETTINGS`]: they are documented with Flink's keys.
@@ -164,7 +184,10 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &DIALECT,
     &PLAN_REVISION,
     &TEMPORAL_FILTERS,
+    &PYTHON_FILES,
+    &PYTHON_REQUIREMENTS,
     &SCHEMA_INFERENCE,
+    &INFERENCE_SAMPLE,
 ];
 
 /// The meaning of names and operators that systems disagree about.
@@ -291,6 +314,9 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
             _ => ExpressionErrors::Fail,
         };
     }
+    if let Some(file) = given.text_if_given(&PYTHON_REQUIREMENTS) {
+        settings.python_requirements = (!file.is_empty()).then(|| file.to_owned());
+    }
     if let Some(store) = given.text_if_given(&CHECKPOINT_STORE) {
         settings.checkpoint_store = (!store.is_empty()).then(|| store.to_owned());
     }
@@ -309,6 +335,9 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     }
     if let Some(rules) = given.if_given(&SCHEMA_INFERENCE, Options::choice)? {
         settings.legacy_inference = rules == "legacy";
+    }
+    if let Some(records) = given.if_given(&INFERENCE_SAMPLE, Options::whole)? {
+        settings.inference_sample = Some(records);
     }
     if let Some(everywhere) = given.if_given(&TEMPORAL_FILTERS, Options::flag)? {
         settings.temporal_filters = everywhere;
@@ -412,6 +441,8 @@ mod tests {
             expression_errors: ExpressionErrors::Null,
             temporal_filters: true,
             legacy_inference: true,
+            inference_sample: None,
+            python_requirements: None,
         };
         for spec in SETTINGS {
             let Preset::Is(text) = spec.preset else { continue };

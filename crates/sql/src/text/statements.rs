@@ -8,11 +8,11 @@ use super::create_function::{catalog_key, parse_create_function};
 use super::create_mirror::parse_create_mirror;
 use super::create_table::{CreateTable, like, parse_create_table};
 use super::dialect::{DIALECT, Highwater, normal};
-use super::namespace::Namespaces;
+use super::namespace::{Namespaces, lakes};
 use super::nesting::{parse_query, parser_of};
 use super::option_hints::OptionHints;
 use super::parts::{
-    Failure, parse_column_names, parse_dotted, parse_name, parse_option_value, parse_word, skip_comment,
+    Failure, parse_column_names, parse_dotted, parse_name, parse_setting_value, parse_word, skip_comment,
 };
 use super::place::Text;
 use super::tokens::{
@@ -69,7 +69,7 @@ fn parse_tokens(
     let mut tokens = tokens.into_iter().peekable();
     let mut statements = Vec::new();
     let mut open_set: Option<Location> = None;
-    let mut namespaces = Namespaces::default();
+    let mut namespaces = Namespaces::new(of_flink);
     let mut hints = OptionHints::default();
     while tokens.peek().is_some() {
         let mut statement: Vec<_> = tokens.by_ref().take_while(|t| t.token != Token::SemiColon).collect();
@@ -98,19 +98,20 @@ fn parse_tokens(
             statements.push(Statement { start, kind: Kind::Ignored(note) });
             continue;
         }
+        if let Some(outcome) = namespaces.read(text, &statement) {
+            statements.extend(outcome.err().map(|error| Statement { start, kind: Kind::Wrong(error, None) }));
+            continue;
+        }
+        if let Err(error) = namespaces.resolve(text, &mut statement, &mut statements) {
+            statements.push(Statement { start, kind: Kind::Wrong(error, declared_name(&statement)) });
+            continue;
+        }
         let is_declared = |name: &str| {
             statements.iter().any(|known: &Statement| known.kind.declared_name().is_some_and(|known| known == name))
         };
-        match namespaces.read(text, &statement, is_declared) {
-            Some(Ok(())) => continue,
-            Some(Err(error)) => {
-                statements.push(Statement { start, kind: Kind::Wrong(error, None) });
-                continue;
-            }
-            None => {
-                namespaces.separate_twins(&mut statement);
-                namespaces.strip(&mut statement);
-            }
+        if let Some(note) = namespaces.read_drop(&statement, is_declared) {
+            statements.extend(note.map(|note| Statement { start, kind: Kind::Ignored(note) }));
+            continue;
         }
         if of_flink && !is_declared(&catalog_key("current_database")) {
             namespaces.replace_current_database(&mut statement);
@@ -136,11 +137,13 @@ fn parse_tokens(
         };
         let parsed = parsed.and_then(|parsed| replace_view::check(text, &parsed, &statements).map(|()| parsed));
         let mut statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declared) });
+        namespaces.lakes.annotate(&mut statement.kind);
         let insert = filled(&mut statement);
         statements.push(statement);
         statements.extend(insert);
     }
     like::resolve(text, &mut statements);
+    lakes::complete_options(&mut statements);
     let wrong = |error, start| Statement { start, kind: Kind::Wrong(error, None) };
     match (unreadable, open_set) {
         (Some(error), _) if !statements.iter().any(|statement| matches!(statement.kind, Kind::Wrong(..))) => {
@@ -421,7 +424,7 @@ fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) ->
     }
     let found = parser.peek_token();
     let error = Error::invalid(format!("CREATE {found} is not supported"))
-        .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW, CREATE FUNCTION and CREATE MIRROR");
+        .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW, CREATE FUNCTION, CREATE CATALOG and CREATE MIRROR");
     Err(Failure::Located(text.error_at(error, found.span.start)))
 }
 
@@ -433,7 +436,7 @@ fn parse_set(text: Text, parser: &mut Parser) -> Result<Kind, Failure> {
     if !parser.consume_token(&Token::Eq) {
         parser.expect_keyword_is(Keyword::TO)?;
     }
-    let value = parse_option_value(text, parser, name)?;
+    let value = parse_setting_value(text, parser, name)?;
     configuration::setting(key, value).map_err(Failure::Located)
 }
 
@@ -475,7 +478,7 @@ fn instead_of(token: &Token) -> &'static str {
             "written rows cannot be changed; an INSERT into a table with a PRIMARY KEY upserts the newest row of each key"
         }
         Keyword::DROP | Keyword::ALTER => {
-            "a definition creates nothing in external systems, so there is nothing to drop or alter: change its CREATE TABLE"
+            "change or remove the CREATE statement instead; ALTER TABLE can only SET and RESET options"
         }
         Keyword::SHOW | Keyword::DESCRIBE | Keyword::DESC => {
             "`highwater tables FILE` shows tables, and so does the shell `highwater sql FILE`"

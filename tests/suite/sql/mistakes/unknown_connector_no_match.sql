@@ -7,7 +7,7 @@ CREATE TABLE orders (
   ordered TIMESTAMP(3),
   WATERMARK FOR ordered AS ordered - INTERVAL '5' SECOND
 ) WITH (
-  'connector' = 'pigeon',
+  'connector' = 'zeppelin',
   'topic' = 'orders',
   'properties.bootstrap.servers' = '127.0.0.1:9092',
   'format' = 'json'

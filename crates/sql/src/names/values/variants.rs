@@ -88,6 +88,11 @@ impl ExprPlanner for VariantOperators {
         }
         let key = match access.field_access {
             GetFieldAccess::NamedStructField { name } => lit(name),
+            GetFieldAccess::ListIndex { key } if *key == lit(0_i64) && !self.is_postgres => {
+                return plan_err!(
+                    "a subscript counts from 1, so [0] is always NULL\nthe first element is v[1], or v -> 0"
+                );
+            }
             GetFieldAccess::ListIndex { key } => *key,
             GetFieldAccess::ListRange { .. } => {
                 return plan_err!("a VARIANT has no slices\ncast it to ARRAY<VARIANT> first");
@@ -247,6 +252,7 @@ fn coerce_operands(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
             tested.extend(case.expr.as_deref_mut());
             results.extend(case.else_expr.as_deref_mut());
             coerce_compared(tested, schema);
+            parse_defaults(&mut results, schema);
             if results.iter().any(|result| result.get_type(schema).is_ok_and(|other| other.is_string())) {
                 replace_variants(results, schema, &as_text);
             }
@@ -254,9 +260,24 @@ fn coerce_operands(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
         Expr::ScalarFunction(call) if JSON_READERS.contains(&call.name()) && call.func.inner().is::<Rowwise>() => {
             replace_variants(call.args.iter_mut().take(1).collect(), schema, &as_json);
         }
+        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nullif") => {
+            parse_defaults(&mut Vec::from_iter(&mut call.args), schema);
+            return coerce_arguments(expr, schema);
+        }
         _ => return coerce_arguments(expr, schema),
     }
     Ok(expr)
+}
+
+/// Makes variants of the literals such as `'[]'` among alternative `results`, if the others are variants.
+fn parse_defaults(results: &mut [&mut Expr], schema: &DFSchema) {
+    let is_default = |result: &Expr| is_json_literal(result, &['{', '[']);
+    let is_text = |result: &Expr| !is_default(result) && result.get_type(schema).is_ok_and(|given| given.is_string());
+    if results.iter().any(|result| gives_variant(result, schema)) && !results.iter().any(|result| is_text(result)) {
+        for default in results.iter_mut().filter(|result| is_default(result)) {
+            **default = cast(take(&mut **default), variant_type());
+        }
+    }
 }
 
 /// Makes texts of the variants among the arguments of `call`, if only that makes it valid.

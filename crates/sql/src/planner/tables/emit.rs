@@ -6,6 +6,13 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Input, Route, StepId};
 use std::sync::Arc;
 
+const WAITS_FOR_END: &str = "EMIT FINAL waits for the end of the input";
+
+/// True if `error` refuses a final result because the input is unbounded.
+pub(crate) fn is_unbounded_input(error: &Error) -> bool {
+    error.to_string().contains(WAITS_FOR_END)
+}
+
 impl Planner<'_> {
     /// Refuses a query whose EMIT clause does not fit its plan.
     pub(in crate::planner) fn check_emit(&self, query: &Query, stream: &Stream) -> Result<()> {
@@ -78,7 +85,7 @@ impl Planner<'_> {
         match self.unbounded_table(stream) {
             None => Ok(()),
             Some(table) => {
-                let error = format!("EMIT FINAL waits for the end of the input, but table '{table}' is unbounded");
+                let error = format!("{WAITS_FOR_END}, but table '{table}' is unbounded");
                 Err(Error::invalid(error).help(
                     "give the table a bounded end, count in windows, or leave EMIT FINAL out and write to a table with a PRIMARY KEY",
                 ))

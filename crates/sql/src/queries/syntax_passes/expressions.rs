@@ -1,7 +1,7 @@
 //! Rewrites SQL expressions that DataFusion's planner refuses or misreads: into calls of hidden functions, which no text can name, or
 //! into simpler expressions that mean the same.
 
-use super::{aggregate_syntax, paths, postgres, shift_defaults, synonyms};
+use super::{aggregate_syntax, json_paths, paths, postgres, set_returning, shift_defaults, synonyms};
 use crate::names::catalog::Catalog;
 use crate::names::values::{array_queries, flink};
 use crate::text::calls::{call, hidden, named, unnamed};
@@ -51,15 +51,14 @@ impl VisitorMut for Syntax<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        if let Dialect::Postgres(_) = self.catalog.dialect() {
-            postgres::unnest_series(select);
-        }
+        set_returning::unnest_selected(select, self.catalog);
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         // finding the span of a chain of operators visits all of it, and the span is not needed
         let span = if matches!(expr, Expr::BinaryOp { .. }) { Span::empty() } else { expr.span() };
+        json_paths::rewrite(expr, self.catalog);
         let taken = std::mem::replace(expr, Expr::Value(Value::Null.into()));
         let taken = if self.catalog.casts_as_flink() { flink::without_default_escape(taken, span) } else { taken };
         let taken = synonyms::expand_synonym(&taken, self.catalog, span).unwrap_or(taken);

@@ -9,8 +9,8 @@ use highwater_functions::templates::is_template;
 use highwater_pgtext::Zone;
 use highwater_pgtext::datetime::parse_interval;
 use sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Select,
-    SelectItem, Spanned, TimezoneInfo, Value, ValueWithSpan,
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, TimezoneInfo,
+    Value, ValueWithSpan,
 };
 use sqlparser::tokenizer::Span;
 
@@ -102,29 +102,7 @@ fn makes_json(value: &Expr) -> bool {
         || is_call(value, &|name| matches!(hidden(name.trim_matches('"')), Some("json_of_group" | "jsonb")))
 }
 
-/// Makes `generate_series` and its like in the select list return rows instead of an array.
-pub(super) fn unnest_series(select: &mut Select) {
-    for item in &mut select.projection {
-        if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
-            unnest_in(expr);
-        }
-    }
-}
-
-fn returns_rows(function: &str) -> bool {
-    let json = function.strip_prefix("json_").or(function.strip_prefix("jsonb_"));
-    function == "generate_series" || matches!(json, Some("object_keys" | "array_elements" | "array_elements_text"))
-}
-
-fn unnest_in(value: &mut Expr) {
-    match value {
-        Expr::Cast { expr, .. } | Expr::Nested(expr) => unnest_in(expr),
-        _ if is_call(value, &returns_rows) => *value = named("unnest", vec![value.clone()], value.span()),
-        _ => {}
-    }
-}
-
-fn string_of(expr: &Expr) -> Option<&str> {
+pub(super) fn string_of(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text),
         Expr::Nested(inner) => string_of(inner),

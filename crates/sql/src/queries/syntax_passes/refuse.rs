@@ -174,6 +174,9 @@ impl Visitor for SupportCheck<'_> {
         }
         match expr {
             Expr::Function(function) => self.function(function),
+            Expr::JsonAccess { .. } => {
+                unsupported(expr, "a path after a colon is", "write payload.name, or payload -> 'name'")
+            }
             Expr::Subquery(query) | Expr::InSubquery { subquery: query, .. }
                 if query.body.as_select().is_some_and(|select| select.projection.is_empty()) =>
             {
@@ -188,8 +191,20 @@ impl Visitor for SupportCheck<'_> {
     }
 }
 
+const DISTANCE: &str = "there are no geographic functions; the haversine formula gives kilometres, and CREATE FUNCTION can name it: \
+    12742 * asin(sqrt(power(sin(radians(lat2 - lat1) / 2), 2) + cos(radians(lat1)) * cos(radians(lat2)) * power(sin(radians(lon2 - lon1) / 2), 2)))";
+
 /// Functions of other systems that are not supported, with their replacements.
-const OF_OTHER_SYSTEMS: [(&str, &str); 9] = [
+const OF_OTHER_SYSTEMS: &[(&str, &str)] = &[
+    ("geo_distance", DISTANCE),
+    ("haversine", DISTANCE),
+    ("st_distance", DISTANCE),
+    ("array_map", "write transform(array, x -> value)"),
+    ("from_json", "write CAST(CAST(text AS VARIANT) AS ROW<name STRING, …>)"),
+    ("get_json_object", "write json ->> '$.name'"),
+    ("json_extract_string", "write json ->> '$.name'"),
+    ("jsonb_path_exists", "write json_exists(json, '$.name')"),
+    ("jsonb_path_query_first", "write json_extract(json, '$.name')"),
     ("arg_max", "it is called as arg_max(value, order)"),
     ("arg_min", "it is called as arg_min(value, order)"),
     ("current_database", "only Flink's dialect has databases: write SET 'dialect' = 'flink' in the file"),

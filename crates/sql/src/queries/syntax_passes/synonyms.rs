@@ -20,13 +20,7 @@ pub(super) fn expand_synonym(expr: &Expr, catalog: &Catalog, span: Span) -> Opti
     let json_agg = || call("json_of_group", vec![renamed("array_agg")], span);
     let boxed = |value: &Expr| Box::new(value.clone());
     Some(match (name.as_str(), arguments(function)?.as_slice()) {
-        ("date", [time]) if function.over.is_none() => Expr::Cast {
-            kind: CastKind::Cast,
-            expr: boxed(time),
-            data_type: DataType::Date,
-            array: false,
-            format: None,
-        },
+        ("date", [time]) if function.over.is_none() => cast((*time).clone(), DataType::Date),
         ("timezone", [zone, time]) if function.over.is_none() => {
             Expr::AtTimeZone { timestamp: boxed(time), time_zone: boxed(zone) }
         }
@@ -41,6 +35,10 @@ pub(super) fn expand_synonym(expr: &Expr, catalog: &Catalog, span: Span) -> Opti
         ("variance", _) => renamed("var_samp"),
         ("json_agg", _) => json_agg(),
         ("jsonb_agg", _) => call("jsonb", vec![json_agg()], span),
+        ("json_object_agg", [key, value]) => object_agg(function, key, value, span)?,
+        ("jsonb_object_agg", [key, value]) => call("jsonb", vec![object_agg(function, key, value, span)?], span),
+        ("json_keys", [_]) => renamed("json_object_keys"),
+        ("row_to_json" | "array_to_json", [_]) => renamed("to_json"),
         ("to_jsonb" | "jsonb_build_object" | "jsonb_build_array" | "jsonb_strip_nulls", _) => {
             call("jsonb", vec![renamed(&name.replace("jsonb", "json"))], span)
         }
@@ -55,6 +53,21 @@ pub(super) fn expand_synonym(expr: &Expr, catalog: &Catalog, span: Span) -> Opti
         ("jsonb_typeof" | "jsonb_array_length", _) => renamed(&name.replace("jsonb", "json")),
         _ => return None,
     })
+}
+
+fn cast(value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
+}
+
+/// `json_object_agg` by way of `JSON_OBJECTAGG`, which returns a text, and `{}` in place of NULL.
+fn object_agg(function: &Function, key: &Expr, value: &Expr, span: Span) -> Option<Expr> {
+    let no = || Expr::value(Value::Boolean(false));
+    let item = call("json_item", vec![no(), named("to_json", vec![value.clone()], span), no()], span);
+    let member = vec![cast(key.clone(), DataType::Text), item];
+    let Expr::Function(Function { name, args, .. }) = named("json_objectagg", member, span) else { return None };
+    let object = Expr::Function(Function { name, args, ..function.clone() });
+    let empty = Expr::value(Value::SingleQuotedString("{}".to_owned()));
+    Some(cast(named("nullif", vec![object, empty], span), DataType::JSON))
 }
 
 /// The number of boundaries of `unit` between two `times`. As in DuckDB, weeks are whole periods of seven days.

@@ -4,6 +4,7 @@
 //! the query `SELECT *` over those before it, and the lists. The columns of the tables keep their qualified names; the elements follow.
 
 use super::group_windows::all_rows;
+use super::set_returning;
 use crate::names::catalog::Catalog;
 use crate::names::errors::at;
 use crate::names::from::temporal;
@@ -67,7 +68,12 @@ impl VisitorMut for Relations<'_> {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        while let Some((item, join, lists, joined)) = self.first(&select.from) {
+        while let Some((item, join, mut lists, mut joined)) = self.first(&select.from) {
+            if let [Expr::Function(call)] = lists.values.as_slice() {
+                set_returning::name_columns(call, lists.numbered, &mut lists.alias, select, self.catalog);
+                // that may have changed a name in the condition
+                joined = self.first(&select.from).map_or(joined, |(.., joined)| joined);
+            }
             let mut rest = select.from.split_off(item);
             let mut table = rest.remove(0);
             let after = match join {

@@ -45,7 +45,7 @@ impl Session<'_> {
             Some(existing) => existing,
             None if has_schema && !is_replaced && has_new_types => {
                 // A target that is missing is created, and the run reports one that cannot be reached.
-                let found = sample(options, connectors)
+                let found = sample(options, super::RECORDS, connectors)
                     .and_then(|sample| infer(&sample, options, Mode::Lossless(&Usage::default())));
                 let mut existing = found.map(|(columns, _)| columns).unwrap_or_default();
                 existing.retain(|old| columns.iter().any(|own| with_older_type(own, [old]) != *own));

@@ -28,7 +28,7 @@ pub(super) fn of(sql: &str) -> Usage {
                 usage.computed.insert(key.to_lowercase());
             }
             Token::SingleQuotedString(value) => {
-                usage.has_parquet |= matches!(value.as_str(), "parquet" | "delta" | "iceberg")
+                usage.has_parquet |= matches!(value.as_str(), "parquet" | "delta" | "delta-catalog" | "iceberg")
             }
             Token::Word(word) => {
                 let name = word.value.to_lowercase();

@@ -1,10 +1,12 @@
 //! `CREATE TABLE … LIKE base (INCLUDING …)`: a table with the columns, options and clauses of another, as Flink has it.
 
 use super::{ColumnKind, CreateTable};
+use crate::text::create_catalog::{ADDRESS_OPTIONS, CatalogEntry};
 use crate::text::dialect::normal;
 use crate::text::parts::{Failure, parse_name, parse_word};
 use crate::text::place::Text;
 use crate::text::{Kind, Statement};
+use highwater_connector::CONNECTOR;
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
@@ -168,8 +170,21 @@ fn merge(text: Text, table: &mut CreateTable, base: &CreateTable, like: &Like) {
             Some(own) => twice("a WATERMARK".to_owned(), excluding("WATERMARKS"), own.at),
         }
     }
+    let is_in_catalog = table.catalog.is_some();
+    let connector = |entry: &CatalogEntry| entry.options.get(CONNECTOR.name).map(|option| option.text.clone());
+    let has_same_connector = table.catalog.as_ref().map(connector) == base.catalog.as_ref().map(connector);
+    if !is_in_catalog && like.options != Merge::Excluding && !table.options.contains_key(CONNECTOR.name) {
+        table.catalog = base.catalog.clone().map(|entry| CatalogEntry { follows_drop: false, ..entry });
+    }
+    if let Some(entry) = &mut table.catalog {
+        entry.takes_key = like.constraints != Merge::Excluding;
+    }
     for (name, option) in &base.options {
         let partitions = name == PARTITION_OPTION;
+        // A table in a catalog stays there, wherever its base is.
+        if is_in_catalog && !partitions && (!has_same_connector || ADDRESS_OPTIONS.contains(&name.as_str())) {
+            continue;
+        }
         let merge = if partitions { like.partitions } else { like.options };
         match table.options.get(name) {
             _ if merge == Merge::Excluding => {}
