@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A function in Python beside its peers: `run.sh PROGRAM [--rows N] [--runs N]`. They are installed into Cargo's target, once.
+# Functions and sources in Python beside their peers: `run.sh PROGRAM [--rows N] [--runs N]`. They are installed into Cargo's target, once.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 home=${CARGO_TARGET_DIR:-$here/../../target}/python-peers
@@ -17,4 +17,6 @@ install() {
 install highwater pyarrow==27.0.0
 install bytewax bytewax==0.21.1
 install pathway pathway==0.33.0 'opentelemetry-sdk<1.40'
-exec python3 -B "$here/main.py" --environments "$home" "$@"
+python3 -B "$here/main.py" --environments "$home" "$@"
+echo
+exec "$home/highwater/bin/python" -B "$here/sources.py" --environments "$home" "$@"

@@ -2,22 +2,26 @@
 
 from importlib import metadata
 
+from ._batch import Batch
 from ._client import Client
 from ._engine import program
-from ._errors import DataError, Error, InvalidError, UnavailableError
+from ._errors import DataError, Error, InvalidError, RefusedRowsError, TemporaryError, UnavailableError
 from ._functions import Context, function
 from ._pipeline import Pipeline, Subscription, sql, start
 from ._rows import Rows
 
 __all__ = [
+    "Batch",
     "Client",
     "Context",
     "DataError",
     "Error",
     "InvalidError",
     "Pipeline",
+    "RefusedRowsError",
     "Rows",
     "Subscription",
+    "TemporaryError",
     "UnavailableError",
     "__version__",
     "function",

@@ -29,11 +29,21 @@ class Client:
         self._environment = {"NO_COLOR": "1"} | {name: os.fspath(value) for name, value in secrets.items() if value}
 
     def submit(self, definition: Definition, *, settings: Settings = None, **options: Any) -> Any:
-        """Submits a file or SQL, with the files that it names. `options` are those of `highwater submit`: `name`, `wait`, `dry_run` and so on."""
+        """Submits a file or SQL, with its Python project. `options` are those of `highwater submit`: `name`, `wait`, `dry_run` and so on."""
+        if options.pop("functions", None):
+            raise error_of(
+                "invalid",
+                "a server loads functions from files, so submit() does not take `functions`\n"
+                "help: declare each in the definition: CREATE FUNCTION fee(cents BIGINT) RETURNS BIGINT LANGUAGE python AS 'shop.py:fee'",
+            )
         arguments = [*flags(**options), *(f"--set={key}={value}" for key, value in texts_of(settings))]
         if is_file(definition):
             return self._json("submit", *arguments, "--", os.fspath(definition))
         return self._json("submit", *arguments, "-", text=str(definition))
+
+    def rollback(self, name: str, **options: Any) -> Any:
+        """Returns to the version before the current one, or to the version `to`, with the files that it had."""
+        return self._json("rollback", *flags(**options), "--", name)
 
     def pipelines(self) -> Any:
         return self._json("ls")
@@ -52,7 +62,7 @@ class Client:
 
     def query(self, name: str, sql: str) -> Rows:
         """Runs a SELECT over the materialized views of the pipeline `name`."""
-        return Rows(decoded(self._run("query", "--arrow", "--", name, sql)))
+        return Rows(decoded(self._run("query", "--arrow", "--", name, sql)), sql)
 
     def subscribe(self, name: str, view: str) -> Iterator[tuple[int, Rows]]:
         """As `Pipeline.subscribe`. It begins with the loop over it, and ends when the pipeline's process does."""
@@ -65,7 +75,7 @@ class Client:
                     if "rows" in line:
                         parts.append(decoded(base64.b64decode(line["rows"]["arrow"])))
                     elif any(map(len, parts)):
-                        yield line["epoch"], changes_of(pa.concat_tables(parts))
+                        yield line["epoch"], changes_of(pa.concat_tables(parts), view)
                         parts = []
                 finish(process)
             finally:

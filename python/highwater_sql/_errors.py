@@ -17,6 +17,18 @@ class UnavailableError(Error):
     """A service, a file or another process did not answer."""
 
 
+class TemporaryError(Exception):
+    """A function, a source or a sink raises it for a failure that will pass. The work is then repeated, and no row counts as bad."""
+
+
+class RefusedRowsError(Exception):
+    """A sink raises it for rows that its target will never accept. `reasons` has their indexes in `batch.rows + batch.deletes`."""
+
+    def __init__(self, reasons: dict[int, str]) -> None:
+        super().__init__(reasons)
+        self.reasons = reasons
+
+
 KINDS: dict[str, type[Error]] = {"invalid": InvalidError, "not_found": InvalidError, "data": DataError, "unavailable": UnavailableError}
 EXIT_CODES = {2: "invalid", 3: "data", 4: "unavailable"}
 

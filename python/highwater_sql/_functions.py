@@ -143,7 +143,7 @@ def statements_of(functions: Iterable[Any]) -> str:
         text = base64.b64encode(pickled(code, declared.builders)).decode()
         load = f"__import__('pickle').loads(__import__('base64').b64decode('{text}'))"
         path = repr([str(folder) for folder in sys.path]).replace("$", "\\x24")
-        body = f"__import__('sys').path[:] = {path}\nglobals()[{declared.name!r}], __highwater_builders__ = {load}"
+        body = f"__import__('sys').path[:0] = {path}\nglobals()[{declared.name!r}], __highwater_builders__ = {load}"
         statements.append(f"{declared.head} LANGUAGE python AS $$\n{body}\n$${declared.tail};\n")
     return "".join(statements)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import date, datetime, timedelta, timezone
+from pathlib import Path
 from typing import Any
 
 from ._engine import Engine
@@ -38,7 +39,7 @@ def described(definition: Definition, functions: Iterable[Any], settings: Settin
 
 
 def sql(query: Definition, /, *, functions: Iterable[Any] = (), settings: Settings = None, workers: int = 1, **frames: Any) -> Rows:
-    """Runs a SELECT to its end. Each of the `frames` is a table, and declarations may come before the SELECT."""
+    """Runs a SELECT to its end or its LIMIT. Each of the `frames` is a table, and declarations may come before the SELECT."""
     definition, engine = described(query, functions, settings, workers), Engine()
     try:
         header, declared = engine.ask("declared", definition=definition)
@@ -81,6 +82,8 @@ class Pipeline:
             self._engine.close()
             raise
         self._schemas = {name: table.schema for name, table in zip(header["fed"], tables)}
+        file = request["definition"]["file"]
+        self._text = Path(file).read_text("utf-8", "replace") if file else request["definition"]["sql"]
 
     def feed(self, table: str, rows: Any) -> None:
         """Adds `rows` to a fed table, in one epoch. In a change stream with a PRIMARY KEY they replace the rows of their keys."""
@@ -102,7 +105,7 @@ class Pipeline:
 
     def query(self, sql: str) -> Rows:
         """Runs a SELECT over the materialized views and the tables that are not written. The rows are sorted."""
-        return Rows(self._ask("query", sql=sql)[1][0])
+        return Rows(self._ask("query", sql=sql)[1][0], f"{self._text} {sql}")
 
     def subscribe(self, view: str) -> Subscription:
         """The rows of a view, and its changes from now on. `view` can also be a SELECT of its columns with a WHERE."""
@@ -155,7 +158,7 @@ class Subscription:
         while True:
             header, tables = self._pipeline._ask("poll", subscription=self._number)
             if tables:
-                yield header["epoch"], changes_of(tables[0])
+                yield header["epoch"], changes_of(tables[0], self._pipeline._text)
             elif not header["wait"]:
                 return
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -11,7 +12,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._spelling import spelled
+from ._spelling import as_rows
 from ._variants import has_variant, is_variant, parse_variants
 
 ROWS_SHOWN = 20
@@ -23,10 +24,11 @@ DECLARED = b"highwater.declared"
 class Rows:
     """A result. It compares equal to the list of its rows as dictionaries, and any library that takes Arrow takes it."""
 
-    def __init__(self, table: pa.Table) -> None:
+    def __init__(self, table: pa.Table, sql: str = "") -> None:
+        """Views have lower-case names, so for their rows the spelling is taken from `sql`."""
         self._table = table.rename_columns(distinct(table.column_names))
-        declared = zip(self._table.column_names, (field.metadata or {} for field in table.schema))
-        self._declared = {name: json.loads(metadata[DECLARED]) for name, metadata in declared if DECLARED in metadata}
+        self._metadata = [field.metadata or {} for field in table.schema]
+        self._sql = sql
 
     def to_arrow(self) -> pa.Table:
         """A VARIANT column is JSON text here, and for the libraries that take Arrow."""
@@ -57,10 +59,14 @@ class Rows:
             if has_variant(field.type):
                 for row, value in zip(rows, parse_variants([row[field.name] for row in rows], field.type)):
                     row[field.name] = value
-        for name, declared in self._declared.items():
-            for row, value in zip(rows, spelled([row[name] for row in rows], self._table.field(name).type, declared)):
-                row[name] = value
-        return rows
+        return as_rows(rows, pa.struct(self._table.schema), self._declared())
+
+    def _declared(self) -> dict[str, Any]:
+        if self._sql:
+            words = {word.lower(): word for word in re.findall(r"\w+", self._sql) if not word.islower() and not word.isupper()}
+            return {"parts": [spelled_as(words, field) for field in self._table.schema]}
+        parts: list[Any] = [json.loads(metadata[DECLARED])["parts"] if DECLARED in metadata else [] for metadata in self._metadata]
+        return {"parts": [{"name": name, "parts": inner} for name, inner in zip(self._table.column_names, parts)]}
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.to_arrow().__arrow_c_stream__(requested_schema)
@@ -80,13 +86,20 @@ class Rows:
         return "[" + ",\n ".join(shown + rest) + "]"
 
 
-def changes_of(table: pa.Table) -> Rows:
+def spelled_as(words: dict[str, str], field: pa.Field) -> dict[str, Any]:
+    """The names within `field`, each replaced by its entry in `words`."""
+    of = field.type.field(0).type if pa.types.is_map(field.type) else field.type
+    parts = [] if is_variant(of) else [spelled_as(words, of.field(index)) for index in range(of.num_fields)]
+    return {"name": words.get(field.name, field.name), "parts": parts}
+
+
+def changes_of(table: pa.Table, sql: str) -> Rows:
     """Changes whose last column is their weight: that becomes `diff`, and retractions come first."""
     *names, _ = table.column_names
     diff = "diff"
     while diff in names:
         diff = f"_{diff}"
-    return Rows(table.rename_columns([*names, diff]).sort_by(diff))
+    return Rows(table.rename_columns([*names, diff]).sort_by(diff), sql)
 
 
 def distinct(names: Sequence[str]) -> list[str]:

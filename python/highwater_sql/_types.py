@@ -84,7 +84,23 @@ def sql_type(hint: Any, subject: str) -> str:
         return f"ROW<{', '.join(f'{name_in_sql(name)} {sql_type(field, subject)}' for name, field in fields.items())}>"
     if hint in SCALARS:
         return SCALARS[hint]
-    raise TypeError(f'{subject} has the hint {hint!r}, which is no type of SQL: name one, as in Annotated[Decimal, "DECIMAL(10, 2)"]')
+    raise TypeError(f"{subject} has the hint {hint!r}, which is no type of SQL: {advice_for(origin or hint)}")
+
+
+def advice_for(kind: Any) -> str:
+    """What to write in place of a hint of this `kind`."""
+    name = getattr(kind, "__name__", "")
+    if name in ("Series", "ndarray", "Array", "ChunkedArray", "DataFrame"):
+        return 'for a column at a time write Annotated[pyarrow.Array, "DOUBLE"] and call its to_pandas(); for a vector write list[float]'
+    if kind in MAPS:
+        return "write dict[str, int] for a MAP, a TypedDict for a ROW, or Any for any JSON value"
+    if kind in (*LISTS, set, frozenset, tuple):
+        return "write list[str] or the like for an ARRAY, or a NamedTuple for a ROW, and convert the value in the function"
+    if hasattr(kind, "model_validate"):
+        return f"write a TypedDict or Any, and convert with {name}.model_validate(value) and model_dump()"
+    if kind in (Union, types.UnionType):
+        return "write one type, or Any for any JSON value"
+    return 'name one, as in Annotated[Decimal, "DECIMAL(10, 2)"], or use a dataclass for a ROW'
 
 
 def builder_of(hint: Any) -> Callable[[Any], Any] | None:

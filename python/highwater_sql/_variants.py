@@ -44,6 +44,8 @@ def to_json(value: Any) -> str:
     if isinstance(value, (date, time)):
         return f'"{value.isoformat()}"'
     if isinstance(value, Mapping):
+        # the names of a ROW become data here
+        value = value.declared() if hasattr(type(value), "declared") else value  # type: ignore[attr-defined]
         return "{" + ",".join(f"{to_json(str(key))}:{to_json(part)}" for key, part in value.items()) + "}"
     if isinstance(value, (list, tuple)):
         return "[" + ",".join(map(to_json, value)) + "]"

@@ -316,15 +316,61 @@ def test_the_client_submits_with_the_code_queries_and_subscribes(project, monkey
     assert client.pipelines() == []
 
 
-def test_fields_keep_their_spelling_and_are_found_in_lower_case():
-    people = [{"homes": [{"zipCode": "01"}]}]
-    function = """CREATE FUNCTION seen(home ROW<zipCode STRING>) RETURNS ROW<allKeys STRING> LANGUAGE python AS $$
+def test_fields_have_the_lower_case_keys_of_0_3_0_and_are_found_as_declared():
+    function = """CREATE FUNCTION seen(home ROW<zipCode STRING>) RETURNS ROW<asBefore STRING, asJson VARIANT> LANGUAGE python AS $$
+        import pickle
+
         def seen(home):
-            home["zipcode"] += home.get("zipCode")
-            return {"allKeys": repr(home)}
+            renamed = home.copy()
+            renamed["zipCode"] = renamed.pop("zipcode")
+            uses = [(lambda zipcode: zipcode)(**home), *home.keys(), *home.items(), dict(home), renamed]
+            assert type(pickle.loads(pickle.dumps(home))) is dict and home["zipCode"] == home.get("zipCode") == "01"
+            return {"asBefore": repr(uses), "asJson": home}
     $$;"""
-    result = hw.sql(function + "SELECT homes, seen(homes[1]) AS seen FROM people", people=people)
-    [row] = result
-    assert (list(row["homes"][0]), row["homes"][0]["zipcode"]) == (["zipCode"], "01")
-    assert dict(row["seen"]) == {"allKeys": "{'zipCode': '0101'}"}
-    assert result == [{"homes": [{"zipcode": "01"}], "seen": {"allkeys": "{'zipCode': '0101'}"}}]
+    [row] = hw.sql(function + "SELECT homes, seen(homes[1]) AS seen FROM people", people=[{"homes": [{"zipCode": "01"}]}])
+    assert list(row["homes"][0]) == ["zipcode"]
+    assert row["homes"] == [{"zipCode": "01"}]
+    before = "['01', 'zipcode', ('zipcode', '01'), {'zipcode': '01'}, {'zipCode': '01'}]"
+    assert row["seen"].declared() == {"asBefore": before, "asJson": {"zipCode": "01"}}
+
+
+def test_rows_of_views_are_found_by_the_names_of_the_definition():
+    definition = """SET 'unbounded_state' = 'true'; CREATE TABLE t (Price INT, shipTo ROW<zipCode STRING>) WITH ('connector' = 'memory');
+        CREATE MATERIALIZED VIEW v AS SELECT * FROM t;"""
+    rows = [{"Price": 1, "shipTo": {"zipCode": "01"}}]
+    with hw.start(definition) as pipeline:
+        pipeline.feed("t", rows)
+        result = pipeline.query("SELECT * FROM v")
+    assert result == rows
+    assert [(list(row), row["shipTo"]["zipCode"]) for row in result] == [(["price", "shipto"], "01")]
+
+
+def test_a_limit_peeks_at_a_topic(project):
+    topic = (
+        f"'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = '127.0.0.1:{project.serve('broker')}', 'format' = 'json'"
+    )
+    project.write("fill.sql", f"CREATE TABLE t (n STRING) WITH ({topic}); INSERT INTO t VALUES ('1'), ('bad'), ('2'), ('3'), ('4');")
+    assert project.run("run", "fill.sql", "--workers", "1").returncode == 0
+    tables = f"""CREATE TABLE bad (reason STRING) WITH ('connector' = 'print');
+        CREATE TABLE t (n INT) WITH ({topic}, 'scan.startup.mode' = 'earliest-offset', 'on_error' = 'dead_letter(bad)');"""
+    assert hw.sql(tables + "SELECT * FROM t LIMIT 2 OFFSET 1") == [{"n": 2}, {"n": 3}]
+    assert hw.sql(tables + "SELECT * FROM t WHERE n > 3 LIMIT 5") == [{"n": 4}]
+    for query in ["SELECT * FROM t", "SELECT * FROM t ORDER BY n LIMIT 1", "SELECT count(*) FROM t LIMIT 1"]:
+        with pytest.raises(hw.InvalidError, match=r"(?s)never complete.*scan\.bounded\.mode"):
+            hw.sql(tables + query)
+
+
+@pytest.mark.parametrize(
+    ("hint", "advice"),
+    [(pd.Series, "to_pandas"), (dict, "for a MAP"), (set[int], "for an ARRAY"), (type("Model", (), {"model_validate": 0}), "model_dump")],
+)
+def test_an_unsupported_hint_gets_advice_for_its_kind(hint, advice):
+    def score(value: hint) -> int: ...
+
+    with pytest.raises(TypeError, match=advice):
+        hw.function(score)
+
+
+def test_submit_says_how_to_declare_functions():
+    with pytest.raises(hw.InvalidError, match="CREATE FUNCTION"):
+        hw.Client("http://127.0.0.1:1").submit("SELECT 1", functions=[len])

@@ -40,13 +40,13 @@ def test_a_call_that_fails_or_hangs_is_repeated_as_often_as_is_allowed(project):
             if tries[n] == 1:
                 await asyncio.sleep(900)
             if tries[n] == 2:
-                raise ConnectionError("busy")
+                raise RuntimeError("busy")
             return tries[n]
         """
     query = "SELECT f(n) AS tries FROM t"
     assert project.rows(declared(project, code, "'timeout' = '3 s', 'retries' = '2'", 2), query) == [[3], [3]]
     done = project.query(declared(project, code, "'timeout' = '3 s', 'retries' = '1'", 2), query)
-    assert done.returncode == 3 and "ConnectionError: busy" in done.stderr, done.stderr
+    assert done.returncode == 3 and "RuntimeError: busy" in done.stderr, done.stderr
 
 
 def test_checkpoints_go_on_beside_a_backlog_and_a_kill_loses_and_doubles_nothing(project):

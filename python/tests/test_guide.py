@@ -16,7 +16,7 @@ BROKER = "127.0.0.1:9092"
 BLOCK = re.compile(r"^```(\w+) (\S+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("guide", ["python.md", "python-functions.md"])
+@pytest.mark.parametrize("guide", ["python.md", "python-functions.md", "python-connectors.md"])
 def test_the_guide_holds(project, guide):
     follow_guide(project, (ROOT / "docs/guides" / guide).read_text())
 
@@ -28,6 +28,9 @@ def follow_guide(project, guide):
         "HIGHWATER_LOG": "error",
         "HIGHWATER_SERVER": f"http://127.0.0.1:{ports['server']}",
     }
+    if "import pandas" in guide:
+        # The first folder on the path is the one with which `project` hides pandas.
+        environment["PYTHONPATH"] = environment["PYTHONPATH"].partition(os.pathsep)[2]
     page = guide.replace(BROKER, f"127.0.0.1:{ports['broker']}")
     commands = 0
     for language, name, text in BLOCK.findall(page):

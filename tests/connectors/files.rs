@@ -574,7 +574,7 @@ fn an_unknown_connector_or_option_is_refused_with_the_nearest_one() {
     assert_eq!(failure(&[("connector", "fil")]), "unknown connector 'fil' / did you mean 'file'?");
     assert_eq!(
         failure(&[("connector", "print")]),
-        "connector 'print' cannot be read / connectors that can be read are kafka, file, delta, iceberg, postgres, mysql, http, datagen, nexmark, memory"
+        "connector 'print' cannot be read / connectors that can be read are kafka, file, delta, iceberg, postgres, mysql, http, python, datagen, nexmark, memory"
     );
     let file =
         |more: (&'static str, &'static str)| failure(&[("connector", "file"), ("path", "x"), ("format", "json"), more]);

@@ -30,6 +30,7 @@ SCRIPTS = [
     ("benches/tpch/check.sh", "slow, needs Python"),
     ("benches/mirror/check.sh", "slow, needs PostgreSQL"),
     ("benches/views/check.sh", "slow, needs PostgreSQL"),
+    ("tools/feeds/check.sh", "slow, needs Python and Mosquitto and OpenSearch"),
     ("tools/docs/build.sh", "needs Python"),
     ("tools/manifests.sh schemas", "needs Python"),
     ("python3 -B tools/runner/test_run.py", ""),

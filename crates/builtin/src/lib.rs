@@ -18,7 +18,7 @@ use highwater_plan::Connectors;
 use std::sync::{Arc, LazyLock};
 
 /// The built-in connectors, in the order in which messages list them. `memory` follows them: each [`Builtin`] has its own.
-const STATELESS: [&dyn Connector; 13] = [
+const STATELESS: [&dyn Connector; 14] = [
     &highwater_kafka::KafkaConnector { aws_credentials: highwater_files::aws_credentials },
     &file::FileConnector,
     &delta::DeltaConnector,
@@ -28,6 +28,7 @@ const STATELESS: [&dyn Connector; 13] = [
     &http::HttpConnector,
     &redis::RedisConnector,
     &cassandra::CassandraConnector,
+    &highwater_functions::python::PythonConnector,
     &datagen::DatagenConnector,
     &nexmark::NexmarkConnector,
     &print::PrintConnector,

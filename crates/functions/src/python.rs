@@ -3,17 +3,26 @@
 //! ```text
 //! columns ─ Arrow IPC over a socket ─▶ python/worker/ ─ the function ─ checked, converted ─▶ columns
 //! ```
-//! Types are declared in SQL, so planning runs no Python: a process starts with the first row. It remembers nothing that results depend
-//! on: the states of aggregates and of keyed functions are sent with each call. So checkpoints do not know of it.
+//! Types are declared in SQL, so planning runs no Python: a process starts with the first row, or to [`preload`] the code. It remembers
+//! nothing that results depend on: the states of aggregates and of keyed functions are sent with each call.
+//! So checkpoints do not know of it.
 
 mod aggregate;
+mod code;
+mod connector;
+mod interpreter;
 mod keyed;
+mod logs;
 mod message;
 mod pool;
+pub mod preload;
 mod process;
 mod scalar;
 
+pub use code::Code;
+pub use connector::PythonConnector;
 pub use pool::Pool;
+pub use preload::Preload;
 
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_format::declared::DeclaredField;
@@ -37,10 +46,8 @@ pub struct PythonFunction {
     pub declared_state: Vec<DeclaredField>,
     /// True if it is not called for a row with a NULL argument.
     pub strict: bool,
-    /// The name of the file, as tracebacks show it.
-    pub file: String,
-    /// The content of the file.
-    pub code: Vec<u8>,
+    /// Its module.
+    pub code: Code,
     /// The name of the function or class in the file.
     pub entry: String,
     /// The way in which it is called.
@@ -49,6 +56,8 @@ pub struct PythonFunction {
     pub timeout: Duration,
     /// True if the calls for other rows go on after one has failed.
     pub is_tolerant: bool,
+    /// True if connection errors, timeouts, 429 and 5xx count as outages. An exception that is marked as temporary always does.
+    pub detects_outages: bool,
 }
 
 /// The way in which a function is called.
@@ -79,7 +88,7 @@ impl PythonFunction {
     pub fn digest(&self) -> [u8; 32] {
         let PythonFunction { arguments, returns, state, strict, entry, kind, code, .. } = self;
         let declared = format!("{arguments:?} {returns:?} {state:?} {strict} {entry} {}\n", *kind == Kind::Arrow);
-        *blake3::Hasher::new().update(declared.as_bytes()).update(code).finalize().as_bytes()
+        *blake3::Hasher::new().update(declared.as_bytes()).update(&code.source).finalize().as_bytes()
     }
 
     fn argument_types(&self) -> Vec<DataType> {

@@ -19,7 +19,7 @@ struct PythonAggregator {
 impl PythonFunction {
     /// The aggregate that gives the states of groups, and the function that gives the results of states.
     pub fn into_aggregate(self, pool: Arc<Pool>) -> (AggregateFunction, ScalarFunction) {
-        let (function, state) = (Arc::new(self.clone()), self.state_field().data_type().clone());
+        let (function, state) = (pool.adopt(self.clone()), self.state_field().data_type().clone());
         let shape = Arc::new(Shape {
             aggregator: Box::new(PythonAggregator { function: Arc::clone(&function), pool: Arc::clone(&pool) }),
             states: vec![state.clone()],

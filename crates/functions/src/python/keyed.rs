@@ -11,13 +11,14 @@ use std::sync::Arc;
 impl PythonFunction {
     /// The function of SQL, whose calls go to the processes of `pool`. `results` are the columns of its table.
     pub fn into_keyed(self, results: Fields, pool: Arc<Pool>) -> KeyedFunction {
+        let function = pool.adopt(self.clone());
         KeyedFunction {
             name: self.name.clone(),
             arguments: self.arguments.clone(),
             state: self.state.clone(),
             results,
             digest: self.digest(),
-            call: Box::new(move |input| self.call_keyed(&pool, input)),
+            call: Box::new(move |input| function.call_keyed(&pool, input)),
         }
     }
 

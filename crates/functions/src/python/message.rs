@@ -21,12 +21,16 @@ impl Message {
     }
 
     /// Appends `columns` as one Arrow IPC stream.
-    pub fn table<'a>(mut self, columns: impl IntoIterator<Item = (&'a str, ArrayRef)>) -> Result<Self> {
+    pub fn table<'a>(self, columns: impl IntoIterator<Item = (&'a str, ArrayRef)>) -> Result<Self> {
         let field = |(name, column): (&str, ArrayRef)| (Field::new(name, column.data_type().clone(), true), column);
         let (fields, columns): (Vec<Field>, Vec<ArrayRef>) = columns.into_iter().map(field).unzip();
-        let schema = Arc::new(Schema::new(fields));
-        let mut writer = StreamWriter::try_new(&mut self.tables, &schema).map_err(from_arrow)?;
-        writer.write(&Batch::try_new(schema, columns).map_err(from_arrow)?).map_err(from_arrow)?;
+        self.batch(&Batch::try_new(Arc::new(Schema::new(fields)), columns).map_err(from_arrow)?)
+    }
+
+    /// Appends `batch` as one Arrow IPC stream.
+    pub fn batch(mut self, batch: &Batch) -> Result<Self> {
+        let mut writer = StreamWriter::try_new(&mut self.tables, batch.schema_ref()).map_err(from_arrow)?;
+        writer.write(batch).map_err(from_arrow)?;
         writer.finish().map_err(from_arrow)?;
         Ok(self)
     }

@@ -30,24 +30,31 @@ use std::time::Duration;
 /// The program of the process, in the order of its imports. It is part of ours, so that both sides have one version, and the interpreter
 /// needs only pyarrow. [`BOOT`] reads it from the socket.
 const BOOT: &str = include_str!("worker/boot.py");
-const MODULES: [(&str, &str); 10] = [
+const MODULES: &[(&str, &str)] = &[
     ("link", include_str!("worker/link.py")),
+    ("logs", include_str!("worker/logs.py")),
+    ("outages", include_str!("worker/outages.py")),
     ("spelling", include_str!("worker/spelling.py")),
     ("variants", include_str!("worker/variants.py")),
     ("values", include_str!("worker/values.py")),
+    ("project", include_str!("worker/project.py")),
     ("function", include_str!("worker/function.py")),
     ("scalar", include_str!("worker/scalar.py")),
     ("asynchronous", include_str!("worker/asynchronous.py")),
     ("aggregate", include_str!("worker/aggregate.py")),
     ("keyed", include_str!("worker/keyed.py")),
+    ("table", include_str!("worker/table.py")),
+    ("chunks", include_str!("worker/chunks.py")),
+    ("source", include_str!("worker/source.py")),
+    ("sink", include_str!("worker/sink.py")),
     ("main", include_str!("worker/main.py")),
 ];
 
 /// Requests: the modules; the code of a function, which the next one loads; its declaration; a call.
 const PROGRAM: u8 = b'M';
-const CODE: u8 = b'S';
-const LOAD: u8 = b'L';
-const CALL: u8 = b'C';
+pub(super) const CODE: u8 = b'S';
+pub(super) const LOAD: u8 = b'L';
+pub(super) const CALL: u8 = b'C';
 
 /// Answers: tables; a [`Failure`] that a row has caused; one that ends the run; one that a restart may cure; and a sign of progress.
 const RESULT: u8 = b'R';
@@ -56,8 +63,11 @@ const INVALID: u8 = b'I';
 const UNAVAILABLE: u8 = b'U';
 const PROGRESS: u8 = b'P';
 
+/// A record of Python's `logging`, which belongs to no request.
+const LOG: u8 = b'G';
+
 /// Least time for running a function's file and making its object, which may load a model.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Async calls are timed out in Python. Without a heartbeat for their timeout plus this grace period, the event loop counts as blocked.
 const EVENT_LOOP_GRACE: Duration = Duration::from_secs(5);
@@ -130,15 +140,16 @@ impl Process {
         self.exchange(function, CALL, &[line.as_bytes(), &request.tables], function.timeout + grace)
     }
 
-    fn load(&self, function: &PythonFunction) -> Result<()> {
+    /// Loads `function`, unless the process has it already.
+    pub fn load(&self, function: &PythonFunction) -> Result<()> {
         let mut loaded = lock(&self.loaded);
-        let PythonFunction { name, file, entry, returns, kind, code, .. } = function;
+        let PythonFunction { name, entry, returns, kind, code, .. } = function;
         if loaded.contains(name) {
             return Ok(());
         }
         let declaration = json!({
             "name": name,
-            "file": file,
+            "code": code,
             "entry": entry,
             "call": kind,
             "arguments": function.arguments.len(),
@@ -148,28 +159,32 @@ impl Process {
             "declared_state": function.declared_state,
             "timeout": function.timeout.as_secs_f64(),
             "tolerant": function.is_tolerant,
+        "detects_outages": function.detects_outages,
         });
         let state = function.state.iter().map(|column| (column.name().as_str(), new_empty_array(column.data_type())));
         let types = Message::new("load").table([("result", new_empty_array(returns))].into_iter().chain(state))?;
         let timeout = function.timeout.max(LOAD_TIMEOUT);
-        let _ = self.send(CODE, 0, &[code], timeout);
+        let _ = self.send(CODE, 0, &[&code.source], timeout);
         self.exchange(function, LOAD, &[format!("{declaration}\n").as_bytes(), &types.tables], timeout)?;
         loaded.insert(name.clone());
         Ok(())
     }
 
-    /// Sends a request, and returns the body of its result.
     fn exchange(&self, function: &PythonFunction, kind: u8, body: &[&[u8]], timeout: Duration) -> Result<Vec<u8>> {
+        self.request(&function.name, kind, body, timeout)?.ok_or_else(|| timed_out(function))
+    }
+
+    /// Sends a request to the code called `name`. Returns the body of its result, or none after the `timeout`.
+    pub fn request(&self, name: &str, kind: u8, body: &[&[u8]], timeout: Duration) -> Result<Option<Vec<u8>>> {
         let (sender, answers) = channel();
         let number = lock(&self.requests).add(sender);
         // a process that has ended may have said why, and one that does not read will not answer in time
-        let _ = self.send(kind, number, body, timeout);
-        let name = &function.name;
+        let _ = self.send(kind, number, body, timeout.min(LOAD_TIMEOUT));
         let (kind, body) = loop {
             match answers.recv_timeout(timeout) {
                 Ok((PROGRESS, _)) => {}
                 Ok(answer) => break answer,
-                Err(RecvTimeoutError::Timeout) => return Err(timed_out(function)),
+                Err(RecvTimeoutError::Timeout) => return Ok(None),
                 Err(RecvTimeoutError::Disconnected) => {
                     let status = self.end().map_or_else(|error| error.to_string(), |status| status.to_string());
                     let error = Error::unavailable(format!("Python has ended in {name}(), with {status}"));
@@ -178,7 +193,7 @@ impl Process {
             }
         };
         if kind == RESULT {
-            return Ok(body);
+            return Ok(Some(body));
         }
         match (kind, serde_json::from_slice(&body)) {
             (BAD_ROW, Ok(Failure { message, help })) => Err(Error::data(message).help(help)),
@@ -188,7 +203,7 @@ impl Process {
         }
     }
 
-    fn send(&self, kind: u8, number: u64, body: &[&[u8]], timeout: Duration) -> io::Result<()> {
+    pub fn send(&self, kind: u8, number: u64, body: &[&[u8]], timeout: Duration) -> io::Result<()> {
         let length = body.iter().map(|part| part.len() as u64).sum::<u64>();
         let mut socket = lock(&self.socket);
         socket.set_write_timeout(Some(timeout))?;
@@ -197,7 +212,7 @@ impl Process {
     }
 
     /// Kills the process and those that it has started.
-    fn end(&self) -> io::Result<ExitStatus> {
+    pub fn end(&self) -> io::Result<ExitStatus> {
         let (child, status) = &mut *lock(&self.child);
         // once the process is reaped, the id of its group may be another's
         if let Some(status) = status {
@@ -232,6 +247,10 @@ impl Requests {
 /// Hands the frames from `socket` to their `requests`, until it closes.
 fn deliver(mut socket: UnixStream, requests: &Mutex<Requests>) {
     while let Ok((number, frame)) = receive(&mut socket) {
+        if frame.0 == LOG {
+            super::logs::write(&frame.1);
+            continue;
+        }
         let mut requests = lock(requests);
         if number != 0 {
             // a request that has timed out takes no answer

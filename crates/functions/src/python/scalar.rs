@@ -17,7 +17,8 @@ impl PythonFunction {
         let (name, types, returns) = (self.name.clone(), self.argument_types(), self.returns.clone());
         let concurrency = if let Kind::Async { concurrency, .. } = self.kind { Some(concurrency) } else { None };
         let digest = self.digest();
-        let outcomes = move |arguments: &[ArrayRef]| self.outcomes(&pool, arguments);
+        let function = pool.adopt(self);
+        let outcomes = move |arguments: &[ArrayRef]| function.outcomes(&pool, arguments);
         ScalarFunction::external(name, types, returns, concurrency, outcomes).with_digest(digest)
     }
 

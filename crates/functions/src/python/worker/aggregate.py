@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from .function import Function, shown_call
-from .link import BAD_ROW, INVALID, Failure, described
+from .link import INVALID, Failure
 from .scalar import Outcomes
 
 RAISED_HELP = "catch it in the function: a state may be half changed, so 'expression_errors' does not apply"
@@ -55,7 +55,7 @@ class AggregateFunction(Function):
             returned = method(state, *arguments)
         except (Exception, SystemExit) as error:
             call = shown_call(f"{self.name}.{method.__name__}", zip(names, arguments))
-            raise Failure(BAD_ROW, f"{call} raised {described(error)}", RAISED_HELP) from None
+            raise self.raised(call, error, RAISED_HELP) from None
         if returned is not None and returned is not state:
             message = f"{self.name}.{method.__name__}() has returned a value, which would be lost"
             raise Failure(INVALID, message, f"change the state in place: state.{self.states.names[0]} = …")

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import random
 from copy import deepcopy
+from itertools import islice
 from typing import Any
 
 import pyarrow as pa
 
 from .link import UNAVAILABLE, Failure
+from .outages import pauses
 from .scalar import Outcomes, RowFunction
 from .values import copier
-
-# The pause before a call is repeated doubles from the first to the longest, in seconds.
-FIRST_PAUSE = 0.1
-LONGEST_PAUSE = 10.0
 
 
 class TimedOut(Exception):
@@ -58,13 +55,20 @@ class AsyncFunction(RowFunction):
         return outcomes.of_values(results)
 
     async def result_of(self, row: int, arguments: tuple[Any, ...], outcomes: Outcomes) -> Any:
-        for attempt in range(self.retries + 1):
-            if attempt:
-                await asyncio.sleep(min(FIRST_PAUSE * 2 ** min(attempt - 1, 10), LONGEST_PAUSE) * random.uniform(0.5, 1))
+        retries = islice(pauses(), self.retries)
+        during_outage = None
+        while True:
             await self.wait_for_turn()
-            result, error = await self.attempt(arguments if attempt == self.retries else tuple(map(unshared, arguments)))
+            result, error = await self.attempt(tuple(map(unshared, arguments)))
             if error is None:
                 break
+            pause = next(retries, None)
+            if pause is None and self.is_outage(error):
+                during_outage = during_outage or self.pauses_after(error)
+                pause = next(during_outage, None)
+            if pause is None:
+                break
+            await asyncio.sleep(pause)
         if isinstance(error, TimedOut):
             message = f"{outcomes.call_of(row)} has not returned within {self.declared['timeout']:g}s"
             raise Failure(UNAVAILABLE, message, "raise the function's 'timeout' or 'retries', or lower its 'concurrency'")

@@ -3,38 +3,24 @@
 from __future__ import annotations
 
 import inspect
-import linecache
+import logging
 import reprlib
-import sys
-import types
-from collections.abc import Callable, Iterable, Sequence
-from importlib.util import decode_source
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import zip_longest
 from typing import Any
 
 import pyarrow as pa
 
-from .link import BAD_ROW, INVALID, Failure, described
-from .spelling import spelled
+from .link import BAD_ROW, INVALID, UNAVAILABLE, Failure, described
+from .outages import is_marked, is_temporary, pauses
+from .project import load_advice, module_of
+from .spelling import as_rows
 from .values import array_of, changed_containers, copier, first_misfit, values_of
 
 MISFIT_HELP = "convert it in the function, or declare another type"
-
-# The files that have been run, each once, so that the functions of a file share its variables.
-MODULES: dict[str, types.ModuleType] = {}
-
-
-def module_of(file: str, code: bytes) -> types.ModuleType:
-    if file not in MODULES:
-        source = decode_source(code)
-        linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
-        # dataclasses and pickle look for a class's module by its name
-        module = types.ModuleType(f"highwater_function_{len(MODULES)}")
-        module.__file__ = file
-        sys.modules[module.__name__] = module
-        exec(compile(source, file, "exec", dont_inherit=True), module.__dict__)
-        MODULES[file] = module
-    return MODULES[file]
+OUTAGE_HELP = "this counts as an outage; if it is the fault of the row, catch it in the function"
+OUTAGE_WARNING_SECONDS = 30
 
 
 def is_async(function: Any) -> bool:
@@ -55,26 +41,63 @@ class Function:
         self.states = States(self.name, list(columns)[1:], declared["state"], declared["declared_state"])
         # Grows while calls return, which is reported as progress.
         self.calls = 0
+        self.next_warning = 0.0
         # pyarrow imports pandas for its first array, which must not count against the timeout of a call
         pa.array([])
-        self.object = self.load(declared["file"], declared["entry"], code)
+        self.object = self.load(declared["code"], declared["entry"], code)
         # For each argument what makes the objects that its type hint names, if the module highwater_sql has declared it.
-        self.builders: list[Callable[[Any], Any] | None] = getattr(MODULES[declared["file"]], "__highwater_builders__", [])
+        self.builders: list[Callable[[Any], Any] | None] = getattr(module_of(declared["code"], code), "__highwater_builders__", [])
 
     def invalid(self, reason: str, advice: str) -> Failure:
         return Failure(INVALID, f"{self.name}() cannot be loaded: {reason}", advice)
 
-    def load(self, file: str, entry: str, code: bytes) -> Any:
+    def is_outage(self, error: BaseException) -> bool:
+        return is_temporary(error) if self.declared["detects_outages"] else is_marked(error)
+
+    def raised(self, call: str, error: BaseException, advice: str) -> Failure:
+        """The answer to a request in which `call` has raised `error`. The `advice` is for a bad row."""
+        message = f"{call} raised {described(error)}"
+        return Failure(UNAVAILABLE, message, OUTAGE_HELP) if self.is_outage(error) else Failure(BAD_ROW, message, advice)
+
+    def pauses_after(self, outage: BaseException) -> Iterator[float]:
+        """The pauses between the repetitions of a call, until the timeout has passed.
+
+        A restart would repeat all calls since the last checkpoint, and might never get past a service that refuses a few of them.
+        """
+        now = time.monotonic()
+        timeout = self.declared["timeout"]
+        if now >= self.next_warning:
+            self.next_warning = now + OUTAGE_WARNING_SECONDS
+            logging.getLogger(f"{self.name}()").warning("calls are repeated for up to %gs after %s", timeout, described(outage))
+        for pause in pauses():
+            if time.monotonic() >= now + timeout:
+                return
+            yield min(pause, timeout / 4)
+
+    def repeat(self, call: Callable[[], Any], error: BaseException) -> Any:
+        """The result of `call`, which has raised `error`, once the outage is over. Any other error is raised again."""
+        waits = self.pauses_after(error)
+        while self.is_outage(error) and (pause := next(waits, None)):
+            self.calls += 1
+            time.sleep(pause)
+            self.calls += 1
+            try:
+                return call()
+            except Exception as again:
+                error = again
+        raise error
+
+    def load(self, code: dict[str, Any], entry: str, source: bytes) -> Any:
         try:
-            found = getattr(module_of(file, code), entry, None)
+            found = getattr(module_of(code, source), entry, None)
             made = found() if inspect.isclass(found) else found
-        except ImportError as error:
-            advice = f"install it for {sys.executable}; of a definition's own files only the named one is loaded"
-            raise self.invalid(described(error), advice) from None
         except (Exception, SystemExit) as error:
-            raise self.invalid(described(error), "correct its code") from None
+            if is_temporary(error):
+                message = f"{self.name}() cannot be loaded: {described(error)}"
+                raise Failure(UNAVAILABLE, message, "is the service that it connects to out of reach?") from None
+            raise self.invalid(described(error), load_advice(error)) from None
         if made is None:
-            raise self.invalid(f"{file} has no function '{entry}'", f"define it with `def {entry}(…)`, or as a class")
+            raise self.invalid(f"{code['file']} has no function '{entry}'", f"define it with `def {entry}(…)`, or as a class")
         return made
 
     def method(self, name: str, *arguments: str, awaited: bool = False) -> Callable[..., Any]:
@@ -104,7 +127,7 @@ class Function:
     def values(self, table: pa.RecordBatch, advice: str) -> list[list[Any]]:
         try:
             columns = [
-                spelled(values_of(column), column.type, names) for column, names in zip(table.columns, self.declared["declared_arguments"])
+                as_rows(values_of(column), column.type, names) for column, names in zip(table.columns, self.declared["declared_arguments"])
             ]
             return [list(map(build, column)) if build else column for column, build in zip_longest(columns, self.builders)]
         except Exception as error:
@@ -145,7 +168,7 @@ class States:
         """An object for each row of `column`, also where that is NULL."""
         states = [self.kind() for _ in range(len(column))]
         for name, declared, values in zip(self.names, self.declared, column.flatten()):
-            for state, value in zip(states, spelled(self.values(values, "a state"), values.type, declared)):
+            for state, value in zip(states, as_rows(self.values(values, "a state"), values.type, declared)):
                 setattr(state, name, value)
         return states
 

@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from .function import MISFIT_HELP, Function, States, shown_call
-from .link import BAD_ROW, INVALID, Failure, described
+from .link import BAD_ROW, INVALID, Failure
 from .values import Misfit, array_of, copier, first_misfit
 
 RAISED_HELP = "catch it in the function: a state may be half changed, so 'expression_errors' does not apply"
@@ -171,7 +171,7 @@ class Turn:
             place = f"{call} for key {reprlib.repr(context._key)}"
             if isinstance(error, Misfit):
                 raise Failure(BAD_ROW, f"{place} has emitted no {function.declared['returns']}: {error}", MISFIT_HELP) from None
-            raise Failure(BAD_ROW, f"{place} raised {described(error)}", RAISED_HELP) from None
+            raise function.raised(place, error, RAISED_HELP) from None
         function.calls += 1
 
     def emitted(self) -> pa.RecordBatch:

@@ -14,9 +14,12 @@ from typing import NoReturn
 HEADER = struct.Struct("<cQQ")
 CODE, LOAD, CALL = b"S", b"L", b"C"
 RESULT, BAD_ROW, INVALID, UNAVAILABLE, PROGRESS = b"R", b"E", b"I", b"U", b"P"
+LOG = b"G"
 # The number of a frame that is for all open requests.
 ALL = 0
 
+# With a smaller buffer, the two processes take more turns for a large answer.
+SOCKET_BYTES = 1 << 20
 FRAMES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 1000
 OWN_FILE = "<highwater>"
@@ -37,14 +40,16 @@ class Link:
     def __init__(self) -> None:
         self.socket = socket.socket(fileno=os.dup(0))
         self.reader = self.socket.makefile("rb")
+        self.writer = self.socket.makefile("wb")
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BYTES)
         self.sending = threading.Lock()
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
 
-    def send(self, kind: bytes, number: int, body: bytes = b"") -> None:
+    def send(self, kind: bytes, number: int, *body: bytes) -> None:
         try:
             with self.sending:
-                self.socket.sendall(HEADER.pack(kind, number, len(body)))
-                self.socket.sendall(body)
+                self.writer.writelines([HEADER.pack(kind, number, sum(map(len, body))), *body])
+                self.writer.flush()
         except ConnectionError:
             os._exit(0)
 

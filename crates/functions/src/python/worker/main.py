@@ -10,6 +10,8 @@ import select
 import sys
 import threading
 from collections.abc import Sequence
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pyarrow as pa
@@ -19,12 +21,17 @@ from .asynchronous import AsyncFunction
 from .function import Function
 from .keyed import KeyedFunction
 from .link import ALL, CODE, INVALID, LINK, LOAD, PROGRESS, RESULT, Failure, described
+from .logs import forward_logging
 from .scalar import ArrowFunction, RowFunction
+from .sink import Sink
+from .source import Source
+from .table import TableCode
 
 # How often memory is checked and progress is reported.
 WATCH_MILLISECONDS = 100
 
 KINDS = {"row": RowFunction, "arrow": ArrowFunction, "aggregate": AggregateFunction, "keyed": KeyedFunction}
+TABLE_KINDS = {"source": Source, "sink": Sink}
 
 
 def decoded(body: bytes) -> tuple[dict[str, Any], list[pa.RecordBatch]]:
@@ -37,12 +44,14 @@ def decoded(body: bytes) -> tuple[dict[str, Any], list[pa.RecordBatch]]:
     return json.loads(body[:end]), tables
 
 
-def encoded(tables: Sequence[pa.RecordBatch]) -> bytes:
-    sink = pa.BufferOutputStream()
+def encoded(tables: Sequence[pa.RecordBatch | pa.Table]) -> list[Any]:
+    """The pieces of an answer, among which are the tables' own buffers."""
+    pieces: list[Any] = []
+    sink = pa.PythonFile(SimpleNamespace(write=pieces.append, closed=False), mode="w")
     for table in tables:
         with pa.ipc.new_stream(sink, table.schema) as writer:
-            writer.write_batch(table)
-    return bytes(sink.getvalue())
+            writer.write(table)
+    return pieces
 
 
 def memory_in_use() -> int:
@@ -57,6 +66,7 @@ def memory_in_use() -> int:
 class Worker:
     def __init__(self, memory_max: int) -> None:
         self.memory_max = memory_max
+        self.owner = "function"
         self.functions: dict[str, Function] = {}
         self.running: Function | None = None
 
@@ -72,7 +82,9 @@ class Worker:
             try:
                 if kind != LOAD:
                     self.running = self.functions[request["name"]]
-                    LINK.send(RESULT, number, encoded(getattr(self.running, request["method"])(*tables)))
+                    LINK.send(RESULT, number, *encoded(getattr(self.running, request["method"])(*tables)))
+                elif request["call"]["kind"] in TABLE_KINDS:
+                    self.serve_table(number, TABLE_KINDS[request["call"]["kind"]](request, tables[0].schema, code))
                 elif request["call"]["kind"] == "async":
                     asyncio.run(self.serve_async(number, request, tables[0].schema, code))
                 else:
@@ -81,6 +93,23 @@ class Worker:
             except Failure as failure:
                 LINK.send(failure.kind, number, failure.body)
             self.running = None
+
+    def serve_table(self, number: int, table: TableCode) -> NoReturn:
+        """A source or a sink has the process to itself."""
+
+        def answer(number: int, request: dict[str, Any], tables: list[pa.RecordBatch]) -> None:
+            try:
+                LINK.send(RESULT, number, *encoded(getattr(table, request["method"])(*tables, **request["arguments"]) or []))
+            except BaseException as error:
+                failure = table.failure_of(error)
+                LINK.send(failure.kind, number, failure.body)
+
+        self.owner = "table"
+        LINK.send(RESULT, number)
+        while True:
+            _, number, body = LINK.receive()
+            request, tables = decoded(body)
+            table.schedule(request, partial(answer, number, request, tables))
 
     async def serve_async(self, number: int, declared: dict[str, Any], columns: pa.Schema, code: bytes) -> NoReturn:
         """An async function has the process to itself. It is loaded here, since clients of services need a running loop."""
@@ -91,7 +120,7 @@ class Worker:
 
         async def answer(number: int, table: pa.RecordBatch) -> None:
             try:
-                LINK.send(RESULT, number, encoded(await function.call_concurrently(table)))
+                LINK.send(RESULT, number, *encoded(await function.call_concurrently(table)))
             except Failure as failure:
                 LINK.send(failure.kind, number, failure.body)
             except BaseException as error:
@@ -125,11 +154,12 @@ class Worker:
             if (used := memory_in_use()) > self.memory_max:
                 where = f" in {running.name}()" if running else ""
                 message = f"Python uses {used >> 20} MiB{where}, more than its limit of {self.memory_max >> 20} MiB"
-                LINK.fail(Failure(INVALID, message, "raise the function's 'memory'"))
+                LINK.fail(Failure(INVALID, message, f"raise the {self.owner}'s 'memory'"))
             if running and running.calls != reported:
                 reported = running.calls
                 LINK.send(PROGRESS, ALL)
         os._exit(0)
 
 
+forward_logging()
 Worker(int(sys.argv[1])).serve()

@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 
 from .function import MISFIT_HELP, Function, shown_call
-from .link import BAD_ROW, INVALID, Failure, described
+from .link import BAD_ROW, INVALID, Failure
 from .values import Misfit, array_of, copier, is_plain_cast, values_of
 
 BAD_ROW_HELP = "catch it in the function, or SET 'expression_errors' to 'null' or 'bad_record'"
@@ -32,12 +32,12 @@ class Outcomes:
         if isinstance(error, Misfit):
             self.fail(row, self.mismatch(f"the result of {self.call_of(row)} is", error))
         else:
-            self.fail(row, Failure(BAD_ROW, f"{self.call_of(row)} raised {described(error)}", BAD_ROW_HELP))
+            self.fail(row, self.function.raised(self.call_of(row), error, BAD_ROW_HELP))
 
     def mismatch(self, subject: str, error: Exception) -> Failure:
         return Failure(BAD_ROW, f"{subject} no {self.function.declared['returns']}: {error}", MISFIT_HELP)
 
-    def of_calls(self, calls: Iterator[Any], rows: int) -> list[pa.RecordBatch]:
+    def of_calls(self, calls: Iterator[Any], rows: int, call_again: Callable[[int], Any] | None = None) -> list[pa.RecordBatch]:
         """Takes a result for each row from `calls`, which goes on after an exception as `map` does."""
         function = self.function
         calls = map(copier(function.type), calls) if function.type.num_fields else calls
@@ -49,9 +49,17 @@ class Outcomes:
                 for function.calls in numbers:
                     results.append(next(calls))
             except (Exception, SystemExit) as error:
-                self.raised(len(results), error)
-                results.append(None)
+                results.append(self.recovered(len(results), error, call_again))
         return self.of_values(results)
+
+    def recovered(self, row: int, error: BaseException, call_again: Callable[[int], Any] | None) -> Any:
+        if call_again:
+            try:
+                return self.function.repeat(lambda: copier(self.function.type)(call_again(row)), error)
+            except (Exception, SystemExit) as last:
+                error = last
+        self.raised(row, error)
+        return None
 
     def of_values(self, results: list[Any]) -> list[pa.RecordBatch]:
         of = self.function.type
@@ -95,7 +103,12 @@ class RowFunction(Function):
             columns, outcomes = self.rows_of(table)
         except Failure as failure:
             return self.in_halves(table, failure)
-        return outcomes.of_calls(map(self.body, *columns), len(table))
+
+        def call_again(row: int) -> Any:
+            # The arguments are converted anew, since the first call may have changed them.
+            return self.body(*(value for [value] in self.values(table.slice(row, 1), BAD_ROW_HELP)))
+
+        return outcomes.of_calls(map(self.body, *columns), len(table), call_again)
 
     def in_halves(self, table: pa.RecordBatch, failure: Failure) -> list[pa.RecordBatch]:
         """Finds the rows that `table` has failed for as a whole."""
@@ -120,9 +133,12 @@ class ArrowFunction(RowFunction):
 
     def column_of(self, table: pa.RecordBatch, outcomes: Outcomes) -> pa.Array:
         try:
-            result = self.body(*table.columns)
+            try:
+                result = self.body(*table.columns)
+            except Exception as first:
+                result = self.repeat(lambda: self.body(*table.columns), first)
         except (Exception, SystemExit) as error:
-            raise Failure(BAD_ROW, f"{self.name}() raised {described(error)}", BAD_ROW_HELP) from None
+            raise self.raised(f"{self.name}()", error, BAD_ROW_HELP) from None
         if isinstance(result, (str, bytes, Mapping, set)) or not hasattr(result, "__len__") or len(result) != len(table):
             message = f"{self.name}() has returned {reprlib.repr(result)} for {len(table)} rows"
             raise Failure(INVALID, message, "with 'call' = 'arrow' it returns an array with a value for each row")

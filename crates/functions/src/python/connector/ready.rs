@@ -1,0 +1,85 @@
+//! The sources and sinks in the package `highwater_sql.connectors`, with the facts that planning needs about them.
+
+use super::options::{ARGUMENT, Recovery, SINK, SOURCE};
+use highwater_connector::{Changes, Table};
+
+pub const PACKAGE: &str = "highwater_sql.connectors";
+pub const SOURCES: &[&str] = &["websocket", "sse", "http-poll", "mqtt"];
+pub const SINKS: &[&str] = &["opensearch", "elasticsearch", "clickhouse", "mqtt"];
+
+pub struct ReadySource {
+    /// The module in the package, and the name in it.
+    pub entry: &'static str,
+    pub recovery: Recovery,
+    pub guarantee: &'static str,
+}
+
+pub struct ReadySink {
+    /// The module in the package, and the name in it.
+    pub entry: &'static str,
+    /// The reason why a repeated batch does no harm. None if it may be seen twice.
+    pub idempotence: Option<&'static str>,
+    /// The changes that it takes if the table has a key.
+    pub keyed: Changes,
+    /// True if it writes encoded messages, which are JSON unless the table names a format.
+    pub writes_messages: bool,
+}
+
+/// The ready source that `table` names.
+pub fn source(table: &Table) -> Option<ReadySource> {
+    let (entry, recovery, guarantee) = match table.options.text(&SOURCE)? {
+        "websocket" => {
+            ("websocket:messages", Recovery::None, "at most once: a WebSocket does not repeat missed messages")
+        }
+        "sse" => (
+            "sse:events",
+            Recovery::Position,
+            "exactly once if each event has an ID and the server resumes from Last-Event-ID",
+        ),
+        "http-poll" if table.options.is_given(ARGUMENT.of("cursor")) => (
+            "http_poll:responses",
+            Recovery::Position,
+            "exactly once: polling resumes from the cursor in the checkpoint",
+        ),
+        "http-poll" => (
+            "http_poll:responses",
+            Recovery::Position,
+            "at most once: a response is read if it differs from the last one",
+        ),
+        "mqtt" => (
+            "mqtt:Subscriber",
+            Recovery::Acknowledge,
+            "at least once for QoS 1 and 2: a message is acknowledged when its rows are in a committed checkpoint",
+        ),
+        _ => return None,
+    };
+    Some(ReadySource { entry, recovery, guarantee })
+}
+
+/// The ready sink that `table` names.
+pub fn sink(table: &Table) -> Option<ReadySink> {
+    let documents = |entry| ReadySink {
+        entry,
+        idempotence: Some("a repeated document has the same _id"),
+        keyed: Changes::Keyed,
+        writes_messages: true,
+    };
+    Some(match table.options.text(&SINK)? {
+        "opensearch" => documents("opensearch:Index"),
+        "elasticsearch" => documents("elasticsearch:Index"),
+        "clickhouse" => ReadySink {
+            entry: "clickhouse:Table",
+            idempotence: Some(if table.primary_key.is_empty() {
+                "a repeated insert has the same deduplication token"
+            } else {
+                "a ReplacingMergeTree keeps the last row of each key"
+            }),
+            keyed: Changes::Keyed,
+            writes_messages: false,
+        },
+        "mqtt" => {
+            ReadySink { entry: "mqtt:Publisher", idempotence: None, keyed: Changes::Upsert, writes_messages: true }
+        }
+        _ => return None,
+    })
+}

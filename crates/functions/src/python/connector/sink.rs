@@ -1,0 +1,244 @@
+//! A table whose rows are handed to Python in batches.
+//!
+//! Rows are numbered and assigned to batches when they are staged. The checkpoint keeps that, so a repeated batch has the same ID and the
+//! same rows, whatever the options or the number of workers are then.
+
+use super::options::{BATCH_ROWS, SINGLE_WRITER, message_format};
+use super::ready;
+use super::table_code::TableCode;
+use super::writer::{Target, Writer};
+use arrow::array::{ArrayRef, Int64Array, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use highwater_connector::background::BackgroundShard;
+use highwater_connector::chunks::Refusals;
+use highwater_connector::{
+    Changes, Context, Publisher, RefusedRecords, Shard, ShardName, Side, Sink, Stager, Staging, Table,
+};
+use highwater_core::batch::{Batch, batch_of, column_bytes, with_types};
+use highwater_core::error::Result;
+use highwater_core::error::poison::lock;
+use highwater_core::fail;
+use highwater_core::time::Epoch;
+use highwater_format::{Format, json};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::json;
+use std::sync::{Arc, Mutex};
+
+/// A batch ends at about this size, which search engines and most other services take in one request.
+const BATCH_BYTES: usize = 8 << 20;
+
+pub struct PythonSink {
+    target: Arc<Target>,
+    changes: Changes,
+    idempotence: Option<&'static str>,
+    batch_rows: usize,
+    is_single: bool,
+}
+
+impl PythonSink {
+    pub fn new(table: &Table) -> Result<Self> {
+        let options = &table.options;
+        let ready = ready::sink(table);
+        let mut format = message_format(options)?;
+        if format.is_none() && ready.as_ref().is_some_and(|ready| ready.writes_messages) {
+            format = Some(Format::Json(json::Settings { iso_timestamps: true, ..json::Settings::default() }));
+        }
+        if let Some(format) = &format {
+            // This fails now if the format does not support the columns.
+            format.encoder(&table.schema)?;
+        }
+        let call = json!({ "kind": "sink", "key": table.primary_key });
+        let entry = ready.as_ref().map(|ready| ready.entry);
+        let code = TableCode::new(options, Side::Written, entry, Arc::clone(&table.schema), call)?;
+        let keyed = ready.as_ref().map_or(Changes::Keyed, |ready| ready.keyed);
+        Ok(PythonSink {
+            target: Arc::new(Target::new(code, records_of(&table.schema), table.primary_key.clone(), format)),
+            changes: if table.primary_key.is_empty() { Changes::AppendOnly } else { keyed },
+            idempotence: ready
+                .map_or(Some("a repeated batch has the same ID and rows, for the code to recognize"), |ready| {
+                    ready.idempotence
+                }),
+            batch_rows: options.whole(&BATCH_ROWS)?,
+            is_single: options.flag(&SINGLE_WRITER)?,
+        })
+    }
+}
+
+/// The columns of staged records, as [`Writer`] describes them.
+fn records_of(table: &Schema) -> SchemaRef {
+    let columns = table.fields().iter().map(|field| Field::new(field.name(), field.data_type().clone(), true));
+    let weight = Field::new("$weight", DataType::Int64, false);
+    let numbers = ["$series", "$batch", "$row"].map(|name| Field::new(name, DataType::UInt64, false));
+    Arc::new(Schema::new(Vec::from_iter(columns.chain([weight]).chain(numbers))))
+}
+
+impl Sink for PythonSink {
+    fn single(&self) -> bool {
+        self.is_single
+    }
+
+    fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
+        let writer = Arc::new(Mutex::new(Writer::new(&self.target)));
+        let shared = Arc::clone(&writer);
+        let attempt = move |records: &[Batch]| -> Result<()> {
+            let refused = lock(&shared).write(&mut records.iter().cloned().map(Ok), None)?;
+            refused.into_iter().next().map_or(Ok(()), |first| Err(first.error))
+        };
+        let stager = self.stager(shard, shards, context)?;
+        let background = BackgroundShard::start("python", stager, Box::new(attempt), &context.clock)?;
+        Ok(Box::new(PythonShard { background, writer }))
+    }
+
+    fn changes(&self) -> Changes {
+        self.changes
+    }
+
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
+
+    fn staging(&self) -> Option<&dyn Staging> {
+        self.idempotence.map(|_| self as &dyn Staging)
+    }
+}
+
+impl Staging for PythonSink {
+    fn how(&self) -> &'static str {
+        self.idempotence.unwrap_or_default()
+    }
+
+    fn repeats(&self) -> bool {
+        true
+    }
+
+    fn records(&self) -> SchemaRef {
+        Arc::clone(&self.target.records)
+    }
+
+    fn stager(&self, _shard: usize, _shards: usize, _: &Context) -> Result<Box<dyn Stager>> {
+        Ok(Box::new(BatchStager {
+            target: Arc::clone(&self.target),
+            rows_max: self.batch_rows,
+            series: StdRng::from_os_rng().random(),
+            next_row: 0,
+            batch: 0,
+            batch_rows: 0,
+            batch_bytes: 0,
+        }))
+    }
+
+    fn publisher(&self, _: &ShardName, _: &Context) -> Result<Box<dyn Publisher>> {
+        fail::point("publish.open")?;
+        Ok(Box::new(PythonPublisher {
+            writer: Writer::new(&self.target),
+            published: None,
+            refusals: Refusals::default(),
+        }))
+    }
+}
+
+struct BatchStager {
+    target: Arc<Target>,
+    rows_max: usize,
+    /// It is random, because a pipeline that returns to a savepoint repeats the numbers of epochs with other rows.
+    series: u64,
+    next_row: u64,
+    /// The number and the size of the open batch.
+    batch: u64,
+    batch_rows: usize,
+    batch_bytes: usize,
+}
+
+impl BatchStager {
+    fn batch_of_next_row(&mut self, bytes: usize) -> u64 {
+        if self.batch_rows >= self.rows_max || self.batch_bytes >= BATCH_BYTES {
+            self.batch += 1;
+            self.batch_rows = 0;
+            self.batch_bytes = 0;
+        }
+        self.batch_rows += 1;
+        self.batch_bytes += bytes;
+        self.batch
+    }
+}
+
+impl Stager for BatchStager {
+    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+        let count = rows.num_rows();
+        let mut columns = with_types(rows.columns(), &self.target.code.schema)?;
+        let row_bytes = columns.iter().map(column_bytes).sum::<usize>() / count.max(1);
+        let insertions = || Arc::new(Int64Array::from(vec![1; count])) as ArrayRef;
+        columns.push(rows.columns().get(columns.len()).cloned().unwrap_or_else(insertions));
+        let batches: Vec<u64> = (0..count).map(|_| self.batch_of_next_row(row_bytes)).collect();
+        let numbers = Vec::from_iter(self.next_row..self.next_row + count as u64);
+        self.next_row += count as u64;
+        let added = [vec![self.series; count], batches, numbers];
+        columns.extend(added.map(|values| Arc::new(UInt64Array::from(values)) as ArrayRef));
+        batch_of(Arc::clone(&self.target.records), columns, count)
+    }
+}
+
+struct PythonPublisher {
+    writer: Writer,
+    /// The last checkpoint with records that this publisher has written.
+    published: Option<Epoch>,
+    refusals: Refusals,
+}
+
+impl Publisher for PythonPublisher {
+    fn published(&self) -> Option<Epoch> {
+        self.published
+    }
+
+    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
+        let mut records = records.peekable();
+        if records.peek().is_some() {
+            fail::point("publish.begun")?;
+            let refused = self.writer.write(&mut records, self.refusals.left_out.get(&epoch))?;
+            self.refusals.check(epoch, refused)?;
+            fail::point("publish.flushed")?;
+            self.published = Some(epoch);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, _ended: bool) -> Result<()> {
+        self.writer.close();
+        Ok(())
+    }
+
+    fn refused(&self) -> Option<RefusedRecords> {
+        self.refusals.last.clone()
+    }
+
+    fn leave_out(&mut self, records: &RefusedRecords) {
+        self.refusals.leave_out(records);
+    }
+}
+
+/// Writes rows as they come, and closes the user's object before the run ends.
+struct PythonShard {
+    background: BackgroundShard,
+    writer: Arc<Mutex<Writer>>,
+}
+
+impl Shard for PythonShard {
+    fn write(&mut self, rows: Batch) -> Result<()> {
+        self.background.write(rows)
+    }
+
+    fn flush(&mut self) -> Result<bool> {
+        self.background.flush()
+    }
+
+    fn retried_error(&self) -> Option<String> {
+        self.background.retried_error()
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.background.finish()?;
+        lock(&self.writer).close();
+        Ok(())
+    }
+}

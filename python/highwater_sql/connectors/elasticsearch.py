@@ -1,0 +1,23 @@
+"""The sink `elasticsearch`."""
+
+from __future__ import annotations
+
+from elasticsearch import Elasticsearch
+
+from ._bulk import REQUEST_SECONDS, BulkWriter
+
+
+class Index(BulkWriter):
+    def __init__(
+        self,
+        url: list[str],
+        index: str,
+        username: str | None = None,
+        password: str = "",
+        header: dict[str, str] | None = None,
+        ca_file: str | None = None,
+    ) -> None:
+        login = (username, password) if username else None
+        tls = {"ca_certs": ca_file} if ca_file else {}
+        client = Elasticsearch(url, basic_auth=login, headers=header or {}, request_timeout=REQUEST_SECONDS, max_retries=0, **tls)
+        super().__init__(client, index)

@@ -1,0 +1,132 @@
+"""Sources and sinks of the user's own. tools/feeds has the slow tests, and those of the ready ones."""
+
+import json
+import signal
+
+RUN = ("run", "p.sql", "--no-progress", "--log", "warn")
+CHECKPOINTS = "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '50 ms';"
+FILES = "WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json')"
+
+
+def source(columns, name, options=""):
+    return f"CREATE TABLE t ({columns}) WITH ('connector' = 'python', 'source' = 'own.py:{name}' {options});"
+
+
+def test_every_kind_of_item_gives_the_same_rows(project):
+    project.write(
+        "own.py",
+        """
+        import dataclasses, datetime, decimal, json, pyarrow as pa
+        def items(last: int):
+            typed = lambda n: {"userId": n, "at": datetime.datetime(2026, 1, 2, 3, 4, 5), "price": decimal.Decimal("1.50")}
+            loose = lambda n: {"USERID": str(n), "at": "2026-01-02T03:04:05", "price": 1.5, "other": [1]}
+            reused = typed(0)
+            for reused["userId"] in range(3):
+                yield reused
+            yield json.dumps(loose(3))
+            yield json.dumps([loose(4), loose(5)]).encode()
+            yield [loose(6), typed(1.5), typed(7) | {"other": object()}]
+            yield pa.RecordBatch.from_pylist([typed(8)], pa.schema({"userId": "int32", "at": "timestamp[ns]", "price": pa.decimal128(9, 2)}))
+            yield pa.Table.from_pylist([loose(9)])
+            yield []
+            yield dataclasses.make_dataclass("Sale", typed(0))(**typed(last))
+        """,
+    )
+    table = source("userId BIGINT, at TIMESTAMP, price DECIMAL(9, 2)", "items", ", 'arg.last' = '10', 'on_error' = 'skip'")
+    rows = project.rows(table, "SELECT userId, extract(second FROM at) AS s, price FROM t")
+    assert sorted(rows) == [[n, 5, 1.5] for n in range(11)]
+
+
+def test_positions_and_batch_ids_survive_a_kill_and_a_rescale(project):
+    project.write(
+        "own.py",
+        """
+        import asyncio, json, os
+        def note(name, value):
+            with open(name, "a") as file:
+                file.write(json.dumps(value, separators=(",", ":")) + "\\n")
+
+        class Pages:
+            def splits(self):
+                return [0, 1000] + [2000] * os.path.exists("killed")
+            async def read(self, split, position=0):
+                for page in range(position, 30):
+                    if page == 10 and not os.path.exists("killed"):
+                        await asyncio.Event().wait()
+                    yield [{"n": split + 3 * page + row} for row in range(3)], page + 1
+            async def commit(self, split, position):
+                note("commits", [split, position])
+
+        def write(batch):
+            note("batches", [batch.id, [row["n"] for row in batch]])
+        """,
+    )
+    sink = "CREATE TABLE o WITH ('connector' = 'python', 'sink' = 'own.py:write', 'batch.rows' = '7', 'single-writer' = 'true')"
+    project.write("p.sql", CHECKPOINTS + source("n INT", "Pages", ", 'recovery' = 'position'") + f"{sink} AS SELECT * FROM t;")
+    explained = project.run("explain", "p.sql").stdout
+    assert "exactly once: the generator resumes" in explained and "a repeated batch has the same ID" in explained
+    killed = project.run(*RUN, "--workers=1", "--no-restart", HIGHWATER_FAIL="publish.flushed@1:kill")
+    assert project.lines("batches"), killed.stderr
+    project.write("killed", "")
+    done = project.run(*RUN, "--workers=2")
+    assert done.returncode == 0, done.stderr
+    calls = [json.loads(line) for line in project.lines("batches")]
+    batches = dict(calls)
+    assert len(batches) < len(calls) and all(batches[id] == rows and len(rows) <= 7 for id, rows in calls)
+    assert sorted(n for rows in batches.values() for n in rows) == [split + n for split in (0, 1000, 2000) for n in range(90)]
+    assert dict(map(json.loads, project.lines("commits"))) == {0: 30, 1000: 30, 2000: 30}
+
+
+def test_a_hanging_generator_blocks_neither_its_rows_nor_checkpoints_nor_a_stop(project):
+    project.write(
+        "own.py",
+        """
+        import os, pathlib, threading
+        class Queue:
+            def read(self):
+                yield {"n": 1}, os.getpid()
+                threading.Event().wait()
+            def acknowledge(self, receipts):
+                pathlib.Path("receipts").write_text(" ".join(map(str, receipts)))
+        """,
+    )
+    table = source("n INT", "Queue", ", 'recovery' = 'acknowledge'")
+    project.write("p.sql", f"{CHECKPOINTS} {table} CREATE TABLE o {FILES} AS SELECT * FROM t;")
+    job = project.start(*RUN)
+    [pid] = project.wait_for(lambda: project.lines("receipts"))
+    job.send_signal(signal.SIGTERM)
+    assert job.wait(120) == 0
+    assert project.written() == [{"n": 1}]
+    project.wait_for_end_of(pid)
+
+
+def test_a_keyed_sink_gets_deletes_and_outlasts_an_outage(project):
+    project.write(
+        "own.py",
+        """
+        import json, os, pathlib, time
+        def votes():
+            yield [{"name": "a"}, {"name": "b"}]
+            while not os.path.exists("written"):
+                time.sleep(0.01)
+            yield {"name": "a"}
+
+        calls = []
+        class Store:
+            async def write(self, batch):
+                calls.append([batch.id, sorted(row["name"] for row in batch.rows), batch.deletes])
+                if len(calls) == 1:
+                    raise ConnectionResetError
+                pathlib.Path("written").touch()
+            def close(self):
+                pathlib.Path("calls").write_text(json.dumps(calls))
+        """,
+    )
+    sink = "CREATE TABLE o (name STRING PRIMARY KEY, n BIGINT) WITH ('connector' = 'python', 'sink' = 'own.py:Store');"
+    query = "INSERT INTO o SELECT name, count(*) FROM t GROUP BY name HAVING count(*) = 1;"
+    project.write("p.sql", source("name STRING", "votes") + sink + query)
+    done = project.run(*RUN, "--workers=1")
+    assert done.returncode == 0, done.stderr
+    failed, first, second = json.loads((project.folder / "calls").read_text())
+    assert failed == first and first[0] != second[0]
+    assert (first[1:], second[1:]) == ([["a", "b"], []], [[], [{"name": "a"}]])

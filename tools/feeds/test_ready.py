@@ -1,0 +1,289 @@
+"""The ready sources and sinks against real servers, through kills of the pipeline and of the server."""
+
+import itertools
+import json
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
+
+import httpx
+import pytest
+from test_connectors import CHECKPOINTS, FILES, RUN
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.server import serve
+
+HERE = Path(__file__).parent
+ROWS = 600
+
+NUMBERS = f"""
+    import os, time
+    def numbers(position=0):
+        for n in range(position, {ROWS}):
+            while n == {ROWS // 2} and not os.path.exists("second-half"):
+                time.sleep(0.01)
+            time.sleep(0.005)
+            yield {{"n": n}}, n + 1
+"""
+NUMBERS_TABLE = "CREATE TABLE t (n BIGINT) WITH ('connector' = 'python', 'source' = 'own.py:numbers', 'recovery' = 'position');"
+# Each key is inserted and updated, and one in three is deleted by its last row.
+SUMS = "SELECT 'it''s ' || (n % 30), sum(n) FROM t GROUP BY 'it''s ' || (n % 30) HAVING count(*) < 20 OR min(n) % 3 > 0"
+EXPECTED_SUMS = {f"it's {key}": sum(range(key, ROWS, 30)) for key in range(30) if key % 3}
+
+
+def options(side, name, **arguments):
+    return (
+        f"WITH ('connector' = 'python', '{side}' = '{name}'"
+        + "".join(f", 'arg.{key}' = '{value}'" for key, value in arguments.items())
+        + ")"
+    )
+
+
+class Server:
+    def __init__(self, project, *command):
+        self.project = project
+        self.port = project.free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.folder = tempfile.TemporaryDirectory()
+        self.command = [*command, str(self.port), self.folder.name]
+
+    def start(self):
+        with open(self.project.folder / "server.log", "a") as log:
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
+        self.project.wait_for(self.is_open)
+        return self
+
+    def is_open(self):
+        assert self.process.poll() is None, (self.project.folder / "server.log").read_text()
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    __enter__ = start
+
+    def __exit__(self, *_):
+        kill(self.process)
+        self.folder.cleanup()
+
+
+def kill(process):
+    process.kill()
+    process.wait()
+
+
+@contextmanager
+def serving(server):
+    with server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"127.0.0.1:{server.socket.getsockname()[1]}"
+        server.shutdown()
+
+
+def copy_to_files(project, columns, table_options):
+    files = FILES.replace(")", ", 'sink.rolling.interval' = '50 ms')")
+    project.write("p.sql", f"{CHECKPOINTS} CREATE TABLE t ({columns}) {table_options}; CREATE TABLE o {files} AS SELECT * FROM t;")
+
+
+def run_until(project, rows):
+    """Starts the pipeline, and returns it when it has written so many different rows."""
+    job = project.start(*RUN, "--no-restart", "--workers=1")
+    project.wait_for(lambda: job.poll() is not None or len({row["n"] for row in project.written()}) >= rows)
+    assert job.poll() is None, (project.folder / "log").read_text()
+    return job
+
+
+def numbers_written(project):
+    return sorted(row["n"] for row in project.written())
+
+
+class Feed(BaseHTTPRequestHandler):
+    """Serves numbers without end. It refuses every fourth request, and ends each stream in the middle of an event."""
+
+    requests = itertools.count(1)
+
+    def do_GET(self):
+        status = 401 if self.headers["X-Key"] != "k" else 200 if next(self.requests) % 4 else 503
+        self.send_response(status)
+        self.send_header("Content-Type", "text/event-stream")
+        self.end_headers()
+        with suppress(ConnectionError):
+            if status == 200:
+                getattr(self, urlsplit(self.path).path[1:])()
+
+    def events(self):
+        first = int(self.headers.get("Last-Event-ID", -1)) + 1
+        for n in range(first, first + 70):
+            self.wfile.write(f': comment\n\nevent: ping\ndata: x\n\nid: {n}\ndata: {{"n":\ndata: {n}}}\n\n'.encode())
+            time.sleep(0.003)
+        self.wfile.write(f'id: {first + 70}\ndata: {{"n":\n'.encode())
+
+    def pages(self):
+        query = dict(parse_qsl(urlsplit(self.path).query))
+        first = int(query.get("after", -1)) + 1
+        self.wfile.write(json.dumps({"data": {"items": [{"n": first + n} for n in range(int(query["size"]))]}}).encode())
+
+    def current(self):
+        self.wfile.write(json.dumps([{"n": self.server.value}]).encode())
+        self.server.answers += 1
+
+
+@pytest.mark.parametrize(
+    ("name", "path", "arguments"),
+    [
+        ("sse", "events", {"types": "message"}),
+        ("http-poll", "pages?size=20", {"records": "data.items", "cursor": "n", "cursor-parameter": "after"}),
+    ],
+)
+def test_a_web_feed_is_read_exactly_once(project, name, path, arguments):
+    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Feed)) as address:
+        copy_to_files(project, "n INT", options("source", name, url=f"http://{address}/{path}", **arguments, **{"header.X-Key": "k"}))
+        for _ in range(3):
+            kill(run_until(project, len(project.written()) + 150))
+    assert numbers_written(project) == list(range(len(project.written())))
+
+
+def test_polling_skips_unchanged_responses_also_after_a_kill(project):
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Feed)
+    server.value = server.answers = 0
+    with serving(server) as address:
+        url = f"http://{address}/current"
+        copy_to_files(project, "n INT", options("source", "http-poll", url=url, interval=0.02, **{"header.X-Key": "k"}))
+        kill(run_until(project, 1))
+        server.answers = 0
+        job = run_until(project, 1)
+        project.wait_for(lambda: server.answers > 15)
+        server.value = 1
+        project.wait_for(lambda: 1 in numbers_written(project))
+        kill(job)
+    assert numbers_written(project) == [0, 1]
+
+
+def test_a_websocket_subscribes_on_each_connection(project):
+    numbers = itertools.count()
+
+    def send_numbers(connection):
+        with suppress(ConnectionClosed):
+            assert connection.recv() == "subscribe"
+            for n in itertools.islice(numbers, 40):
+                connection.send(json.dumps({"n": n}))
+
+    with serving(serve(send_numbers, "127.0.0.1", 0)) as address:
+        copy_to_files(project, "n INT", options("source", "websocket", url=f"ws://{address}", send="subscribe"))
+        kill(run_until(project, 100))
+        kill(run_until(project, len(project.written()) + 200))
+    written = numbers_written(project)
+    assert written[:100] == list(range(100)) and len(set(written)) == len(written)
+
+
+def test_mqtt_loses_no_message(project):
+    with Server(project, HERE / "mosquitto.sh") as broker:
+        url = f"mqtt://127.0.0.1:{broker.port}"
+        copy_to_files(project, "n INT, topic STRING", options("source", "mqtt", url=url, topic="n/#", client_id="a", topic_field="topic"))
+        # This run takes no checkpoint, so it must acknowledge nothing.
+        subscriber = project.start(*RUN, "--no-restart", "--set", "checkpoint_interval=1h")
+        project.wait_for(lambda: "n/#" in project.lines("server.log"))
+        project.write("own.py", NUMBERS)
+        sink = f"CREATE TABLE o {options('sink', 'mqtt', url=url, topic='n/{n}')} AS SELECT * FROM t;"
+        project.write("send.sql", CHECKPOINTS + NUMBERS_TABLE + sink)
+        sender = project.start("run", "send.sql", "--no-restart")
+        time.sleep(5)
+        kill(subscriber)
+        kill(run_until(project, 100))
+        kill(sender)
+        sender = project.start("run", "send.sql", "--no-restart")
+        subscriber = run_until(project, ROWS // 2)
+        broker.process.terminate()
+        broker.process.wait()
+        project.write("second-half", "")
+        project.wait_for(lambda: "cannot write now" in (project.folder / "log").read_text())
+        broker.start()
+        assert sender.wait(120) == 0
+        project.wait_for(lambda: len(set(numbers_written(project))) == ROWS)
+        kill(subscriber)
+    assert all(row["topic"] == f"n/{row['n']}" for row in project.written())
+    # Without acknowledgements, the first message would have come on each connection.
+    assert numbers_written(project).count(0) <= 2
+
+
+def write_through_kills(project, server, plain, keyed, count_rows):
+    project.write("own.py", NUMBERS)
+    sinks = f"""
+        CREATE TABLE plain {plain} AS SELECT n, TIMESTAMP '2026-01-02 03:04:05.5' AS at, parse_json('{{"a":1}}') AS free FROM t;
+        CREATE TABLE keyed (k STRING PRIMARY KEY, total BIGINT) {keyed};
+        INSERT INTO keyed {SUMS};"""
+    project.write("p.sql", CHECKPOINTS + NUMBERS_TABLE + sinks)
+    for _ in range(2):
+        killed = project.run(*RUN, "--no-restart", "--workers=1", HIGHWATER_FAIL="publish.flushed@2:kill")
+        assert killed.returncode == -9, killed.stderr
+    job = project.start(*RUN, "--no-restart", "--workers=2")
+    project.wait_for(lambda: count_rows() >= ROWS // 2)
+    kill(server.process)
+    project.write("second-half", "")
+    project.wait_for(lambda: "cannot publish now" in (project.folder / "log").read_text())
+    server.start()
+    assert job.wait(300) == 0, (project.folder / "log").read_text()
+
+
+def documents(server, index):
+    httpx.post(f"{server.url}/_refresh", timeout=60)
+    return httpx.get(f"{server.url}/{index}/_search?size=10000", timeout=60).json().get("hits", {}).get("hits", [])
+
+
+class AsElasticsearch(BaseHTTPRequestHandler):
+    """Passes requests on to OpenSearch, with the headers that Elasticsearch's client insists on."""
+
+    def do_PUT(self):
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        with suppress(httpx.TransportError, ConnectionError):
+            answer = httpx.put(self.server.target + self.path, content=body, headers={"Content-Type": "application/x-ndjson"}, timeout=60)
+            self.send_response(answer.status_code)
+            self.send_header("X-Elastic-Product", "Elasticsearch")
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(answer.content)
+
+    do_POST = do_PUT
+
+
+def test_opensearch_has_each_document_once(project):
+    proxy = ThreadingHTTPServer(("127.0.0.1", 0), AsElasticsearch)
+    with Server(project, HERE / "opensearch.sh") as server, serving(proxy) as address:
+        proxy.target = server.url
+        plain = options("sink", "opensearch", url=server.url, index="plain")
+        keyed = options("sink", "elasticsearch", url=f"http://{address}", index="keyed")
+        write_through_kills(project, server, plain, keyed, lambda: len(documents(server, "plain")))
+        assert sorted(hit["_source"]["n"] for hit in documents(server, "plain")) == list(range(ROWS))
+        assert {hit["_id"]: hit["_source"]["total"] for hit in documents(server, "keyed")} == EXPECTED_SUMS
+        assert httpx.get(f"{server.url}/plain/_mapping").json()["plain"]["mappings"]["properties"]["at"] == {"type": "date"}
+
+        table = project.table("n STRING", [{"n": "many"}, {"n": "-1"}, {"n": "-2"}])
+        project.write("refused.sql", f"{CHECKPOINTS} {table} CREATE TABLE o {plain} AS SELECT * FROM t;")
+        refused = project.run("run", "refused.sql")
+        assert refused.returncode == 3 and "mapper_parsing_exception" in refused.stderr
+        assert project.run("run", "refused.sql", "--skip-refused").returncode == 0
+        assert len(documents(server, "plain")) == ROWS + 2
+
+
+def test_clickhouse_has_each_row_once(project):
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+
+        def query(statement):
+            return httpx.post(server.url, content=statement, timeout=60).raise_for_status().text
+
+        engine = "MergeTree ORDER BY n SETTINGS non_replicated_deduplication_window = 1000"
+        query("CREATE DATABASE shop")
+        query(f"CREATE TABLE shop.plain (at DateTime64(3, 'UTC'), n UInt32, free String) ENGINE = {engine}")
+        query("CREATE TABLE shop.keyed (k String, total Int64) ENGINE = ReplacingMergeTree ORDER BY k")
+        plain, keyed = (options("sink", "clickhouse", url=server.url, database="shop", table=table) for table in ("plain", "keyed"))
+        write_through_kills(project, server, plain, keyed, lambda: int(query("SELECT count() FROM shop.plain")))
+        assert query("SELECT * FROM shop.plain ORDER BY n").splitlines() == [
+            f'2026-01-02 03:04:05.500\t{n}\t{{"a":1}}' for n in range(ROWS)
+        ]
+        assert {
+            k: int(total) for k, total in json.loads(query("SELECT * FROM shop.keyed FINAL FORMAT JSONCompact"))["data"]
+        } == EXPECTED_SUMS
