@@ -9,7 +9,7 @@ runner := python3 -B tools/runner/run.py
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail fuzz bench bench-topics bench-views bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -93,6 +93,7 @@ soak: ## All tests at full depth with fresh seeds, SEEDS=200 for each property, 
 	HIGHWATER_YEAR_DELIVERIES=360 HIGHWATER_LAKE_MINUTES=1 $(runner) --slow
 	HIGHWATER_SOAK_MINUTES=$(or $(MINUTES),60) $(cargo) test --locked --test program server::soak -- --ignored --nocapture
 	HIGHWATER_RUNS=$(or $(SEEDS),200) $(runner) --slow --program suite --skip views::
+	$(MAKE) scoring
 	$(MAKE) wagtail
 
 wagtail: ## Wagtail's migrations under a mirror, with writes and kills: SEED=n; HIGHWATER=PATH skips the build
@@ -100,6 +101,10 @@ wagtail: ## Wagtail's migrations under a mirror, with writes and kills: SEED=n; 
 	$(if $(HIGHWATER),,$(cargo) build --locked --release --bin highwater)
 	for from in postgres mysql; do for into in postgres mysql; do \
 	  tools/wagtail/run.sh $(or $(HIGHWATER),$(release)) $$from $$into $(if $(SEED),--seed $(SEED)) || exit; done; done
+	tools/wagtail/run.sh $(or $(HIGHWATER),$(release)) postgres lakes $(if $(SEED),--seed $(SEED))
+
+scoring: build ## Deploy, retrain, roll back and kill examples/scoring from a wheel: needs Python 3.11, Java and Maven
+	HIGHWATER=$(abspath $(debug)) tools/scoring/check.sh
 
 fuzz: ## Feed a decoder until it fails or you stop it: make fuzz TARGET=log
 	@command -v cargo-fuzz >/dev/null || { echo "cargo-fuzz is missing: cargo install --locked cargo-fuzz" >&2; exit 1; }
@@ -138,15 +143,16 @@ bench-tpch: ## TPC-H's queries over files beside DuckDB, as views with WITH=--vi
 	$(cargo) build --locked --release --bin highwater
 	@benches/tpch/run.sh $(release) $(WITH)
 
-bench-python: ## A function in Python beside Bytewax, Pathway and a plain loop; installs 1.5 GB
+bench-python: ## Functions and sources in Python beside Bytewax, Pathway and a plain loop; installs 1.5 GB
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/python/run.sh $(release)
 
-bench-lake: ## Iceberg and Delta: appends beside plain Parquet, and upserts into 50 M keys; needs Python and 10 GB of disk
+bench-lake: ## Iceberg and Delta: appends beside plain Parquet, upserts into 50 M keys, and the growth of the log; needs Python and 10 GB of disk
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@python3 -B benches/lake/main.py $(release)
+	@python3 -B benches/lake/scattered.py $(release)
 
 bench-connectors: ## Sinks and the change stream beside their bare clients, on servers of their own
 	@tools/need.sh test

@@ -30,12 +30,12 @@ mod wrapping;
 use crate::cli::local::verify::redirect::Redirected;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use highwater_builtin::extensions::Extensions;
-use highwater_core::error::{Error, ErrorKind, Result, report};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::attempt::child;
 use local::run::progress;
 use local::{diff, explain, init, reconcile, replay, run, state, stop, tables, test, verify};
-use remote::{context, node, pipelines, query, submit, top, why};
+use remote::{context, node, pipelines, query, rollback, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -85,6 +85,8 @@ enum Command {
     Server(server::Arguments),
     /// Submit a new pipeline, or a new version of one, to a server
     Submit(submit::Arguments),
+    /// Return a pipeline on a server to an earlier version, with the files that it had
+    Rollback(rollback::Arguments),
     /// List the pipelines on a server
     Ls(pipelines::ListArguments),
     /// Show the status, attempts, versions and checkpoints of a pipeline on a server
@@ -147,6 +149,9 @@ enum Command {
     /// Tell a server about a definition
     #[command(hide = true)]
     Inspect(inspect::InspectArguments),
+    /// Tell a server whether the Python of a definition can be loaded
+    #[command(hide = true)]
+    LoadPython(inspect::Arguments),
     /// Tell a server which state a definition would keep
     #[command(hide = true)]
     Compare(inspect::CompareArguments),
@@ -206,12 +211,14 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Verify(arguments) => verify::run(&arguments, extensions),
         Command::Server(arguments) => server::run(arguments, extensions),
         Command::Inspect(arguments) => inspect::inspect(&arguments, extensions),
+        Command::LoadPython(arguments) => inspect::load_python(&arguments, extensions),
         Command::Preview(arguments) => inspect::preview(&arguments, extensions),
         Command::Compare(arguments) => inspect::compare(&arguments, extensions),
         Command::Audit(arguments) => pipelines::audit(&arguments),
         Command::Certs(arguments) => credentials::certs(&arguments),
         Command::Token(arguments) => credentials::token(&arguments),
         Command::Submit(arguments) => submit::run(&arguments),
+        Command::Rollback(arguments) => rollback::run(&arguments),
         Command::Ls(arguments) => pipelines::list(&arguments),
         Command::Describe(arguments) => pipelines::describe(&arguments),
         Command::Why(arguments) => why::run(&arguments),
@@ -307,7 +314,7 @@ fn print_styled(text: impl std::fmt::Display) -> Result<()> {
 
 /// Reports `error` and its advice on standard error.
 fn print_error(error: &Error) {
-    eprint!("{}", report(error, colour()));
+    eprint!("{}", wrapping::fit_report(error, colour()));
 }
 
 fn exit_code(error: &Error) -> ExitCode {

@@ -1,6 +1,7 @@
 //! Breaks sentences at the width of the terminal. Only a terminal has a width, so a script gets each message on one line.
 
 use comfy_table::Table;
+use highwater_core::error::{Error, report};
 
 /// `text`, wrapped for standard output.
 pub(super) fn fit_to_stdout(text: &str) -> String {
@@ -10,6 +11,15 @@ pub(super) fn fit_to_stdout(text: &str) -> String {
 /// `text`, wrapped for standard error.
 pub(super) fn fit_to_stderr(text: &str) -> String {
     fit(text, Table::new().use_stderr().width())
+}
+
+/// The report of `error`, wrapped for standard error. Excerpts stay as they are, so that their marks are in the right place.
+pub(super) fn fit_report(error: &Error, colour: bool) -> String {
+    let fit_line = |(line, plain): (&str, &str)| {
+        let is_sentence = plain.starts_with(char::is_alphabetic);
+        format!("{}\n", if is_sentence { fit_to_stderr(line) } else { line.to_owned() })
+    };
+    report(error, colour).lines().zip(report(error, false).lines()).map(fit_line).collect()
 }
 
 fn fit(text: &str, width: Option<u16>) -> String {
@@ -22,9 +32,9 @@ fn wrap(line: &str, width: usize) -> String {
     let indent = " ".repeat((line.len() - line.trim_start().len()).max(4));
     let mut words = line.split(' ');
     let mut text = words.next().unwrap_or_default().to_owned();
-    let mut column = text.chars().count();
+    let mut column = columns_of(&text);
     for word in words {
-        let length = word.chars().count();
+        let length = columns_of(word);
         if column + 1 + length > width {
             text.push_str(&format!("\n{indent}{word}"));
             column = indent.len() + length;
@@ -34,6 +44,12 @@ fn wrap(line: &str, width: usize) -> String {
         }
     }
     text
+}
+
+/// The number of characters in `word`, without the escape sequences of colours.
+fn columns_of(word: &str) -> usize {
+    let escapes = word.split('\u{1b}').skip(1).filter_map(|rest| rest.chars().position(|letter| letter == 'm'));
+    word.chars().count() - escapes.map(|length| length + 2).sum::<usize>()
 }
 
 #[cfg(test)]

@@ -122,6 +122,9 @@ test("the history is there when the page opens, is read by keyboard and mouse, a
   await page.keyboard.press("ArrowLeft");
   await shows(points.at(-2));
   assert.match(await chart.getAttribute("aria-valuetext"), /read [\d.]+, written [\d.]+$/);
+  const shown = (name) => page.getByRole("slider", { name }).getAttribute("aria-valuetext");
+  assert.match(await shown("Memory"), /[\d.]+ MB$/);
+  assert.match(await shown("CPU"), /\d+ %$/);
   await page.keyboard.press("Home");
   await shows(points[0]);
   await page.getByRole("slider", { name: "State" }).getByText(points[0].at.slice(11, 19)).waitFor();
@@ -129,4 +132,17 @@ test("the history is there when the page opens, is read by keyboard and mouse, a
   await page.getByRole("button", { name: "1 h" }).click();
   await chart.hover();
   await until(async () => (await chart.getAttribute("aria-valuetext")).endsWith("read –, written –"));
+});
+
+test("the files of each version are shown as text, with those that have changed", async () => {
+  const definition = `INCLUDE 'note.sql';
+    CREATE TABLE t (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1'); SELECT n FROM t;`;
+  for (const note of ["-- <b>first</b>", "-- second"]) {
+    await api("PUT", "pipelines/noted", { definition, files: { "note.sql": { base64: btoa(note) } } });
+  }
+  const files = (await open("#/pipelines/noted")).getByRole("region", { name: "Files" });
+  await files.getByText("-- second").waitFor();
+  await files.getByRole("cell", { name: "changed" }).waitFor();
+  await files.getByRole("combobox").selectOption("1");
+  await files.getByText("-- <b>first</b>").waitFor();
 });

@@ -113,6 +113,18 @@ impl Policy {
         }
     }
 
+    /// The interpreter for Python.
+    ///
+    /// # Errors
+    /// If the policy does not allow Python.
+    pub fn interpreter(&self) -> Result<PathBuf> {
+        self.python.clone().ok_or_else(|| {
+            Error::invalid("the server does not let pipelines run Python").help(
+                "start it with `--python PATH`, if whoever may submit a pipeline may run any program as the server's user",
+            )
+        })
+    }
+
     fn check_variable(&self, name: &str) -> Result<()> {
         let matches = |allowed: &String| match allowed.strip_suffix('*') {
             Some(start) => name.starts_with(start) && !CREDENTIAL_VARIABLES.contains(&name),
@@ -196,6 +208,11 @@ pub fn check_secret(path: &Path) -> Result<()> {
     policy().map_or(Ok(()), |policy| policy.check_secret(path))
 }
 
+/// True if the file at `path` holds a private key or a token of some cluster, or has the name of one that does.
+pub fn holds_credential(path: &Path) -> bool {
+    has_reserved_name(path) || ClusterFiles::default().find_credential(path).is_some()
+}
+
 /// Refuses an environment variable that definitions may not read in this process.
 pub fn check_variable(name: &str) -> Result<()> {
     policy().map_or(Ok(()), |policy| policy.check_variable(name))
@@ -206,12 +223,7 @@ pub fn check_variable(name: &str) -> Result<()> {
 /// # Errors
 /// If the policy does not allow Python.
 pub fn python() -> Result<Option<PathBuf>> {
-    let refusal = || {
-        Error::invalid("the server does not let pipelines run Python").help(
-            "start it with `--python PATH`, if whoever may submit a pipeline may run any program as the server's user",
-        )
-    };
-    policy().map(|policy| policy.python.clone().ok_or_else(refusal)).transpose()
+    policy().map(Policy::interpreter).transpose()
 }
 
 /// True if this process checks or previews a definition, so that sources must have no side effects.

@@ -16,14 +16,24 @@ pub const BUNDLE_ENV: &str = "HIGHWATER_BUNDLE";
 /// The file in that folder with the names, as a JSON list. The contents are in files that are named by their index in it.
 const NAMES: &str = "names.json";
 
+/// The link in that folder to the definition's folder within the node's copy of its Python project.
+const PROJECT: &str = "project";
+
 /// The contents of files, by their [names](name_of).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bundle(pub BTreeMap<String, Vec<u8>>);
 
 impl Bundle {
-    /// Writes the files into `folder`, for a process that has it in [`BUNDLE_ENV`].
-    pub fn write_to(&self, folder: &Path) -> std::io::Result<()> {
+    /// Writes the files into `folder`, for a process that has it in [`BUNDLE_ENV`]. `project` becomes its [`project_folder`].
+    pub fn write_to(&self, folder: &Path, project: Option<&Path>) -> std::io::Result<()> {
         fs::create_dir_all(folder)?;
+        let link = folder.join(PROJECT);
+        if link.is_symlink() {
+            fs::remove_file(&link)?;
+        }
+        if let Some(project) = project {
+            std::os::unix::fs::symlink(project, link)?;
+        }
         for (index, content) in self.0.values().enumerate() {
             fs::write(folder.join(index.to_string()), content)?;
         }
@@ -45,6 +55,15 @@ fn given() -> Result<&'static Bundle> {
     let lost =
         |error| Error::unavailable(format!("the server's copy of the definition's files cannot be read: {error}"));
     GIVEN.get_or_init(load).as_ref().map_err(lost)
+}
+
+/// The folder from which the Python of a definition in `folder` imports. A server's process has a copy of the submitted project instead,
+/// or none if its version has no project.
+pub fn project_folder(folder: &Path) -> Option<PathBuf> {
+    match std::env::var_os(BUNDLE_ENV) {
+        Some(bundle) => fs::read_link(Path::new(&bundle).join(PROJECT)).ok(),
+        None => std::path::absolute(Path::new(".").join(folder)).ok(),
+    }
 }
 
 /// `written` without `.`. With `folds` also without each `..` and the folder before it.
@@ -84,8 +103,8 @@ pub fn name_of(written: &Path, path: &Path) -> String {
 /// If the [access policy](access) closes `path`. The inner error is that of reading it, which the caller puts into its own words.
 pub fn read(written: &Path, path: &Path) -> Result<std::io::Result<Vec<u8>>> {
     let name = name_of(written, path);
-    let content = match given()?.0.get(&name) {
-        Some(content) => Ok(content.clone()),
+    let content = match given()?.0.get(&name).cloned().or_else(|| read_from_project(&name)) {
+        Some(content) => Ok(content),
         None => access::check_part(path).map(|()| fs::read(path))?,
     };
     if let Some(recording) = recording().as_mut() {
@@ -95,6 +114,13 @@ pub fn read(written: &Path, path: &Path) -> Result<std::io::Result<Vec<u8>>> {
         }
     }
     Ok(content)
+}
+
+/// A module of the submitted project, which a definition has come to name by an edit in the web console.
+fn read_from_project(name: &str) -> Option<Vec<u8>> {
+    let is_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    let bundle = std::env::var_os(BUNDLE_ENV).filter(|_| is_inside && name.ends_with(".py"))?;
+    fs::read(Path::new(&bundle).join(PROJECT).join(name)).ok()
 }
 
 /// Records `name` as an empty file, because it is a link to one that was included before. A machine without the link could not tell.

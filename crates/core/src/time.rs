@@ -120,7 +120,7 @@ pub struct Report {
     pub waits: bool,
     /// True for a short time after the first rows that follow an idle time of all splits of this worker.
     pub waking: bool,
-    /// True until this worker has read the rows that its splits had at the start of the run.
+    /// True until this worker has read the rows that its splits had at the start of the run, and while it is inside a commit of a lake table.
     pub loading: bool,
     /// The source's watermark if all of its splits are idle.
     pub when_all_idle: Watermark,

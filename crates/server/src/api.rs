@@ -13,6 +13,7 @@ pub(crate) mod metrics;
 mod nodes;
 pub(crate) mod page;
 pub mod problem;
+mod projects;
 mod stored_state;
 pub mod tokens;
 mod trace;
@@ -31,6 +32,7 @@ use crate::cluster::record::Name;
 use crate::cluster::request::{Change, StartOptions, StopOptions, Submission};
 use crate::cluster::state::find_pipeline;
 use crate::cluster::{peers, readiness};
+use crate::definition::project::sweep;
 use crate::model::audit::Caller;
 use crate::model::history;
 use crate::model::view::{Details, Summary};
@@ -332,6 +334,7 @@ fn routes(server: Arc<Server>) -> Router {
         .routes(routes!(stop))
         .routes(routes!(logs))
         .merge(definitions::routes())
+        .merge(projects::routes())
         .merge(stored_state::routes())
         .merge(live::routes())
         .merge(nodes::routes());
@@ -376,6 +379,7 @@ pub fn serve(
             tokio::spawn(history::recorder::record(Arc::clone(&server)));
             tokio::spawn(readiness::watch(Arc::clone(&server)));
             tokio::spawn(memory::adjust_shares(Arc::clone(&server)));
+            tokio::spawn(sweep::run(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
             connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;
             std::io::Result::Ok(())

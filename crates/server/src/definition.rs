@@ -4,6 +4,7 @@ pub mod diff;
 pub mod files;
 pub mod inspect;
 pub mod preview;
+pub mod project;
 pub mod reconciliation;
 pub mod stored_state;
 pub mod upgrade;

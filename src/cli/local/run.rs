@@ -30,6 +30,7 @@ use highwater_core::fail;
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
 use highwater_core::tls::Tls;
+use highwater_functions::python::preload;
 use highwater_plan::{Connectors, Plan, Settings};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
 use highwater_runtime::metrics::Role;
@@ -208,6 +209,11 @@ fn run_version(
     let (workers, role) =
         join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock).map_err(explain)?;
     let plan = choices::agree(plan, &workers, &arguments.definition, connectors)?;
+    arguments.definition.check_requirements(&plan)?;
+    if attempt.is_some() {
+        // a version that this node cannot run must fail before its first checkpoint, so that it is rolled back
+        preload::load_all()?;
+    }
     // only process 0 looks for requests in the store: another one could pass a drain on only as a stop
     let store = match (&plan.settings.checkpoint_store, process) {
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),

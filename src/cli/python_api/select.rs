@@ -1,8 +1,9 @@
-//! A SELECT over frames and over tables that end.
+//! A SELECT over frames and bounded tables, or of the first rows of an unbounded table.
 
 use super::wire::Answer;
 use super::{Definition, start};
 use crate::testing::own_source;
+use highwater_builtin::blackhole::Blackhole;
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{Connector, ConnectorSpec, Context, Options, Sample, Sink, SinkInput, Source, Table};
@@ -10,11 +11,21 @@ use highwater_core::batch::changes::{added, consolidated, with_unit_weights};
 use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::rows_of_frame;
+use highwater_plan::views::ViewQuery;
 use highwater_plan::{Connectors, Emit, Plan, SourceStep, Tick};
 use highwater_sql::{self as sql, Text};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A query of an unbounded table ends when it has read all records, and no new one has arrived for this long.
+const QUIET_SECONDS: f64 = 5.0;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The name of the table that receives the rows of the SELECT.
+const RESULT: &str = "print";
 
 /// Runs the SELECT with which `definition` ends. Each of the `frames` is the table of its name.
 pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &Extensions) -> Result<Batch> {
@@ -23,9 +34,8 @@ pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &
     let given = Frames { known, samples: Samples(frames), workers: definition.workers, result: MemorySink::new() };
     let query = sql::plan_select(Text { name: &name, sql: &text }, &names, &definition.settings, &given)?;
     let mut plan = query.plan.clone();
-    if let Some((_, endless)) = plan.sources().find(|(_, source)| !source.source.bounded()) {
-        return Err(Error::invalid(format!("table '{}' is unbounded, and sql() needs bounded input", endless.table))
-            .help("bound it (for Kafka: 'scan.bounded.mode' = 'latest-offset'), or use start() and query a materialized view"));
+    if let Some((_, unbounded)) = plan.sources().find(|(_, source)| !source.source.bounded()) {
+        return peek(&query, &unbounded.table, &given);
     }
     if is_one_epoch(&plan, &names) {
         plan.settings.tick = Tick::Rows(u64::MAX);
@@ -40,6 +50,37 @@ pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &
         rows = vec![left.project(&Vec::from_iter(0..schema.fields().len())).map_err(from_arrow)?];
     }
     query.arranged(&rows, !query.order.is_empty())
+}
+
+/// The first rows of `query`, which reads the unbounded `table`.
+fn peek(query: &ViewQuery, table: &str, given: &Frames) -> Result<Batch> {
+    let is_updating = query.plan.sinks().any(|(id, _)| query.plan.steps[id].emit == Emit::Updating);
+    let Some(limit) = query.limit.filter(|_| query.order.is_empty() && !is_updating) else {
+        let sample = if is_updating { "" } else { "add a LIMIT without ORDER BY to see its first rows, " };
+        let error =
+            Error::invalid(format!("table '{table}' is unbounded, so the result of this query is never complete"));
+        return Err(error.help(format!(
+            "{sample}bound it (for Kafka: 'scan.bounded.mode' = 'latest-offset'), or use start() and query a materialized view"
+        )));
+    };
+    let has_enough = || given.result.rows() >= query.skip.saturating_add(limit);
+    let (running, _broker) = start(query.plan.clone(), given.workers)?;
+    while !has_enough() && !running.finished() {
+        let splits = running.metrics().facts().splits;
+        if !splits.is_empty()
+            && splits.iter().all(|split| (split.caught_up || split.ended) && split.silent >= QUIET_SECONDS)
+        {
+            tracing::warn!(
+                "table \"{table}\" has had no new rows for {QUIET_SECONDS} s, so the query ends before its LIMIT"
+            );
+            break;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    running.control().stop();
+    // sources read ahead, and a bad record after the wanted rows does not matter
+    running.wait().1.or_else(|error| if has_enough() { Ok(()) } else { Err(error) })?;
+    query.arranged(&given.result.batches(), false)
 }
 
 /// The names of the tables that `definition` declares, and an empty table with the columns of each.
@@ -88,7 +129,11 @@ impl Connectors for Frames<'_> {
         Ok(Arc::new(MemorySource::in_pieces(&name, &rows, self.workers)))
     }
 
-    fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        if table.name != RESULT {
+            // a query does not write the dead letters of its tables
+            return Ok(Arc::new(Blackhole::default()));
+        }
         Ok(Arc::new(self.result.clone()))
     }
 }

@@ -4,6 +4,7 @@ use super::context::file::{Context, Contexts, local_address};
 use crate::cli::local::definition::read;
 use crate::cli::{print_data, print_styled};
 use clap::{Args, ValueEnum};
+use futures_util::{TryStreamExt, stream};
 use highwater_connector::certificates::is_server_untrusted;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
@@ -12,7 +13,7 @@ use highwater_core::tls::certificates;
 use highwater_server::api::problem::Problem;
 use highwater_server::cluster::record::Name;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Method, Response, Url};
+use reqwest::{Method, RequestBuilder, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,6 +24,12 @@ use std::time::Duration;
 /// Connect timeout and response timeout. Planning a definition may take a minute.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The response timeout for requests that upload or load Python, which may have large models.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The number of chunks that are uploaded at once.
+const UPLOADS_MAX: usize = 4;
 
 /// The advice of an error by which a server shows that it lacks a route or a field.
 pub const OLDER_SERVER: &str = "the server is older than this program, and cannot do that";
@@ -57,6 +64,7 @@ pub struct Client {
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
     output: Output,
+    timeout: Duration,
 }
 
 /// Parses the address of a server.
@@ -152,11 +160,28 @@ impl ServerArguments {
         // the server closes idle connections, which a client that sleeps between its requests would not notice
         let http = http.pool_max_idle_per_host(0).build();
         let runtime = local_runtime()?;
-        Ok(Client { address, token, http: http.map_err(|error| cannot(&error))?, runtime, output: self.output })
+        Ok(Client {
+            address,
+            token,
+            http: http.map_err(|error| cannot(&error))?,
+            runtime,
+            output: self.output,
+            timeout: RESPONSE_TIMEOUT,
+        })
     }
 }
 
 impl Client {
+    /// This client with enough time for a server that loads Python.
+    pub fn patient(self) -> Client {
+        Client { timeout: PATIENT_TIMEOUT, ..self }
+    }
+
+    /// True if answers are shown to people, and not as JSON.
+    pub fn shows_text(&self) -> bool {
+        self.output == Output::Text
+    }
+
     /// True if something listens at the server's address. A TLS address was configured explicitly, so its errors are
     /// worth showing.
     pub fn is_reachable(&self) -> bool {
@@ -231,9 +256,20 @@ impl Client {
         body: Option<String>,
     ) -> Result<String> {
         self.runtime.block_on(async {
-            let response = self.respond(method, path, query, body, Some(RESPONSE_TIMEOUT)).await?;
+            let response = self.respond(method, path, query, body, Some(self.timeout)).await?;
             response.text().await.map_err(|error| self.failed(&error))
         })
+    }
+
+    /// Uploads the chunks of a Python project, each with its checksum. They are taken from `chunks` as they are sent.
+    pub fn upload_chunks<'a>(&self, chunks: impl Iterator<Item = Result<(&'a str, Vec<u8>)>>) -> Result<()> {
+        self.runtime.block_on(stream::iter(chunks).try_for_each_concurrent(
+            UPLOADS_MAX,
+            |(checksum, content)| async move {
+                let request = self.request(Method::PUT, &["chunks", checksum], &[], Some(PATIENT_TIMEOUT))?;
+                self.response_to(request.header(CONTENT_TYPE, "application/octet-stream").body(content)).await.map(drop)
+            },
+        ))
     }
 
     /// Sends a request that may take hours, and returns the response with its control characters.
@@ -249,7 +285,7 @@ impl Client {
     pub fn post_for_arrow(&self, path: &[&str], body: String) -> Result<Vec<u8>> {
         self.runtime.block_on(async {
             let query = [("arrow", true.to_string())];
-            let response = self.respond(Method::POST, path, &query, Some(body), Some(RESPONSE_TIMEOUT)).await?;
+            let response = self.respond(Method::POST, path, &query, Some(body), Some(self.timeout)).await?;
             if response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/json") {
                 return Err(Error::invalid("the server cannot answer in Arrow's format").help(OLDER_SERVER));
             }
@@ -295,6 +331,20 @@ impl Client {
         body: Option<String>,
         timeout: Option<Duration>,
     ) -> Result<Response> {
+        let mut request = self.request(method, path, query, timeout)?;
+        if let Some(body) = body {
+            request = request.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        self.response_to(request).await
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, String)],
+        timeout: Option<Duration>,
+    ) -> Result<RequestBuilder> {
         let mut url = self.address.clone();
         let segments = url.path_segments_mut().map_err(|()| Error::internal("the address has no path"));
         segments?.pop_if_empty().extend(["api", "v1"]).extend(path);
@@ -308,9 +358,10 @@ impl Client {
         if let Some(timeout) = timeout {
             request = request.timeout(timeout);
         }
-        if let Some(body) = body {
-            request = request.header(CONTENT_TYPE, "application/json").body(body);
-        }
+        Ok(request)
+    }
+
+    async fn response_to(&self, request: RequestBuilder) -> Result<Response> {
         let response = request.send().await.map_err(|error| self.failed(&error))?;
         let status = response.status();
         if status.is_success() {

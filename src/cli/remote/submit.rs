@@ -3,6 +3,7 @@
 use super::client::{Client, ServerArguments};
 use super::effects::{dry_run_text, note_recomputed, warn_of_outdated};
 use super::pipelines::{FirstStartArguments, headline};
+use super::project;
 use crate::cli::local::definition::{Definition, read};
 use crate::cli::print_note;
 use clap::Args;
@@ -13,8 +14,9 @@ use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::view::{Details, Status, Summary};
-use highwater_sql::{self as sql, Text, graph};
+use highwater_sql::{self as sql, Outline, Text, graph};
 use reqwest::Method;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::time::Duration;
@@ -39,6 +41,15 @@ pub struct Arguments {
     /// Submit only if this is the pipeline's current version; 0 requires that the pipeline does not exist
     #[arg(long, value_name = "VERSION")]
     replaces: Option<u64>,
+    #[command(flatten)]
+    deployment: Deployment,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// The options with which a version replaces the running one.
+#[derive(Debug, Args)]
+pub struct Deployment {
     /// Wait until this version has committed its first checkpoint, or has failed
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
@@ -53,45 +64,74 @@ pub struct Arguments {
     no_savepoint: bool,
     #[command(flatten)]
     first_start: FirstStartArguments,
-    #[command(flatten)]
-    server: ServerArguments,
+}
+
+/// The files that a submission has looked for on this machine.
+#[derive(Default)]
+pub struct LocalFiles {
+    /// The paths in its Python project.
+    project: Vec<String>,
+    /// The files that the definition names, and that cannot be read.
+    missing: Vec<String>,
+}
+
+/// The server's answer, with the list of the Python project for `--output json`.
+#[derive(Serialize)]
+struct Report<'a, T> {
+    #[serde(flatten)]
+    answer: &'a T,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    project_files: &'a [String],
 }
 
 /// Submits a definition. It runs as it would with `highwater run` in this folder.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let client = arguments.server.client()?;
-    let (submission, missing) = submission_of(&arguments.definition)?;
-    let Arguments { replaces, workers, processes, no_savepoint, .. } = *arguments;
-    let first_start = arguments.first_start.options();
-    let submission = Submission { replaces, workers, processes, first_start, no_savepoint, ..submission };
+    let client = arguments.server.client()?.patient();
+    let (submission, local) = prepare(&client, &arguments.definition)?;
+    let Arguments { replaces, workers, processes, .. } = *arguments;
+    let submission = Submission { replaces, workers, processes, ..submission };
+    deploy(&client, arguments.name.as_deref(), submission, &arguments.deployment, &local)
+}
+
+/// Sends `submission` as pipeline `name`, and reports the outcome.
+pub fn deploy(
+    client: &Client,
+    name: Option<&str>,
+    submission: Submission,
+    arguments: &Deployment,
+    local: &LocalFiles,
+) -> Result<()> {
+    let LocalFiles { project: project_files, missing } = local;
+    let submission =
+        Submission { first_start: arguments.first_start.options(), no_savepoint: arguments.no_savepoint, ..submission };
     // the server looks for such a file on its own disk, and its error speaks of that
     let note_missing = |_: &Error| {
         missing.iter().for_each(|name| print_note(format!("note: '{name}' cannot be read here, so it was not sent")))
     };
     if arguments.dry_run {
-        let name = arguments.name.clone().map(|name| ("name", name));
+        let name = name.map(|name| ("name", name.to_owned()));
         let effect: DryRun =
-            send(&client, Method::POST, &["dry-run"], name.as_slice(), submission).inspect_err(note_missing)?;
-        client.show(&effect, dry_run_text)?;
+            send(client, Method::POST, &["dry-run"], name.as_slice(), submission).inspect_err(note_missing)?;
+        client.show(&Report { answer: &effect, project_files }, |_| dry_run_text(&effect))?;
         if effect.refusal.is_none() {
             warn_of_outdated([(&effect.name, &effect.outdated_outputs)]);
         }
         return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
     }
-    let mut summary: Summary = match &arguments.name {
-        Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission).inspect_err(note_missing)?,
-        None => send(&client, Method::POST, &["pipelines"], &[], submission).inspect_err(note_missing)?,
+    let mut summary: Summary = match name {
+        Some(name) => send(client, Method::PUT, &["pipelines", name], &[], submission).inspect_err(note_missing)?,
+        None => send(client, Method::POST, &["pipelines"], &[], submission).inspect_err(note_missing)?,
     };
     if !missing.is_empty() {
-        note_files_from_server(&client, &summary, &missing)?;
+        note_files_from_server(client, &summary, missing)?;
     }
     note_recomputed(&summary.effects);
     if arguments.wait {
-        let running = wait(&client, &summary, arguments.timeout)?;
+        let running = wait(client, &summary, arguments.timeout)?;
         // only the response to the submission names the results that age out
         summary = Summary { effects: summary.effects, outdated_outputs: summary.outdated_outputs, ..running };
     }
-    client.show(&summary, headline)?;
+    client.show(&Report { answer: &summary, project_files }, |_| headline(&summary))?;
     warn_of_outdated([(&summary.name, &summary.outdated_outputs)]);
     Ok(())
 }
@@ -118,35 +158,36 @@ pub fn diff(
     let query =
         [("from", from), ("until", until.map(|until| until.to_string())), ("examples", Some(examples.to_string()))];
     let query: Vec<_> = query.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-    let submission = Submission { first_start, ..submission_of(definition)?.0 };
+    let submission = Submission { first_start, ..prepare(client, definition)?.0 };
     client.send_with(Method::POST, &["pipelines", name, "diff"], &query, &submission)
 }
 
-/// The submission of `definition` without options, and the names of its files that cannot be read here.
-fn submission_of(Definition { file, set }: &Definition) -> Result<(Submission, Vec<String>)> {
+/// Uploads the Python project of a definition, and returns its submission without options.
+fn prepare(client: &Client, Definition { file, set }: &Definition) -> Result<(Submission, LocalFiles)> {
     let (text, path) = (read(file)?, file.display().to_string());
     let files_of = if graph::is_graph(&path) { graph::files_of } else { sql::files_of };
     let parts = files_of(Text { name: &path, sql: &text });
+    let outline_of = if graph::is_graph(&path) { graph::outline } else { Outline::of_sql };
+    let mut outline = outline_of(Text { name: &path, sql: &text });
+    outline.options.extend(set.iter().map(|(name, value)| (name.to_lowercase(), value.clone())));
     let directory =
         std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
     let is_input = file == Path::new("-");
     let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
     let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
+    let (project, paths) = project::send(client, &outline, folder.as_deref().unwrap_or(&directory))?.unzip();
     let submission = Submission {
+        project,
         definition: text,
         file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
         folder: folder.map(|folder| folder.display().to_string()),
         directory: Some(directory.display().to_string()),
         settings: set.iter().cloned().collect(),
         files: encoded(&parts.found),
-        replaces: None,
-        workers: None,
-        processes: None,
-        first_start: StartOptions::default(),
-        no_savepoint: false,
         directory_optional: true,
+        ..Submission::default()
     };
-    Ok((submission, parts.missing))
+    Ok((submission, LocalFiles { project: paths.unwrap_or_default(), missing: parts.missing }))
 }
 
 /// Sends `submission`; again without its files if the server is too old to take them.

@@ -1,4 +1,4 @@
-//! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
+//! The hidden commands `inspect`, `load-python`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
 
 use crate::cli::local::definition::{Definition, Planned};
 use crate::cli::local::plan_format::Format;
@@ -10,6 +10,7 @@ use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_core::{access, bundle};
+use highwater_functions::python::preload;
 use highwater_plan::Connectors;
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
@@ -31,9 +32,9 @@ pub struct InspectArguments {
     format: Format,
 }
 
-/// The definition of all three commands.
+/// The definition of all these commands.
 #[derive(Debug, Args)]
-struct Arguments {
+pub struct Arguments {
     #[command(flatten)]
     definition: Definition,
     /// Checkpoint store of a definition that names none
@@ -113,7 +114,16 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
         memory_limit: plan.settings.memory_limit,
         explain: arguments.format.explain(&plan),
         files: encoded(&read.found),
+        uses_python: preload::has_code() || plan.settings.python_requirements.is_some(),
     })
+}
+
+/// Checks the requirements of a definition, and loads its Python.
+pub fn load_python(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let planned = arguments.planned(Purpose::Inspect, &StartFrom::Latest, connectors)?;
+    arguments.definition.check_requirements(&planned.plan)?;
+    preload::load_all()?;
+    print_json(&())
 }
 
 /// Compares a definition with the state that it would restore, and prints the result.

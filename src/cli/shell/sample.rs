@@ -5,11 +5,13 @@ use highwater_builtin::extensions::Extensions;
 use highwater_builtin::print::FORMAT;
 use highwater_connector::{CONNECTOR, Changes, Context, OptionText, Options, Shard, Sink, SinkInput, Source, Table};
 use highwater_core::batch::Batch;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_format::declared::DeclaredField;
 use highwater_plan::Connectors;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 /// Name that a plan gives to the table for the rows of a SELECT.
 const PRINTED: &str = "print";
@@ -24,6 +26,8 @@ pub struct Sample {
     pub limit: Option<u64>,
     /// Number of rows that were printed.
     pub printed: Arc<AtomicU64>,
+    /// The names of the printed columns as the query spells them, once it is planned.
+    pub names: Mutex<Vec<String>>,
 }
 
 impl Connectors for Sample {
@@ -41,6 +45,7 @@ impl Connectors for Sample {
             Connectors::sink(&self.connectors, table, input)?;
             return Ok(Arc::new(Blackhole::default()));
         }
+        *lock(&self.names) = table.schema.fields().iter().map(|field| DeclaredField::of(field).name).collect();
         let style = self.style.map(|style| (FORMAT.name, style));
         let given = [(CONNECTOR.name, "print")].into_iter().chain(style);
         let options = Options::new(given.map(|(name, text)| (name.to_owned(), OptionText::from(text))));

@@ -16,9 +16,12 @@ use crate::cli::local::tables::{describe, function_table, matching, table};
 use crate::cli::print_line;
 use highwater_broker::{self as broker, Broker};
 use highwater_builtin::extensions::Extensions;
+use highwater_builtin::print::Style;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result, nearest};
+use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, SystemClock};
-use highwater_plan::Plan;
+use highwater_plan::{Emit, Plan};
 use highwater_runtime::metrics::Snapshot;
 use highwater_runtime::{self as runtime, Environment, Maintenance, Workers};
 use highwater_sql::{self as sql, Relation, Request, Text};
@@ -26,8 +29,8 @@ use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 use std::io::IsTerminal;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -71,6 +74,7 @@ impl Backend for Standalone {
         concat!("Highwater ", env!("CARGO_PKG_VERSION"), ". Statements end with a semicolon; \\? helps, \\q leaves.");
     const HELP: &'static str = "
   CREATE TABLE …, CREATE VIEW …, SET … stay in force; DROP TABLE t removes one
+  CREATE CATALOG …, USE …              name the tables of a lake
   SELECT …                             shows rows as they come, until Ctrl-C
   SELECT … LIMIT 10                    stops after 10 rows
   INSERT INTO t SELECT …               runs until its input ends, or Ctrl-C
@@ -171,6 +175,7 @@ impl Standalone {
             // other statements will follow; the last line may be a comment
             self.text.push_str(if self.text.ends_with('\n') { ";\n" } else { "\n;\n" });
         }
+        let name = name.map(|name| self.resolve(name, self.text.len(), start).0);
         self.declared.push(Declared { name, at: start..self.text.len() });
     }
 
@@ -215,7 +220,8 @@ impl Standalone {
                 }
             }
             Request::Describe(name) => {
-                let relation = self.relation(&name, at.start)?;
+                let (name, sql) = self.resolve(name, at.start, at.start);
+                let relation = self.relation(&name, Text { name: self.name, sql: &sql })?;
                 print_line(describe(&relation))?;
             }
             Request::Subscribe(_) => {
@@ -241,7 +247,7 @@ impl Standalone {
                 let declared = sql::declared_functions(self.up_to(at.start), &self.connectors)?;
                 print_line(function_table(&matching(pattern.as_deref(), declared, &self.connectors)?))?;
             }
-            Request::Drop(name) => self.drop_relation(&name, at.start)?,
+            Request::Drop(name) => self.drop_relation(&self.resolve(name, at.start, at.start).0, at.start)?,
         }
         Ok(())
     }
@@ -255,8 +261,14 @@ impl Standalone {
         sql::relations(self.up_to(end), &self.connectors)
     }
 
-    fn relation(&self, name: &str, end: usize) -> Result<Relation> {
-        let relations = self.relations_before(end)?;
+    /// The full name of the relation in the statement at `start`, and a text that declares it, as of the input before `end`.
+    fn resolve(&self, name: String, end: usize, start: usize) -> (String, String) {
+        sql::resolve_subject(self.up_to(end), &self.text[start..])
+            .unwrap_or_else(|| (name, self.text[..end].to_owned()))
+    }
+
+    fn relation(&self, name: &str, text: Text) -> Result<Relation> {
+        let relations = sql::relations(text, &self.connectors)?;
         let known = || relations.iter().map(|relation| relation.name.as_str());
         relations.iter().find(|relation| relation.name == name).cloned().ok_or_else(|| {
             let error = Error::invalid(format!("unknown table '{name}'"));
@@ -269,9 +281,9 @@ impl Standalone {
 
     /// Removes the declaration of `name`, which is before `end`.
     fn drop_relation(&mut self, name: &str, end: usize) -> Result<()> {
-        self.relation(name, end)?;
+        self.relation(name, self.up_to(end))?;
         let place = self.declared.iter().rposition(|declared| declared.name.as_deref() == Some(name));
-        let place = place.ok_or_else(|| Error::internal(format!("'{name}' is there, but was not declared")))?;
+        let place = place.ok_or_else(|| Error::invalid(format!("'{name}' has no declaration of its own to drop")))?;
         let before = self.text.clone();
         self.blank(self.declared[place].at.clone());
         // the remaining declarations must be valid without it
@@ -307,10 +319,21 @@ impl Standalone {
             style: (format != Format::Auto).then(|| format.name()),
             limit,
             printed: Arc::clone(&printed),
+            names: Mutex::default(),
         };
         let plan = sql::plan(Text { name: self.name, sql: text }, &without_store(), &sample)?;
         if self.interactive && limit.is_none() && plan.sources().any(|(_, source)| !source.source.bounded()) {
             eprintln!("this query does not end by itself; Ctrl-C stops it");
+        }
+        if self.interactive
+            && let Some(sink) = plan.sinks().map(|(id, _)| &plan.steps[id]).next()
+            && format.style(sink.emit == Emit::Updating) == Style::Changelog
+        {
+            eprintln!("+I inserts a row, -U and +U update one, -D deletes one");
+            if plan.sources().all(|(_, source)| source.source.bounded()) {
+                eprintln!("end the query with EMIT FINAL to see only its final rows");
+            }
+            eprintln!("  [{}]", visible(&lock(&sample.names).join(", ")));
         }
         let start = self.clock.monotonic();
         let last = self.run(plan, None)?;

@@ -396,7 +396,8 @@ struct Terminal {
 
 impl Terminal {
     fn new(folder: &Path, arguments: &[&str]) -> Terminal {
-        let pty = nix::pty::openpty(None, None).unwrap();
+        let size = nix::pty::Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
+        let pty = nix::pty::openpty(&size, None).unwrap();
         let end = |fd: &OwnedFd| Stdio::from(fd.try_clone().unwrap());
         let mut command = command(folder, arguments);
         command.env("TERM", "xterm").env("XDG_STATE_HOME", folder.join("state")).env("NO_COLOR", "1");
@@ -481,6 +482,35 @@ fn at_a_terminal_it_edits_completes_remembers_and_is_interrupted() {
     let history = fs::read_to_string(folder.path().join("state/highwater/sql_history")).unwrap();
     assert!(history.contains("SELECT n FROM numbers LIMIT 2;"), "{history}");
     assert!(!history.contains("password"), "a secret is kept: {history}");
+}
+
+#[test]
+fn a_terminal_gets_the_header_of_a_changelog_and_errors_that_wrap_between_words() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::new(folder.path(), &[]);
+    terminal.see("highwater> ");
+    terminal.type_keys("SELECT k, count(*) AS rowCount FROM (VALUES ('a')) AS t (k) GROUP BY k;\r");
+    terminal.see("  [k, rowCount]\r\n+I[a, 1]");
+    terminal.see("highwater> ");
+    terminal.type_keys("SELECT geo_distance(1, 2, 3, 4);\r");
+    terminal.see("gives kilometres,\r\n    and CREATE FUNCTION");
+}
+
+#[test]
+fn a_string_in_values_is_inserted_as_a_cast_would_convert_it() {
+    let folder = tempfile::tempdir().unwrap();
+    for settings in ["", "SET 'dialect' = 'flink'; SET 'table.local-time-zone' = 'Asia/Tokyo';"] {
+        let script = format!(
+            "{settings} CREATE TABLE t (a TIMESTAMP(3), b TIMESTAMP_LTZ(3), c DATE) WITH ('connector' = 'print', 'print.format' = 'json');
+             INSERT INTO t VALUES ('2026-01-02 10:00:00', '2026-01-02 10:00:00', '2026-01-02');
+             INSERT INTO t VALUES (TIMESTAMP '2026-01-02 10:00:00', CAST('2026-01-02 10:00:00' AS TIMESTAMP_LTZ(3)), DATE '2026-01-02');"
+        );
+        let (_, rows, errors) = pipe(folder.path(), &[], &script);
+        assert!(
+            matches!(Vec::from_iter(rows.lines())[..], [implicit, explicit] if implicit == explicit),
+            "{rows}{errors}"
+        );
+    }
 }
 
 #[test]

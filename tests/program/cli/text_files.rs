@@ -326,3 +326,31 @@ fn a_csv_sink_escapes_formulas_and_leaves_numbers_alone() {
 fn an_option_may_be_repeated_with_the_same_value() {
     check_inferred(&["a\n1\n"], &format!("{CSV}, {CSV}"), "a BIGINT", &[]);
 }
+
+#[test]
+fn check_accepts_an_exactly_once_sink_for_which_a_server_would_provide_the_store() {
+    let files = Files::new(&["{}"]);
+    let sink = format!(
+        "CREATE TABLE o WITH ('connector' = 'file', 'path' = 'out/', {JSON}, 'delivery' = 'exactly-once') AS SELECT * FROM t"
+    );
+    let (summary, warnings) = files.call(&["check"], "(a INT)", JSON, &sink);
+    assert_says(&(summary + &warnings), &["1 sink", "warning: exactly-once delivery needs checkpoints"]);
+    assert_says(&files.call(&["run"], "(a INT)", JSON, &sink).1, &["error: ", "needs checkpoints"]);
+    assert!(!files.0.path().join("checkpoints").exists());
+}
+
+#[test]
+fn a_yaml_sink_without_columns_warns_that_it_drops_capitals() {
+    let warnings = |columns: &str| {
+        let yaml = format!(
+            "sources: [{{name: t, connector: datagen, columns: {{orderId: INT}}}}]\nsinks: [{{name: o, from: t, connector: print{columns}}}]"
+        );
+        let connectors = highwater::connector::builtin::Builtin::default();
+        highwater::graph::plan(highwater::sql::Text { name: "p.yaml", sql: &yaml }, &[], &connectors)
+            .unwrap()
+            .warnings
+            .concat()
+    };
+    assert_says(&warnings(""), &["sink 'o' writes names in lower case, such as 'orderid'"]);
+    assert_says(&warnings(", columns: {orderId: INT}"), &[]);
+}

@@ -25,6 +25,8 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
     for command in [&["why", "shop"][..], &["ls"]] {
         wait_for("the table is named", || machine.ask(command).contains("keyless is set aside").then_some(()));
     }
+    // The definition names no store, but the server has one, so the table is no reason to refuse it.
+    machine.ask(&["submit", "shop.sql", "--dry-run"]);
     let metrics = machine.http("GET /metrics", &[], "").body;
     assert!(metrics.contains(r#"keyless",status="set_aside"} 1"#), "{metrics}");
 

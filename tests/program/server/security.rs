@@ -49,7 +49,7 @@ fn every_route_needs_its_role() {
             let status = |token| {
                 curl(
                     &machine,
-                    &path.replace("{name}", "none").replace("{savepoint}", "none"),
+                    &path.replace("{name}", "none").replace("{savepoint}", "none").replace("{checksum}", "none"),
                     &["-X", &method.to_uppercase(), "--oauth2-bearer", token],
                 )
                 .0
@@ -61,7 +61,7 @@ fn every_route_needs_its_role() {
             }
         }
     }
-    let changes = "audit check define delete diff drain dry_run preview reconcile remove_savepoint remove_state restart save start stop submit";
+    let changes = "announce_project audit check define delete diff drain dry_run preview read_file reconcile remove_savepoint remove_state restart save start stop submit upload_chunk";
     assert_eq!(refused.map(|names| names.join(" ")), [changes, "audit drain", ""]);
     assert_eq!(
         ["/", "/metrics", "/nothing", "/livez", "/readyz"].map(|path| curl(&machine, path, &[]).0),
@@ -108,6 +108,19 @@ fn role_read_sees_no_password() {
         let [read, operate] = [0, 1].map(|role| curl(&machine, path, &["--oauth2-bearer", &tokens[role]]).1);
         assert!(!read.contains("hunter") && read.contains("ann:******@localhost"), "{read}");
         assert!(operate.contains("hunter1") && operate.contains("hunter2"), "{operate}");
+    }
+
+    if cfg!(feature = "iceberg") {
+        let job = "CREATE CATALOG lake WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'lake',
+              's3.access-key-id' = 'id', 's3.secret-access-key' = 'hunter4', 'credential' = 'id:hunter5');
+            CREATE TABLE lake.web.visits AS SELECT 1 AS id;";
+        machine.submit("lake", job, &[]);
+        machine.wait_for_status("lake", "finished");
+        assert!(machine.path("lake/web/visits/data").exists());
+        for path in ["", "/definition", "/plan"] {
+            let read = curl(&machine, &format!("/api/v1/pipelines/lake{path}"), &["--oauth2-bearer", &tokens[0]]).1;
+            assert!(read.contains("lake.web.visits") && !read.contains("hunter"), "{read}");
+        }
     }
 
     let view = "CREATE TABLE ticks (s STRING) WITH ('connector' = 'datagen', 'rows-per-second' = '1');

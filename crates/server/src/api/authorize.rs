@@ -86,6 +86,7 @@ fn role_for(method: &Method, route: &str) -> Role {
     match route {
         "/api/v1/audit" | "/api/v1/nodes/{name}/drain" => Role::Admin,
         "/api/v1/pipelines/{name}/query" => Role::Read,
+        "/api/v1/pipelines/{name}/file" => Role::Operate,
         _ if method.is_safe() => Role::Read,
         _ => Role::Operate,
     }

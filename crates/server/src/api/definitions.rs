@@ -168,9 +168,9 @@ fn preview_permit() -> Result<SemaphorePermit<'static>, Failure> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-struct VersionQuery {
+pub(super) struct VersionQuery {
     /// Number of the version; the present one if it is left out
-    version: Option<u64>,
+    pub version: Option<u64>,
 }
 
 /// Selects a version of a definition, and the format of its plan.

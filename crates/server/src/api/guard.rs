@@ -43,7 +43,12 @@ fn check(method: &Method, headers: &HeaderMap, is_alias: impl Fn(&str) -> bool) 
         ));
     }
     let kind = text(CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
-    if matches!(*method, Method::POST | Method::PUT | Method::PATCH) && !kind.eq_ignore_ascii_case("application/json") {
+    // a PUT always needs a preflight
+    let is_upload = *method == Method::PUT && kind.eq_ignore_ascii_case("application/octet-stream");
+    if !is_upload
+        && matches!(*method, Method::POST | Method::PUT | Method::PATCH)
+        && !kind.eq_ignore_ascii_case("application/json")
+    {
         let error = Error::invalid(format!("a request that changes something must be JSON, not '{kind}'"));
         return Err(failure(&error.help("send Content-Type: application/json"), StatusCode::UNSUPPORTED_MEDIA_TYPE));
     }

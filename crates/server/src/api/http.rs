@@ -4,7 +4,7 @@ use super::problem::Problem;
 use super::tokens::Principal;
 use crate::cluster::record::Request;
 use crate::model::audit::Caller;
-use axum::body::{Bytes, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequest, Request as Received};
 use axum::http::header::{CONTENT_TYPE, HeaderName};
@@ -77,18 +77,7 @@ impl<S: Send + Sync, T: DeserializeOwned, const MIB_MAX: usize> FromRequest<S> f
 
     async fn from_request(received: Received, _: &S) -> Result<Self, Failure> {
         let (parts, body) = received.into_parts();
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, to_bytes(body, MIB_MAX << 20)).await.map_err(|_| {
-            let error =
-                Error::invalid(format!("the request's body has not arrived within {} s", REQUEST_TIMEOUT.as_secs()));
-            failure(&error.help("send as many bytes as Content-Length says"), StatusCode::REQUEST_TIMEOUT)
-        })?;
-        let bytes = read.map_err(|error| {
-            let error = Error::invalid(format!("the request cannot be read: {error}"));
-            failure(
-                &error.help(format!("send a smaller body: this route takes at most {MIB_MAX} MiB")),
-                StatusCode::PAYLOAD_TOO_LARGE,
-            )
-        })?;
+        let bytes = read_body(body, MIB_MAX, REQUEST_TIMEOUT).await?;
         let request = match parts.headers.get(IDEMPOTENCY_KEY) {
             Some(key) => Some(keyed(key.to_str().unwrap_or_default(), &parts.method, parts.uri.path(), &bytes)?),
             None => None,
@@ -101,6 +90,21 @@ impl<S: Send + Sync, T: DeserializeOwned, const MIB_MAX: usize> FromRequest<S> f
         let name = parts.extensions.get::<Principal>().map(|principal| principal.name.clone());
         Ok(JsonRequest { body, caller: Caller { name, request } })
     }
+}
+
+/// Reads a body of at most `mib_max` MiB.
+pub(crate) async fn read_body(body: Body, mib_max: usize, timeout: Duration) -> Result<Bytes, Failure> {
+    let read = tokio::time::timeout(timeout, to_bytes(body, mib_max << 20)).await.map_err(|_| {
+        let error = Error::invalid(format!("the request's body has not arrived within {} s", timeout.as_secs()));
+        failure(&error.help("send as many bytes as Content-Length says"), StatusCode::REQUEST_TIMEOUT)
+    })?;
+    read.map_err(|error| {
+        let error = Error::invalid(format!("the request cannot be read: {error}"));
+        failure(
+            &error.help(format!("send a smaller body: this route takes at most {mib_max} MiB")),
+            StatusCode::PAYLOAD_TOO_LARGE,
+        )
+    })
 }
 
 /// The request with idempotency `key`, identified by a hash of its content.

@@ -35,6 +35,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "dropped.js",
     "editor.js",
     "effects.js",
+    "files.js",
     "format.js",
     "history.js",
     "layout.js",

@@ -45,6 +45,7 @@ use highwater_plan::views::QueryOptions;
 use highwater_runtime::Running;
 use highwater_runtime::metrics::Metrics;
 use highwater_runtime::metrics::facts::Facts;
+use highwater_runtime::process::usage;
 use highwater_runtime::views::{QueryMemory, Views};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -197,7 +198,9 @@ pub fn open(
     }
     let facts = get(move || async move {
         let open_transactions = monitor.map(TransactionMonitor::recent).unwrap_or_default();
-        Json(Facts { processes, open_transactions, ..metrics.facts() })
+        let cpu_seconds = usage::cpu_with_subprocesses().ok().map(|time| time.as_secs_f64());
+        let memory_bytes = Some(usage::memory_with_subprocesses()).filter(|bytes| *bytes > 0);
+        Json(Facts { processes, cpu_seconds, memory_bytes, open_transactions, ..metrics.facts() })
     });
     let routes = routes.route("/facts", facts).merge(sample_routes(path, processes, running.metrics()));
     serve(path, AdminState::new(views, STALL_MAX).routes().merge(routes))

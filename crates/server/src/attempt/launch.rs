@@ -21,8 +21,14 @@ use std::sync::Arc;
 const RESOURCE_ENV: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
 impl Server {
-    /// Starts the process of the open attempt of `pipeline`. The supervising thread is notified of its exit.
-    pub(crate) fn launch(self: &Arc<Self>, name: &Name, pipeline: &Pipeline) -> Result<Process> {
+    /// Starts the process of the open attempt of `pipeline`. The supervising thread is notified of its exit. `project` is the
+    /// definition's folder in the copy of its Python project.
+    pub(crate) fn launch(
+        self: &Arc<Self>,
+        name: &Name,
+        pipeline: &Pipeline,
+        project: Option<&Path>,
+    ) -> Result<Process> {
         let (Some(open), Some(recorded)) = (pipeline.open(), &pipeline.spec) else {
             return Err(Error::internal("an attempt that is not in the log"));
         };
@@ -34,6 +40,8 @@ impl Server {
             command.args(["--workers", &spec.workers.to_string(), "--processes", &spec.processes.to_string()]);
         } else {
             self.add_mesh(&mut command, open, &notes.join("hosts"))?;
+            // another node may still be fetching the project
+            command.args(project.map(|_| "--connect-timeout=5m"));
         }
         if let Some(options) = spec.first_start.as_ref().filter(|_| open.first) {
             add_first_start(&mut command, options);
@@ -53,7 +61,7 @@ impl Server {
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
             folder: Some(&self.folder(name, definition, &definition.folder)?),
-            bundle: Some(&self.local_bundle(name, definition, open.version)?),
+            bundle: Some(&self.local_bundle(name, definition, open.version, project)?),
             admin_socket: Some(&self.admin_socket(name, attempt)),
             policy: Some(&self.places.policy),
         };
@@ -74,9 +82,15 @@ impl Server {
     }
 
     /// Copies the files of a version to this machine, and returns their folder.
-    fn local_bundle(&self, name: &Name, definition: &Definition, version: u64) -> Result<PathBuf> {
+    fn local_bundle(
+        &self,
+        name: &Name,
+        definition: &Definition,
+        version: u64,
+        project: Option<&Path>,
+    ) -> Result<PathBuf> {
         let folder = self.local_definitions(name).join(format!("{version}.files"));
-        self.kept_files(&definition.files)?.write_to(&folder).map_err(cannot(&folder))?;
+        self.kept_files(&definition.named_files())?.write_to(&folder, project).map_err(cannot(&folder))?;
         Ok(folder)
     }
 

@@ -15,7 +15,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use futures_util::future::join_all;
 use highwater_core::memory;
-use highwater_runtime::process::memory::{container_limit, subprocess_bytes};
+use highwater_runtime::process::memory::container_limit;
 use highwater_runtime::process::usage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -77,10 +77,8 @@ pub fn set_first_share(limit: Option<u64>, processes: usize) {
 
 /// The routes of the admin socket of a process whose pipeline has the `memory_limit` `limit`.
 pub fn routes(limit: Option<u64>) -> Router {
-    let report = move || async move {
-        let subprocesses = memory::accounts().into_iter().filter_map(|(purpose, ..)| subprocess_bytes(purpose));
-        Json(Report { used: usage::anonymous_memory() + subprocesses.sum::<u64>(), limit, share: memory::share() })
-    };
+    let report =
+        move || async move { Json(Report { used: usage::memory_with_subprocesses(), limit, share: memory::share() }) };
     let set = |request: JsonRequest<Share>| async move { memory::set_share(request.body.bytes) };
     Router::new().route(ROUTE, get(report).post(set))
 }

@@ -22,6 +22,7 @@ use highwater_core::time::Epoch;
 use nix::sys::signal::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -48,6 +49,7 @@ pub fn run(server: Arc<Server>, notifications: &Receiver<Notification>) -> Resul
         ended: BTreeMap::new(),
         last_checkpoints: Errands::default(),
         drain_requests: Errands::default(),
+        project_copies: Errands::default(),
         stopping: None,
         unrecorded: BTreeSet::new(),
         is_log_readable: true,
@@ -67,6 +69,8 @@ struct Supervisor {
     last_checkpoints: Errands<Option<Epoch>>,
     /// Requests to drain; false if the process had not started yet.
     drain_requests: Errands<bool>,
+    /// Fetches of Python projects, before an attempt is started.
+    project_copies: Errands<PathBuf>,
     /// If the server is to end, the time at which the remaining processes are killed.
     stopping: Option<Duration>,
     /// The pipelines whose ends a stopping server has given up recording. The log still has their attempts as open.
@@ -153,6 +157,7 @@ impl Supervisor {
             if decision.steps.is_empty() && decision.actions.is_empty() {
                 self.last_checkpoints.retain(|name| failed.contains(name));
                 self.drain_requests.retain(|name| failed.contains(name));
+                self.project_copies.retain(|name| failed.contains(name));
                 let read_due = self.server.contacts().read_due(&state, now).map(|due| due.max(now + DRAIN_PAUSE));
                 return Ok(decision.due.into_iter().chain(read_due).chain(retry).min());
             }
@@ -324,8 +329,19 @@ impl Supervisor {
 
     /// Starts the process of an attempt. If that fails, the attempt has ended.
     fn start(&mut self, name: &Name, pipeline: &Pipeline, attempt: u64) -> Done {
+        let mut folder = None;
+        if let Some(project) = pipeline.open().and_then(|open| pipeline.definition(open.version)?.project.clone()) {
+            let server = Arc::clone(&self.server);
+            folder = self
+                .project_copies
+                .poll(&self.server, name, attempt, move || server.copy_project(&project))
+                .transpose();
+            if folder.is_none() {
+                return Done::Pending;
+            }
+        }
         let _span = tracing::debug_span!("start attempt", pipeline = name.as_str(), attempt).entered();
-        match self.server.launch(name, pipeline) {
+        match folder.transpose().and_then(|folder| self.server.launch(name, pipeline, folder.as_deref())) {
             Ok(process) => {
                 self.running.insert(name.clone(), Running { process, since: self.now() });
                 self.local.insert(name.clone(), LocalState::Running { attempt, stop_mode: None });

@@ -177,7 +177,7 @@ fn failures_on(pipeline: &Pipeline, node: &Name) -> usize {
 }
 
 /// Major, minor and patch of a version of the program.
-fn numbers_of(version: &str) -> Vec<u64> {
+pub(crate) fn numbers_of(version: &str) -> Vec<u64> {
     version.split(['.', '-', '+']).map_while(|number| number.parse().ok()).collect()
 }
 

@@ -306,6 +306,9 @@ pub struct Definition {
     /// The checksums of its included files, functions and descriptors, by their names. The contents are beside the log.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, String>,
+    /// The checksum of the manifest of its Python project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// Tables whose bad rows may be left out.
     #[serde(default)]
     pub tolerant: Vec<String>,
@@ -324,6 +327,17 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// An entry of [`Definition::files`] without content. An older node would run the version without its project, and on whatever its
+    /// disk has. With this entry it fails, and reports the name as that of a missing file.
+    pub(crate) const NEEDS_PROJECT: &str = "the Python project, which needs Highwater 0.4.0 or later";
+
+    /// The checksums of the files that the definition names.
+    pub(crate) fn named_files(&self) -> BTreeMap<String, String> {
+        let mut files = self.files.clone();
+        files.remove(Self::NEEDS_PROJECT);
+        files
+    }
+
     /// The name under which the pipeline that the server calls `name` runs, and has its checkpoints.
     pub fn running_name<'a>(&'a self, name: &'a Name) -> &'a Name {
         self.stored_as.as_ref().unwrap_or(name)

@@ -27,7 +27,7 @@ use utoipa::ToSchema;
 const WORKERS_MAX: u16 = 1024;
 
 /// A definition to run
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Submission {
     /// The text: SQL, or an operator graph in YAML
@@ -51,6 +51,9 @@ pub struct Submission {
     /// Included files, functions and descriptors, by their paths as the text has them. Others are read on the server
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, SentFile>,
+    /// The checksum of its Python project, from `POST /projects` or from an earlier version
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// The version that the pipeline must have now, 0 if there must be no such pipeline; else any
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
@@ -140,6 +143,9 @@ pub struct CheckRequest {
     /// Included files, functions and descriptors, by their paths as the text has them. Others are read on the server
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, SentFile>,
+    /// The checksum of its Python project, from `POST /projects` or from an earlier version
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// Language of the text
     #[serde(default)]
     pub kind: Language,
@@ -389,6 +395,15 @@ impl Server {
                 .check_file(&path.join(name.as_str()))
                 .map_err(|error| error.about("setting 'checkpoint_store'"))?;
         }
+        if found.uses_python {
+            self.load_python(&draft)?;
+        }
+        let mut files = checksums(&draft.files);
+        if let Some(project) = &draft.project
+            && self.complete_project(project)?.chunks().any(|chunk| !files.values().any(|named| named == chunk))
+        {
+            files.insert(Definition::NEEDS_PROJECT.to_owned(), String::new());
+        }
         let definition = Definition {
             file: draft.file.clone(),
             blake3: checksum(draft.text.as_bytes()),
@@ -396,7 +411,8 @@ impl Server {
             directory: draft.directory.display().to_string(),
             settings: draft.settings.clone(),
             stored_as: self.other_stored_name(&name, &draft, found.name.as_deref(), &store)?,
-            files: checksums(&draft.files),
+            files,
+            project: draft.project.clone(),
             store,
             tolerant: found.tolerant,
             embedded_broker: found.embedded_broker,
@@ -442,17 +458,25 @@ impl Server {
         }
         let [directory, folder] = folders_on_server(directory.clone(), folder.clone(), submission.directory_optional)?;
         let files = self.received(&submission.files)?;
-        Ok(Draft { text: text.clone(), file: file.clone(), folder, directory, settings: settings.clone(), files })
+        Ok(Draft {
+            text: text.clone(),
+            file: file.clone(),
+            folder,
+            directory,
+            settings: settings.clone(),
+            files,
+            project: submission.project.clone(),
+        })
     }
 
     pub(crate) fn draft_of(&self, request: CheckRequest) -> Result<Draft> {
-        let CheckRequest { text, folder, directory, settings, files, kind, directory_optional } = request;
+        let CheckRequest { text, folder, directory, settings, files, project, kind, directory_optional } = request;
         let file = match kind {
             Language::Sql => "pipeline.sql",
             Language::Yaml => "pipeline.yaml",
         };
         let [directory, folder] = folders_on_server(directory, folder, directory_optional)?;
-        Ok(Draft { text, file: file.to_owned(), folder, directory, settings, files: self.received(&files)? })
+        Ok(Draft { text, file: file.to_owned(), folder, directory, settings, files: self.received(&files)?, project })
     }
 
     /// Plans a definition as [`Server::submit`] does, and returns its errors.

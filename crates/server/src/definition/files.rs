@@ -1,5 +1,5 @@
-//! The files of a version: included texts, functions and descriptors. They are kept in the cluster's store by their checksums, so each
-//! node finds them, and an edit on a disk changes nothing that runs.
+//! The files of a version: included texts, code, descriptors and the chunks of its Python project. They are kept in the cluster's store by
+//! their checksums, so each node finds them, and an edit on a disk changes nothing that runs.
 
 use crate::node::Server;
 use base64::Engine;
@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 use utoipa::ToSchema;
+
+/// The store's folder for the contents.
+pub(super) const CONTENTS: &str = "files";
 
 /// The content of a file that is part of a definition
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -75,16 +78,16 @@ impl Server {
         checksums.iter().map(kept).collect::<Result<_>>().map(Bundle)
     }
 
-    fn cluster_store(&self) -> Result<Store> {
+    pub(super) fn cluster_store(&self) -> Result<Store> {
         self.with_log(|log| Ok(log.store()))
     }
 }
 
-fn path(checksum: &str) -> String {
-    format!("files/{checksum}")
+pub(super) fn path(checksum: &str) -> String {
+    format!("{CONTENTS}/{checksum}")
 }
 
-fn read(store: &Store, expected: &str) -> Result<Option<Vec<u8>>> {
+pub(super) fn read(store: &Store, expected: &str) -> Result<Option<Vec<u8>>> {
     if blake3::Hash::from_hex(expected).is_err() {
         return Ok(None);
     }

@@ -25,6 +25,9 @@ use utoipa::ToSchema;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The time for loading the Python of a definition, which may read large models.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// A definition with everything that its plan depends on.
 #[derive(Clone)]
 pub(crate) struct Draft {
@@ -38,6 +41,8 @@ pub(crate) struct Draft {
     pub settings: BTreeMap<String, String>,
     /// Files that are read in place of those on the disk.
     pub files: Bundle,
+    /// The checksum of its Python project.
+    pub project: Option<String>,
 }
 
 /// Output format of EXPLAIN
@@ -84,6 +89,9 @@ pub struct Inspection {
     pub explain: String,
     /// The included files, functions and descriptors that planning has read.
     pub files: SentFiles,
+    /// True if the plan has code in Python, or requirements for it.
+    #[serde(default)]
+    pub uses_python: bool,
 }
 
 /// Refuses a text that cannot be an argument of a process.
@@ -131,7 +139,8 @@ impl Server {
             folder: self.folder(name, &definition, &definition.folder)?,
             directory: self.folder(name, &definition, &definition.directory)?,
             settings: definition.settings.clone(),
-            files: self.kept_files(&definition.files)?,
+            files: self.kept_files(&definition.named_files())?,
+            project: definition.project.clone(),
         };
         Ok((definition, draft))
     }
@@ -158,6 +167,12 @@ impl Server {
         let _span = tracing::debug_span!("plan", file = draft.file).entered();
         let arguments = ["inspect", "--default-store", &self.places.store, "--format", format.name()];
         self.ask_child(draft, &Job::planning(&arguments))
+    }
+
+    /// Checks the requirements of `draft` against this node's interpreter, and loads its code.
+    pub(crate) fn load_python(&self, draft: &Draft) -> Result<()> {
+        let arguments = ["load-python", "--default-store", &self.places.store];
+        self.ask_child(draft, &Job { timeout: TIMEOUT + LOAD_TIMEOUT, ..Job::planning(&arguments) })
     }
 
     /// Compares `draft`, whose settings name pipeline and store, with the checkpoint that a start with `options` restores. `broker` is the
@@ -202,7 +217,8 @@ impl Server {
         let (folder, bundle) = (notes.path().join("definition"), notes.path().join("files"));
         let path = folder.join(&draft.file);
         fs::create_dir(&folder).and_then(|()| fs::write(&path, &draft.text)).map_err(cannot_run)?;
-        draft.files.write_to(&bundle).map_err(cannot_run)?;
+        let project = draft.project.as_deref().map(|project| self.copy_project(project)).transpose()?;
+        draft.files.write_to(&bundle, project.as_deref()).map_err(cannot_run)?;
         let mut command = program()?;
         command.args(job.arguments).arg(&path).args(settings(&draft.settings)).current_dir(&draft.directory);
         let environment = ChildEnvironment {

@@ -134,6 +134,26 @@ fn sum(step: &StepFacts, of: fn(&WorkerFacts) -> u64) -> u64 {
     step.workers.iter().map(of).sum()
 }
 
+/// The cause for a slow `step`, if it calls Python functions.
+fn slow_function(step: &StepFacts) -> Option<Cause> {
+    let calls = Vec::from_iter(step.functions.iter().map(|name| format!("{name}()")));
+    let subject = match calls.as_slice() {
+        [] => return None,
+        [call] => format!("function {call}"),
+        calls => format!("one of the functions {}", calls.join(", ")),
+    };
+    Some(Cause::new(Reason::SlowStep, format!("{subject} cannot keep up with its input")).help(
+        "if it waits for a service, look for an outage in the log, or use 'call' = 'async' with a higher 'concurrency'; \
+         if it computes, use 'call' = 'arrow', or more workers and partitions",
+    ))
+}
+
+/// `no_rows` with the split whose watermark is behind the others. More rows in those would not release any result.
+fn with_holder(no_rows: Cause, holder: Cause) -> Cause {
+    let help = Vec::from_iter([holder.help, no_rows.help.clone()].into_iter().flatten()).join("; ");
+    Cause { text: format!("{}; {}", no_rows.text, holder.text), ..no_rows }.help(help)
+}
+
 impl Analyzer<'_> {
     /// The causes for which the running pipeline `name` waits.
     fn causes(&self, name: &str) -> Vec<Cause> {
@@ -156,8 +176,11 @@ impl Analyzer<'_> {
         let no_rows = self.no_rows().filter(|_| !is_backpressured && unlisted.is_none());
         // a few dropped rows do not explain why the others wait
         let is_harmful = |cause: &Cause| cause.health == Health::Unhealthy && cause.detail != Some(Detail::SomeRows);
-        let holder = self.watermark(is_backpressured).filter(|cause| no_rows.is_none() || is_harmful(cause));
-        causes.extend(holder.or(no_rows).or_else(|| self.unread().filter(|_| !is_paused)));
+        let stalled = match (self.watermark(is_backpressured), no_rows) {
+            (Some(holder), Some(no_rows)) if !is_harmful(&holder) => Some(with_holder(no_rows, holder)),
+            (holder, no_rows) => holder.or(no_rows),
+        };
+        causes.extend(stalled.or_else(|| self.unread().filter(|_| !is_paused)));
         causes.extend(unlisted.filter(|_| !causes.iter().any(|cause| cause.cause == Reason::UnreadableSplit)));
         causes.extend(self.dropped());
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
@@ -284,8 +307,9 @@ impl Analyzer<'_> {
     /// Finds the slow step: `id`, or one `between` it and its inputs, which do not track epochs.
     fn slowest(&self, id: usize, between: Vec<usize>, due: f64) -> Cause {
         let share = |id: usize| self.0.steps[id].workers.iter().map(|worker| worker.share).fold(0.0, f64::max);
+        let calling = between.iter().copied().find(|id| !self.0.steps[*id].functions.is_empty());
         let busiest = between.into_iter().chain([id]).max_by(|a, b| share(*a).total_cmp(&share(*b))).unwrap_or(id);
-        let found = if share(busiest) >= BUSY { busiest } else { id };
+        let found = if share(busiest) >= BUSY { busiest } else { calling.unwrap_or(id) };
         let step = &self.0.steps[found];
         let waited = seconds(due);
         let last = step.epochs().and_then(|epochs| epochs.checked_sub(1));
@@ -313,6 +337,9 @@ impl Analyzer<'_> {
     }
 
     fn busy(&self, step: &StepFacts) -> Cause {
+        if let Some(cause) = slow_function(step) {
+            return cause;
+        }
         let mut shares: Vec<(f64, usize)> =
             step.workers.iter().enumerate().map(|(worker, of)| (of.share, worker)).collect();
         shares.sort_by(|a, b| b.0.total_cmp(&a.0));
@@ -449,6 +476,8 @@ impl Analyzer<'_> {
                 && step.release == Release::AtOnce
                 && !step.waits_for_watermark
                 && !is_partial(step)
+                // it has no condition, and emits nothing for a snapshot that finds no difference
+                && !step.name.starts_with("newest rows of ")
                 && sum(step, |worker| worker.rows_in) > 0
                 && sum(step, |worker| worker.rows_out) == 0
                 && !step.workers.iter().any(|worker| worker.in_first_batch)

@@ -1,4 +1,4 @@
-//! The last hour of each pipeline: rates, lag, state and checkpoints. The server that leads keeps it in memory.
+//! The last hour of each pipeline: rates, lag, state, checkpoints, memory and CPU. The server that leads keeps it in memory.
 
 pub(crate) mod recorder;
 
@@ -55,6 +55,10 @@ pub struct Point {
     pub checkpoint_duration: Option<f64>,
     /// Bytes that were written for the largest one
     pub checkpoint_bytes: Option<u64>,
+    /// Memory of all its processes, those of Python included
+    pub memory_bytes: Option<u64>,
+    /// Mean number of cores that they have used since the point before
+    pub cpu_cores: Option<f64>,
 }
 
 /// The counters of an attempt at one time.
@@ -66,6 +70,7 @@ struct Counts {
     written: u64,
     late: u64,
     refused: u64,
+    cpu_micros: u64,
 }
 
 impl Counts {
@@ -80,6 +85,7 @@ impl Counts {
             written: sum(|role| matches!(role, Role::Sink | Role::View), |worker| worker.rows_in),
             late: sum(|_| true, |worker| worker.late_rows),
             refused: sum(|_| true, |worker| worker.refused_rows),
+            cpu_micros: (facts.cpu_seconds.unwrap_or_default() * 1e6) as u64,
         }
     }
 }
@@ -115,6 +121,8 @@ impl Histories {
             state_bytes: workers().map(|worker| worker.state_bytes).sum(),
             checkpoint_duration: checkpoints().map(|checkpoint| checkpoint.duration).reduce(f64::max),
             checkpoint_bytes: checkpoints().map(|checkpoint| checkpoint.bytes).max(),
+            memory_bytes: facts.memory_bytes,
+            cpu_cores: facts.cpu_seconds.and(rate(|counts| counts.cpu_micros)).map(|micros| micros / 1e6),
         };
         points.push_back((counts, point));
     }
@@ -153,11 +161,18 @@ mod tests {
             inputs: Vec::new(),
             release: Release::AtOnce,
             waits_for_watermark: false,
+            functions: Vec::new(),
             workers: vec![WorkerFacts { rows_out: read, ..WorkerFacts::default() }; 2],
         };
         let checkpoint = CheckpointFacts { epoch: 1, at: 7_000_000, duration: 0.5, bytes: 9, confirmed: 0 };
         let checkpoints = (second >= 7).then_some(checkpoint).into_iter().collect();
-        Facts { at: second * 1_000_000, steps: vec![source], checkpoints, ..Facts::default() }
+        Facts {
+            at: second * 1_000_000,
+            steps: vec![source],
+            checkpoints,
+            cpu_seconds: Some(read as f64 / 10.0),
+            ..Facts::default()
+        }
     }
 
     #[test]
@@ -171,6 +186,7 @@ mod tests {
             points.iter().map(|point| point.read).collect::<Vec<_>>(),
             [Some(40.0), Some(20.0), Some(0.0), Some(200.0), None]
         );
+        assert_eq!([points[0].cpu_cores, points[1].cpu_cores, points[4].cpu_cores], [Some(2.0), Some(1.0), None]);
         let bytes: Vec<_> = points[..3].iter().map(|point| point.checkpoint_bytes).collect();
         assert_eq!(bytes, [None, Some(9), None]);
     }

@@ -155,6 +155,9 @@ pub struct Version {
     /// The checksums of its included files, functions and descriptors, by their paths in the definition
     #[serde(default)]
     pub files: BTreeMap<String, String>,
+    /// The checksum of its Python project
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// An attempt to run a pipeline
@@ -205,7 +208,8 @@ impl Server {
             folder: version.definition.folder.clone(),
             directory: version.definition.directory.clone(),
             settings: version.definition.settings.clone(),
-            files: version.definition.files.clone(),
+            files: version.definition.named_files(),
+            project: version.definition.project.clone(),
         };
         let attempt = |attempt: &crate::cluster::state::Attempt| Attempt {
             attempt: attempt.number,

@@ -106,6 +106,13 @@ fn new_fields_are_reported_once() {
 }
 
 #[test]
+fn a_larger_sample_finds_a_type_that_comes_late() {
+    let files = Files::new(&["{\"a\":{\"b\":1}}\n".repeat(1000) + "{\"a\":[1]}\n"]);
+    assert_says(&files.query("", JSON, "SELECT * FROM t").1, &["line 1001", "raise the setting 'inference_sample'"]);
+    assert_eq!(files.infer(JSON, "SET 'inference_sample' = '1001';").0, "a VARIANT");
+}
+
+#[test]
 fn records_past_the_limits_are_refused() {
     let object = |keys: std::ops::Range<usize>| {
         format!("{{{}}}", Vec::from_iter(keys.map(|key| format!("\"k{key}\":1"))).join(","))

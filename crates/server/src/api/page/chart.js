@@ -1,7 +1,7 @@
 // A small chart of some series over time. It is a slider too: the pointer or the arrow keys choose the time whose values it shows.
 
 import { html } from "./dom.js";
-import { duration, time } from "./format.js";
+import { duration, share, time } from "./format.js";
 import { Measured } from "./measured.js";
 
 const HEIGHT = 88;
@@ -19,6 +19,7 @@ const MINUTE_MS = 60_000;
 
 /** The least round number that is at least `value`, and whose half is round too. */
 function roundUp(value, format) {
+  if (format === share && value < 0.1) return 0.1;
   const unit = format === duration ? ([86400, 3600, 60].find((seconds) => value > seconds) ?? 1) : 1;
   const power = unit * 10 ** Math.floor(Math.log10(value / unit));
   return [1, 2, 4, 6, 8, 10].map((factor) => factor * power).find((round) => round >= value) ?? value;

@@ -3,7 +3,7 @@
 import { get, pipelinePath, repeat } from "./api.js";
 import { Chart } from "./chart.js";
 import { Component, html } from "./dom.js";
-import { amount, bytes, duration } from "./format.js";
+import { amount, bytes, duration, share } from "./format.js";
 
 const PAUSE_MS = 5000;
 
@@ -32,6 +32,8 @@ const CHARTS = [
   { title: "State", format: bytes, series: [{ field: "state_bytes" }] },
   { title: "Checkpoint took", format: duration, series: [{ field: "checkpoint_duration" }] },
   { title: "Written for a checkpoint", format: bytes, series: [{ field: "checkpoint_bytes" }] },
+  { title: "Memory", format: bytes, series: [{ field: "memory_bytes" }] },
+  { title: "CPU, of one core", format: share, series: [{ field: "cpu_cores" }] },
 ];
 
 export class History extends Component {
@@ -57,7 +59,7 @@ export class History extends Component {
 
   render({ isCurrent }, { interval, points, span: chosen, cursor }) {
     const charts = CHARTS.filter(({ series }) =>
-      series.some(({ field }) => points.some((point) => point[field] !== null)),
+      series.some(({ field }) => points.some((point) => point[field] != null)),
     );
     if (points.length < 2 || charts.length === 0) return null;
     // the browser's clock may differ from the server's

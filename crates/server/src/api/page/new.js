@@ -183,11 +183,11 @@ export class NewPipeline extends Component {
   /** The definition as `check` and `preview` take it. */
   get draft() {
     const { text, kind, directory, before } = this.state;
-    const { folder, settings } = before ?? {};
+    const { folder, settings, project } = before ?? {};
     // the folders of a version may be gone, or on another node; one that was typed here has to exist
     const directory_optional = Boolean(before) && [before.directory, ""].includes(directory);
     const places = { folder, directory: directory || undefined, directory_optional };
-    return { text, kind, ...places, settings, files: filesOf(before) };
+    return { text, kind, ...places, settings, files: filesOf(before), project };
   }
 
   get submission() {

@@ -8,6 +8,7 @@ import { Dataflow } from "./dataflow.js";
 import { Component, createRef, html } from "./dom.js";
 import { DroppedRows } from "./dropped.js";
 import { Outdated } from "./effects.js";
+import { Files, hasFiles } from "./files.js";
 import { amount, counted, duration, secondsBetween, UNKNOWN } from "./format.js";
 import { History } from "./history.js";
 import { Output } from "./output.js";
@@ -166,6 +167,7 @@ export class PipelinePage extends Component {
       />
       <${Output} key=${output} name=${name} attempt=${output} newest=${() => this.setState({ output: null })} />
       <${Definition} details=${details} />
+      ${details.versions.some(hasFiles) && html`<${Files} details=${details} />`}
     `;
   }
 }

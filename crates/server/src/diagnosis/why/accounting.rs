@@ -71,6 +71,10 @@ impl Analyzer<'_> {
             if growth < GROWTH_SECONDS || lag < GROWTH_ROWS {
                 return None;
             }
+            let mut readers = self.steps().filter(|(later, step)| !step.functions.is_empty() && self.reads(*later, id));
+            if let Some(cause) = readers.find_map(|(later, step)| Some(super::slow_function(step)?.step(later))) {
+                return Some(cause.since(self.ago(growth)));
+            }
             let text =
                 format!("the lag of table \"{}\" has grown for {}, to {lag} rows", self.0.table(id), seconds(growth));
             let cause = match self.steps().find(|(later, step)| step.role == Role::Lookup && self.reads(*later, id)) {

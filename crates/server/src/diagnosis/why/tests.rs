@@ -47,6 +47,7 @@ fn step(name: &str, role: Role, inputs: &[usize], release: Release) -> StepFacts
         inputs: inputs.to_vec(),
         release,
         waits_for_watermark,
+        functions: Vec::new(),
         workers: vec![worker.clone(), worker],
     }
 }
@@ -255,6 +256,15 @@ fn step_behind_its_inputs_is_reported_as_slow() {
         every(&mut facts.steps[1], |worker| worker.share = 0.9);
     };
     assert_eq!(check(filter, &[Reason::SlowStep])[0].step, Some(1));
+    // an async function keeps no worker busy
+    for share in [0.9, 0.0] {
+        let function = |facts: &mut Facts| {
+            late(facts, 2);
+            facts.steps[1].functions = vec!["score".into()];
+            every(&mut facts.steps[1], |worker| worker.share = share);
+        };
+        assert!(check(function, &[Reason::SlowStep])[0].text.starts_with("function score() cannot keep up"));
+    }
     let hot = |facts: &mut Facts| {
         late(facts, 2);
         facts.steps[2].workers[1].share = 0.9;
@@ -281,6 +291,11 @@ fn dropped_and_buffered_rows_are_reported() {
         facts.steps[1].workers[0].in_first_batch = true;
     };
     check(not_yet, &[]);
+    let unchanged_table = |facts: &mut Facts| {
+        filtered(facts);
+        facts.steps[1].name = "newest rows of orders".into();
+    };
+    check(unchanged_table, &[]);
     let partial = |facts: &mut Facts| {
         filtered(facts);
         facts.steps[1].name = "count by word, partial".into();
@@ -377,6 +392,8 @@ fn what_ordinary_pipelines_have_now_and_then_is_healthy() {
     assert_eq!(verdict(&silent(0.1, 70.0), &[Reason::SilentSplit]), Health::Unhealthy);
     assert_eq!(verdict(&silent(6.0, 70.0), &[Reason::SilentSplit]), Health::Unhealthy);
     assert_eq!(verdict(&silent(300.0, 400.0), &[Reason::NoRows]), Health::Idle);
+    let text = &check(silent(300.0, 400.0), &[Reason::NoRows])[0].text;
+    assert!(text.contains("split 1 of table \"words\" has had no rows for 6m 40s, and holds the watermark"), "{text}");
     assert_eq!(verdict(&|facts| facts.splits.clear(), &[Reason::NoRows]), Health::Idle);
 
     let bad = |refused_rows: u64| {

@@ -1,0 +1,1 @@
+"""The features and the model that score payments."""

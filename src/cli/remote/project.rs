@@ -1,0 +1,136 @@
+//! Sends the Python project of a definition to a server, and tells the user what it consists of.
+
+mod exclusions;
+mod gitignore;
+mod selection;
+
+use super::client::Client;
+use crate::cli::print_note;
+use highwater_core::batch::format_bytes;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_server::definition::project::{Announced, CHUNK_BYTES, Project, ProjectFile};
+use highwater_sql::Outline;
+use reqwest::Method;
+use selection::{Selection, UNLISTED_BYTES_MAX, UNLISTED_FILES_MAX};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// The number of files that are named for each reason to leave them out.
+const LEFT_OUT_SHOWN: usize = 8;
+
+/// Uploads what the server lacks of the project of a definition in `folder`. Returns its checksum and its paths, if it has one.
+pub fn send(client: &Client, outline: &Outline, folder: &Path) -> Result<Option<(String, Vec<String>)>> {
+    let is_declared = !outline.listed_files().is_empty() || outline.requirements().is_some();
+    if !is_declared && !uses_folder(outline, folder) {
+        return Ok(None);
+    }
+    let selection = Selection::of(outline, folder)?;
+    let project = manifest_of(&selection)?;
+    let announced: Announced = match client.send(Method::POST, &["projects"], &project) {
+        Err(error) if error.kind() == ErrorKind::NotFound && !is_declared => {
+            print_note(
+                "warning: the cluster has a server older than 0.4.0, so only the Python files that the definition names are sent",
+            );
+            return Ok(None);
+        }
+        announced => announced?,
+    };
+    if client.shows_text() {
+        print_listing(&selection, &project, &announced.missing);
+    }
+    print_advice(&selection, outline);
+    upload(client, &selection.root, &project, announced.missing)?;
+    Ok(Some((announced.project, project.files.into_keys().collect())))
+}
+
+/// False if the definition's Python is inline or installed, and refers to nothing in `folder`.
+fn uses_folder(outline: &Outline, folder: &Path) -> bool {
+    let is_module =
+        |word: &str| !word.is_empty() && (folder.join(word).is_dir() || folder.join(format!("{word}.py")).is_file());
+    let refers = |line: &str| {
+        let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        line.contains("__file__") || (line.contains("import") && words.any(is_module))
+    };
+    outline.python_files.iter().any(|file| Path::new(file).is_relative() && folder.join(file).is_file())
+        || outline.python_code.iter().flat_map(|code| code.lines()).any(refers)
+}
+
+fn manifest_of(selection: &Selection) -> Result<Project> {
+    let mut files = BTreeMap::new();
+    for path in &selection.files {
+        files.insert(selection.name_of(path), ProjectFile::of(path).map_err(|error| unreadable(path, &error))?);
+    }
+    Ok(Project { folder: selection.name_of(&selection.folder), files })
+}
+
+fn upload(client: &Client, root: &Path, project: &Project, mut missing: BTreeSet<String>) -> Result<()> {
+    let mut chunks = Vec::new();
+    for (name, file) in &project.files {
+        for (index, checksum) in file.chunks.iter().enumerate() {
+            let start = index as u64 * CHUNK_BYTES;
+            if missing.remove(checksum) {
+                chunks.push((checksum.as_str(), root.join(name), start, CHUNK_BYTES.min(file.bytes - start)));
+            }
+        }
+    }
+    client.upload_chunks(chunks.into_iter().map(|(checksum, path, start, bytes)| {
+        let mut content = vec![0; bytes as usize];
+        let read = File::open(&path).and_then(|file| file.read_exact_at(&mut content, start));
+        read.map(|()| (checksum, content)).map_err(|error| unreadable(&path, &error))
+    }))
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> Error {
+    Error::invalid(format!("'{}' cannot be read: {error}", path.display()))
+        .help("if it is not a part of the Python project, add it to .gitignore, or list the others in 'python.files'")
+}
+
+fn print_listing(selection: &Selection, project: &Project, missing: &BTreeSet<String>) {
+    let count = project.files.len();
+    print_note(format!(
+        "Python project: {count} file{}, {}",
+        if count == 1 { "" } else { "s" },
+        format_bytes(project.bytes())
+    ));
+    for (name, file) in &project.files {
+        let remark = if file.chunks.iter().any(|chunk| missing.contains(chunk)) { " (new)" } else { "" };
+        print_note(format!("{:>11}  {name}{remark}", format_bytes(file.bytes)));
+    }
+    for (reason, paths) in &selection.left_out {
+        let mut names: Vec<String> = paths.iter().take(LEFT_OUT_SHOWN).map(|path| selection.name_of(path)).collect();
+        if paths.len() > LEFT_OUT_SHOWN {
+            names.push(format!("and {} more", paths.len() - LEFT_OUT_SHOWN));
+        }
+        print_note(format!("not sent ({}): {}", reason.text(), names.join(", ")));
+    }
+}
+
+fn print_advice(selection: &Selection, outline: &Outline) {
+    if selection.is_too_large {
+        print_note(format!(
+            "warning: the folder has more than {} or {UNLISTED_FILES_MAX} files, so only code is sent; \
+             list the project's files with SET 'python.files' = '*.py, model.pkl'",
+            format_bytes(UNLISTED_BYTES_MAX)
+        ));
+    }
+    if outline.requirements().is_none() && selection.folder.join("requirements.txt").is_file() {
+        print_note("note: to check the nodes' packages, SET 'python.requirements' = 'requirements.txt'");
+    }
+    // Python runs in the pipeline's directory, so a bare name reads whatever the node's disk has.
+    let data = selection.files.iter().filter(|path| !exclusions::is_code(path));
+    let data: BTreeSet<&str> = data.filter_map(|path| path.strip_prefix(&selection.folder).ok()?.to_str()).collect();
+    for path in selection.files.iter().filter(|path| exclusions::is_code(path)) {
+        let code = fs::read_to_string(path).unwrap_or_default();
+        let arguments = code.split(['(', '=']).filter_map(|rest| rest.trim_start().strip_prefix(['"', '\'']));
+        let opened = arguments.filter_map(|rest| rest.split(['"', '\'']).next()).find(|name| data.contains(*name));
+        if let Some(name) = opened.filter(|_| !code.contains("__file__")) {
+            print_note(format!(
+                "warning: {} names '{name}' by a relative path, which leads to the node's disk and not to the submitted file; \
+                 begin it with Path(__file__).parent",
+                selection.name_of(path)
+            ));
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! `highwater rollback`: submits an earlier version again, from the text and the files that the server has kept.
+
+use super::client::ServerArguments;
+use super::submit::{Deployment, LocalFiles, deploy};
+use clap::Args;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_server::cluster::request::Submission;
+use highwater_server::definition::files::SentFile;
+use highwater_server::model::view::{Details, Version};
+
+/// Arguments of `rollback`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Name of the pipeline
+    name: String,
+    /// The version to return to [default: the one before the current one]
+    #[arg(long, value_name = "VERSION")]
+    to: Option<u64>,
+    #[command(flatten)]
+    deployment: Deployment,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Makes an earlier version the current one. It resumes from the newest checkpoint, like any submitted version.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let name = arguments.name.as_str();
+    let client = arguments.server.client()?.patient();
+    // `Client::get` would escape the control characters in settings
+    let details: Details = serde_json::from_str(&client.text(&["pipelines", name], &[])?)
+        .map_err(|error| client.invalid_response(&error.to_string()))?;
+    let current = details.summary.version;
+    let is_wanted = |known: &Version| arguments.to.map_or(known.version < current, |to| known.version == to);
+    let version = details.versions.into_iter().find(is_wanted).ok_or_else(|| {
+        let wanted = arguments.to.map_or_else(|| format!("before {current}"), |to| to.to_string());
+        Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {wanted}"))
+            .help(format!("`highwater describe {name}` lists its versions"))
+    })?;
+    let submission = Submission {
+        definition: client.text(&["pipelines", name, "definition"], &[("version", version.version.to_string())])?,
+        file: version.file,
+        folder: Some(version.folder),
+        directory: Some(version.directory),
+        settings: version.settings,
+        files: version.files.into_iter().map(|(path, checksum)| (path, SentFile::Blake3(checksum))).collect(),
+        project: version.project,
+        replaces: Some(current),
+        directory_optional: true,
+        ..Submission::default()
+    };
+    deploy(&client, Some(name), submission, &arguments.deployment, &LocalFiles::default())
+}
