@@ -100,7 +100,7 @@ fn filters_skip_only_the_row_groups_that_no_reader_needs() {
         ("a WHERE CAST(k AS STRING) LIKE '%7' AND n < 100", 10, 500),
         ("a WHERE 400 / n > 1 AND n > 0 AND n < 450", 200, 500),
         ("(SELECT -k AS k FROM a) WHERE k > 4990", 9, 5000),
-        ("(SELECT n FROM a WHERE n < 10 UNION ALL SELECT n FROM a WHERE n = 1200)", 11, 1500),
+        ("(SELECT n FROM a WHERE n < 10 UNION ALL SELECT n FROM a WHERE n = 1200)", 11, 1000),
         ("(SELECT n FROM a WHERE n < 10 UNION ALL SELECT n FROM a WHERE k < -4990)", 19, 5000),
     ] {
         let found = run(&table, &format!("SELECT count(*) AS c FROM {rows}"), Shape::Threads(1));
