@@ -37,6 +37,9 @@ pub(super) struct SplitName {
     /// See [`crate::lake::pruning`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped: Option<u64>,
+    /// True in the initial snapshot of an append-only stream, of which a checkpoint may have a part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_divisible: bool,
 }
 
 impl SplitName {

@@ -269,7 +269,7 @@ impl Source for DeltaSource {
     }
 
     fn commit_of(&self, split: &str) -> Option<i64> {
-        Some(SplitName::parse(split).ok()?.next.cast_signed())
+        Some(SplitName::parse(split).ok().filter(|name| !name.is_divisible)?.next.cast_signed())
     }
 
     fn restrict(&self, ranges: &ColumnRanges, is_recorded: bool) {
@@ -303,7 +303,10 @@ impl Source for DeltaSource {
                 ))));
             }
         };
-        let splits = self.splits_of(whole_files(files, false), &table, next, &schema);
+        let mut splits = self.splits_of(whole_files(files, false), &table, next, &schema);
+        for split in &mut splits {
+            split.is_divisible = !self.bounded() && !self.gives_changes();
+        }
         Ok(SplitName::encode(splits, SplitName::new(&table, next, &schema)))
     }
 

@@ -137,7 +137,7 @@ impl Source for IcebergSource {
     }
 
     fn commit_of(&self, split: &str) -> Option<i64> {
-        SplitName::parse(split).ok()?.position.snapshot_id
+        SplitName::parse(split).ok().filter(|name| !name.is_divisible)?.position.snapshot_id
     }
 
     fn restrict(&self, ranges: &ColumnRanges, is_recorded: bool) {
@@ -155,7 +155,8 @@ impl Source for IcebergSource {
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         let table = self.scan.address.table(&context.clock);
         let metadata = self.scan.accept(&table, table.load_with_retries()?, None)?;
-        self.listing(&table, &metadata).first_splits().map_err(|error| table.locate(error))
+        let is_divisible = !self.bounded() && !self.gives_changes();
+        self.listing(&table, &metadata).first_splits(is_divisible).map_err(|error| table.locate(error))
     }
 
     fn discover(&self, known: &[String], context: &Context) -> Result<Vec<String>> {

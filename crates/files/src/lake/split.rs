@@ -20,7 +20,7 @@ pub const WHOLE_COMMITS: OptionSpec = OptionSpec::reading(
     "scan.whole-commits",
     Takes::Flag,
     Preset::Is("true"),
-    "whether the epochs and checkpoints of a streaming read end only between commits, and after the initial snapshot",
+    "whether the epochs and checkpoints of a streaming read end only between commits",
 );
 
 /// Number of batches that a thread reads ahead.

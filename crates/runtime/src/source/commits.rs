@@ -6,6 +6,8 @@
 //! ```
 //! All workers get a round in the same epoch, so they need not talk to each other. A worker whose share is too large for one epoch ends the
 //! epoch anyway and says so in its report. Views do not show such an epoch.
+//!
+//! The initial snapshot of an append-only source is read like a commit. But it may take hours, so checkpoints and stops do not wait for it.
 
 use super::logs::TurnEnd;
 use highwater_core::time::{Report, Watermark};
@@ -27,19 +29,28 @@ pub fn has_whole_commits(plan: &Plan, step: &SourceStep) -> bool {
 /// The metronome's side.
 #[derive(Default)]
 pub struct Rounds {
-    /// For each source, the numbers of the splits of each commit that is not admitted yet.
-    waiting: BTreeMap<StepId, VecDeque<Vec<u32>>>,
+    /// For each source, the commits that are not admitted yet.
+    waiting: BTreeMap<StepId, VecDeque<Commit>>,
     /// The splits of the current round whose ends have not been reported.
     unread: BTreeSet<(StepId, u32)>,
+    /// Those of them that a checkpoint has to wait for.
+    awaited: BTreeSet<(StepId, u32)>,
     /// True from the start of a round until an epoch has ended after it, which could have a checkpoint.
     is_open: bool,
 }
 
+struct Commit {
+    splits: Vec<u32>,
+    /// True if a checkpoint may have a part of it.
+    is_divisible: bool,
+}
+
 impl Rounds {
-    /// Adds `splits` of `source`, each as its number and its commit.
+    /// Adds `splits` of `source`, each as its number and its commit. Checkpoints do not wait for splits without a commit.
     pub fn add(&mut self, source: StepId, splits: &[(u32, Option<i64>)]) {
         for commit in splits.chunk_by(|one, next| one.1 == next.1) {
-            self.waiting.entry(source).or_default().push_back(commit.iter().map(|(number, _)| *number).collect());
+            let splits = commit.iter().map(|(number, _)| *number).collect();
+            self.waiting.entry(source).or_default().push_back(Commit { splits, is_divisible: commit[0].1.is_none() });
         }
     }
 
@@ -54,10 +65,17 @@ impl Rounds {
             let limit = if is_awaited(*source) { usize::MAX } else { self.unread.len() + ROUND_SPLITS };
             let mut ends = Vec::new();
             while self.unread.len() < limit
-                && let Some(splits) = commits.pop_front()
+                && let Some(Commit { splits, is_divisible }) = commits.pop_front()
             {
                 ends.extend(splits.last().map(|last| last + 1));
-                self.unread.extend(splits.into_iter().map(|number| (*source, number)));
+                let splits = splits.iter().map(|number| (*source, *number));
+                self.unread.extend(splits.clone());
+                if !is_divisible {
+                    self.awaited.extend(splits);
+                } else if !is_awaited(*source) {
+                    // A commit behind the snapshot would make checkpoints wait for both.
+                    break;
+                }
             }
             round.push((*source, ends));
         }
@@ -68,18 +86,20 @@ impl Rounds {
     /// Notes the splits that have ended.
     pub fn on_report(&mut self, report: &Report) {
         for split in report.splits.iter().filter(|split| split.watermark == Watermark::END) {
-            self.unread.remove(&(report.source as StepId, split.split));
+            let split = (report.source as StepId, split.split);
+            self.unread.remove(&split);
+            self.awaited.remove(&split);
         }
     }
 
     /// True while a worker may be inside a commit, so that no checkpoint may be taken.
     pub fn is_reading(&self) -> bool {
-        !self.unread.is_empty()
+        !self.awaited.is_empty()
     }
 
     /// Notes that the metronome has ended an epoch.
     pub fn on_tick(&mut self) {
-        self.is_open = self.is_reading();
+        self.is_open = !self.unread.is_empty();
     }
 }
 

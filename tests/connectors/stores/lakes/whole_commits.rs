@@ -74,6 +74,33 @@ fn a_view_shows_no_part_of_a_commit_that_is_too_large_for_an_epoch() {
 }
 
 #[test]
+fn a_run_stops_inside_a_large_snapshot_of_appended_rows_and_resumes_there() {
+    const FILES: i64 = 24;
+    let folder = tempfile::tempdir().unwrap();
+    for table in tables(&folder) {
+        let rows = Vec::from_iter((0..FILES * ROWS).map(|id| (id, Some((None, id % FILES)))));
+        Run::start(&table.with("write.upsert.enabled", "false").with("partition.by", "n"), 1).commit(&rows);
+        let text = declaration(&table, false)
+            + "SET 'inflight_bytes' = '1024';"
+            + "CREATE TABLE ids (id BIGINT) WITH ('connector' = 'memory'); INSERT INTO ids SELECT id FROM t;";
+        let store = Store::in_memory("whole");
+        let sink = MemorySink::new();
+        let count = || sink.batches().iter().map(|batch| batch.num_rows()).sum::<usize>();
+        let read_until = |text: &str, wanted: usize| {
+            let connectors = Builtin::default().with_sink("ids", Arc::new(sink.clone()));
+            let run = landing::Run::start_with(text, connectors, 1, Some(&store));
+            run.wait_until("the rows", || count() >= wanted);
+            run.stop();
+        };
+        // Each epoch has room for one file, so long epochs keep the first run inside the snapshot.
+        read_until(&text.replace("'1 ms'", "'2 s'"), 1);
+        assert!(count() < rows.len());
+        read_until(&text, rows.len());
+        assert_eq!(count(), rows.len());
+    }
+}
+
+#[test]
 fn a_copy_has_only_committed_states_through_kills_and_large_commits() {
     let folder = tempfile::tempdir().unwrap();
     let [table, copy] = tables(&folder);

@@ -130,7 +130,7 @@ impl<'a> Listing<'a> {
     }
 
     /// The splits with which a source begins.
-    pub fn first_splits(&self) -> Result<Vec<String>> {
+    pub fn first_splits(&self, is_divisible: bool) -> Result<Vec<String>> {
         let schema = self.scan.schema(self.metadata, None)?;
         schema.read.mapping()?;
         let (position, snapshot) = self.scan.start.resolve(self.metadata)?;
@@ -144,7 +144,7 @@ impl<'a> Listing<'a> {
             let split = maker.split_of(&file.data)?;
             let deletes = split.snapshot().filter(|_| !file.deletes.is_empty()).map(|own| Deletes::new(&file, &own));
             let change = deletes.map(|own| Change { retracts: false, own, other: None });
-            Some(SplitName { has_deletes: change.is_some(), change, ..split })
+            Some(SplitName { has_deletes: change.is_some(), change, is_divisible, ..split })
         };
         let splits = cache.table_files(self.metadata)?.into_iter().filter_map(split).collect();
         Ok(SplitName::encode(splits, maker.without_file))
