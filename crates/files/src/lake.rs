@@ -102,6 +102,10 @@ pub trait DataFile: Clone + Send + Serialize + DeserializeOwned + 'static {
     fn deleted_count(&self) -> u64;
     /// Changes whenever the rows change that are deleted by position.
     fn deletes_version(&self) -> String;
+    /// True if other engines may mishandle the file's path, so that compaction has to move its rows.
+    fn has_unsafe_path(&self) -> bool {
+        false
+    }
 }
 
 /// Turns declared rows into data files of a table.

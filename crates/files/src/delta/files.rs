@@ -112,6 +112,11 @@ impl lake::DataFile for TableFile {
         let vector = self.add.deletion_vector.as_ref();
         vector.map(|vector| format!("{}@{}", vector["pathOrInlineDv"], vector["offset"])).unwrap_or_default()
     }
+
+    /// Release 0.3.0 did not escape the names of directories. A compaction by delta-rs duplicates the rows of such a file.
+    fn has_unsafe_path(&self) -> bool {
+        !self.add.path.is_ascii()
+    }
 }
 
 /// Reads the `columns` of all rows of `file`.

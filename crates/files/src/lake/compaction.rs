@@ -34,8 +34,8 @@ pub fn choose<F: DataFile>(files: Vec<F>, target: u64, is_settled: impl Fn(&str)
             rest = &rest[count..];
         }
         // a small one is soon merged anyway
-        let sparse = files.filter(|file| is_sparse(file) && (is_settled || file.size() >= TINY_BYTES));
-        groups.extend(sparse.map(|file| vec![file]));
+        let is_wasteful = |file: &F| is_sparse(file) && (is_settled || file.size() >= TINY_BYTES);
+        groups.extend(files.filter(|file| is_wasteful(file) || file.has_unsafe_path()).map(|file| vec![file]));
     }
     groups
 }

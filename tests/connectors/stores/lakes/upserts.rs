@@ -184,6 +184,22 @@ fn partitions_of_a_delta_table_have_ascii_paths_and_no_key_that_reads_as_null() 
 }
 
 #[test]
+fn compaction_moves_delta_files_out_of_the_non_ascii_directories_of_release_0_3() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("partition.by", "kind");
+    let rows = [(1, Some((Some("Zürich"), 1))), (2, Some((Some("Bern"), 1)))];
+    Run::start(&table, 1).commit(&rows);
+    let commit = &table.files_like("0*2.json")[0];
+    fs::write(commit, fs::read_to_string(commit).unwrap().replace("%25C3%25BC", "ü")).unwrap();
+    let old_directory = table.folder().join("kind=Zürich");
+    fs::rename(table.folder().join("kind=Z%C3%BCrich"), &old_directory).unwrap();
+    Run::start(&table, 1).committer.maintain().unwrap();
+    fs::remove_dir_all(old_directory).unwrap();
+    assert_eq!(table.lines(), lines_after(&rows));
+    assert_eq!(table.files_like("part-*").len(), 2);
+}
+
+#[test]
 fn changes_are_read_after_columns_have_moved_and_from_a_remove_without_a_size() {
     let folder = tempfile::tempdir().unwrap();
     let table = server::local(&folder).delta();
