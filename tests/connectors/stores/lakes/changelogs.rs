@@ -78,6 +78,19 @@ fn a_table_of_nessie_is_followed() {
 }
 
 #[test]
+fn expiry_keeps_the_snapshot_that_the_follower_of_a_quiet_table_has_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder));
+    let clock = maintenance::SteppedClock::new();
+    let mut run = Run::with_clock(&table, 1, Arc::clone(&clock) as _).unwrap();
+    run.commit(&ownership::set_row(1));
+    let mut follower = Follower::start(table.followed(true), COLUMNS);
+    clock.advance(240 * maintenance::HOUR);
+    run.commit(&ownership::set_row(2));
+    assert_eq!(follower.catch_up().unwrap(), [lines_after(&ownership::set_row(2))]);
+}
+
+#[test]
 fn a_follower_passes_through_each_committed_state() {
     let (seed, mut rng) = random();
     let folder = tempfile::tempdir().unwrap();
