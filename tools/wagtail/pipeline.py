@@ -1,5 +1,6 @@
 """A pipeline's process."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -25,7 +26,9 @@ class Pipeline:
         """Kills the supervisor and the pipeline's process."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGSTOP)
-            subprocess.run(["pkill", "-KILL", "-P", str(self.process.pid)], check=False)
+            children = subprocess.run(["pgrep", "-P", str(self.process.pid)], stdout=subprocess.PIPE, check=False)
+            for pid in children.stdout.split():
+                os.kill(int(pid), signal.SIGKILL)
             self.process.kill()
         self.process.wait()
         self.kills += 1
