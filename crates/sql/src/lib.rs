@@ -45,7 +45,6 @@ pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
 pub use legacy::api::{has_decimals, plan_with_doubles, sets_revision};
 pub use names::tables::table_of_source;
-pub use planner::tables::sinks::needs_checkpoints;
 pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
 pub use session::views::all_rows;

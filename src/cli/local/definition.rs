@@ -61,24 +61,6 @@ impl Definition {
         self.planned_to(Purpose::Check, &StartFrom::Latest, connectors).map(|planned| planned.plan)
     }
 
-    /// As [`Definition::plan`], with a warning in place of the error if it lacks only the checkpoint store that a server provides.
-    pub fn plan_for_run_or_server(&self, connectors: &dyn Connectors) -> Result<Plan> {
-        let text = read(&self.file)?;
-        let planned =
-            self.plan_text(&text, &|planner| plan_for(planner, &StartFrom::Latest, Purpose::Check), connectors);
-        if !planned.as_ref().is_err_and(sql::needs_checkpoints) {
-            return Ok(planned?.plan);
-        }
-        let mut on_server = self.clone();
-        // this store is never opened
-        on_server.set.push(("checkpoint_store".to_owned(), "checkpoints".to_owned()));
-        let mut plan = on_server.plan_text(&text, &|planner| planner.plan(&Choices::default()), connectors)?.plan;
-        plan.warnings.push(
-            "exactly-once delivery needs checkpoints. A server provides them; for `highwater run`, SET 'checkpoint_store' to a directory".to_owned(),
-        );
-        Ok(plan)
-    }
-
     /// Reads and plans the definition under the name that its checkpoints have.
     pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
         self.planned_under_stored_name(Purpose::Restore, connectors)
@@ -121,17 +103,9 @@ impl Definition {
     }
 
     fn planned_by(&self, plan: &dyn Fn(&Planner) -> Result<Plan>, connectors: &dyn Connectors) -> Result<Planned> {
-        self.plan_text(&read(&self.file)?, plan, connectors)
-    }
-
-    fn plan_text(
-        &self,
-        text: &str,
-        plan: &dyn Fn(&Planner) -> Result<Plan>,
-        connectors: &dyn Connectors,
-    ) -> Result<Planned> {
         let name = self.file.display().to_string();
-        let text = sql::Text { name: &name, sql: text };
+        let text = read(&self.file)?;
+        let text = sql::Text { name: &name, sql: &text };
         let (planner, named) = if graph::is_graph(&name) {
             (Planner::of_graph(text, &self.set, connectors)?, graph::is_named(text))
         } else {

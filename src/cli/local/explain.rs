@@ -39,7 +39,7 @@ pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
             client.text(&["pipelines", &name, "plan"], query.as_slice())?
         }
         None => {
-            let plan = definition.plan_for_run_or_server(connectors)?;
+            let plan = definition.plan(connectors)?;
             plan.check()?;
             format.explain(&plan)
         }
@@ -49,7 +49,7 @@ pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
 
 /// Checks the definition, and prints how many sources, sinks and steps it has.
 pub fn check(arguments: &CheckArguments, connectors: &dyn Connectors) -> Result<()> {
-    let plan = arguments.definition.plan_for_run_or_server(connectors)?;
+    let plan = arguments.definition.plan(connectors)?;
     plan.check()?;
     let other = arguments.definition.other_in_flink()?;
     if !other.is_empty() {

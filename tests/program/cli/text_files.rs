@@ -328,14 +328,14 @@ fn an_option_may_be_repeated_with_the_same_value() {
 }
 
 #[test]
-fn check_accepts_an_exactly_once_sink_for_which_a_server_would_provide_the_store() {
+fn check_refuses_an_exactly_once_sink_without_a_store_and_its_advice_works() {
     let files = Files::new(&["{}"]);
     let sink = format!(
         "CREATE TABLE o WITH ('connector' = 'file', 'path' = 'out/', {JSON}, 'delivery' = 'exactly-once') AS SELECT * FROM t"
     );
-    let (summary, warnings) = files.call(&["check"], "(a INT)", JSON, &sink);
-    assert_says(&(summary + &warnings), &["1 sink", "warning: exactly-once delivery needs checkpoints"]);
-    assert_says(&files.call(&["run"], "(a INT)", JSON, &sink).1, &["error: ", "needs checkpoints"]);
+    let setting = "checkpoint_store=checkpoints";
+    assert_says(&files.call(&["check"], "(a INT)", JSON, &sink).1, &["error: ", "needs checkpoints", setting]);
+    assert_says(&files.call(&["check", "--set", setting], "(a INT)", JSON, &sink).0, &["1 sink"]);
     assert!(!files.0.path().join("checkpoints").exists());
 }
 

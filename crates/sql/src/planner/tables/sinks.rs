@@ -200,8 +200,12 @@ impl Planner<'_> {
                 Err(wrong.help(format!("leave the option out; with checkpoints {}", staging.how())))
             }
             Some("exactly-once") if !stored => {
-                let wrong = options.wrong(&DELIVERY, NO_CHECKPOINTS);
-                Err(wrong.help("SET 'checkpoint_store' to a directory"))
+                let wrong =
+                    options.wrong(&DELIVERY, "exactly-once delivery needs checkpoints, and the pipeline has none");
+                Err(wrong.help(
+                    "SET 'checkpoint_store' to a directory; a server has its own, so check a definition for it with \
+                     `highwater submit --dry-run`, or add --set checkpoint_store=checkpoints",
+                ))
             }
             Some("exactly-once") => Ok(Delivery::ExactlyOnce),
             None if stored && sink.staging().is_some() => Ok(Delivery::ExactlyOnce),
@@ -209,13 +213,6 @@ impl Planner<'_> {
             _ => Ok(Delivery::AtLeastOnce),
         }
     }
-}
-
-const NO_CHECKPOINTS: &str = "exactly-once delivery needs checkpoints, and the pipeline has none";
-
-/// True if `error` refuses a sink because the pipeline has no checkpoint store.
-pub fn needs_checkpoints(error: &Error) -> bool {
-    error.each().any(|error| error.to_string().contains(NO_CHECKPOINTS))
 }
 
 fn digest_of_option(name: &str, value: &str) -> String {
