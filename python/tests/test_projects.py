@@ -94,7 +94,7 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     write(project.folder, files)
     client.submit("jobs/p.sql", wait=True)
     assert model_of(1) == "first"
-    [copy] = Path("node/projects").glob("*/files/shop/model.txt")
+    [copy] = Path("node/projects").glob(f"*/files/*/{project.folder.name}/shop/model.txt")
     project.write("shop/model.txt", "second")
     client.submit("jobs/p.sql", wait=True)
 
@@ -113,6 +113,26 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     copy.write_text("damaged")
     assert client.rollback("p", wait=True)["version"] == 1
     assert model_of(3) == "first"
+
+
+def test_files_that_are_not_sent_are_found_on_the_node_unless_the_project_is_listed(project, monkeypatch, capsys):
+    client = serve(project, monkeypatch)
+    code = """
+from pathlib import Path
+here = Path(__file__).resolve().parent
+files = [here / '.env', here / 'data/big.bin', here.parent / 'above.txt', max(here.glob('data/model-*'))]
+raise ValueError([file.read_text() for file in files if file.exists()])
+"""
+    write(project.folder, {"job/.env": "hidden", "job/data/big.bin": "ignored", "above.txt": "above", "job/data/model-9": "sent"})
+    write(project.folder, {"job/data/model-99": "successor", "job/.gitignore": "*.bin\n*-99", "job/f.py": code})
+    project.write("job/p.sql", IDLE + "SELECT f(n) FROM g;")
+    with pytest.raises(hw.InvalidError, match=r"\['hidden', 'ignored', 'above', 'sent'\]"):
+        client.submit("job/p.sql")
+    with pytest.raises(hw.InvalidError, match=r"\['sent'\]"):
+        client.submit("job/p.sql", settings={"python.files": "."})
+    project.write("job/p.sql", IDLE)
+    client.submit("job/p.sql", dry_run=True)
+    assert "f.py names 'big.bin', which is not sent" in capsys.readouterr().err
 
 
 def test_submit_sends_the_project_and_nothing_else(project, monkeypatch, capsys):

@@ -6,6 +6,7 @@ mod selection;
 
 use super::client::Client;
 use crate::cli::print_note;
+use exclusions::Reason;
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::definition::project::{Announced, CHUNK_BYTES, Project, ProjectFile};
@@ -27,7 +28,9 @@ pub fn send(client: &Client, outline: &Outline, folder: &Path) -> Result<Option<
         return Ok(None);
     }
     let selection = Selection::of(outline, folder)?;
-    let project = manifest_of(&selection)?;
+    let code = code_of(&selection, outline);
+    let uses_disk = outline.listed_files().is_empty() && code.iter().any(|(_, text)| text.contains("__file__"));
+    let project = manifest_of(&selection, uses_disk)?;
     let announced: Announced = match client.send(Method::POST, &["projects"], &project) {
         Err(error) if error.kind() == ErrorKind::NotFound && !is_declared => {
             print_note(
@@ -41,6 +44,7 @@ pub fn send(client: &Client, outline: &Outline, folder: &Path) -> Result<Option<
         print_listing(&selection, &project, &announced.missing);
     }
     print_advice(&selection, outline);
+    warn_of_files_from_disk(&selection, &code, uses_disk);
     upload(client, &selection.root, &project, announced.missing)?;
     Ok(Some((announced.project, project.files.into_keys().collect())))
 }
@@ -57,12 +61,20 @@ fn uses_folder(outline: &Outline, folder: &Path) -> bool {
         || outline.python_code.iter().flat_map(|code| code.lines()).any(refers)
 }
 
-fn manifest_of(selection: &Selection) -> Result<Project> {
+/// The name and the text of each module, and of inline code.
+fn code_of(selection: &Selection, outline: &Outline) -> Vec<(String, String)> {
+    let modules = selection.files.iter().filter(|path| exclusions::is_code(path));
+    let modules = modules.map(|path| (selection.name_of(path), fs::read_to_string(path).unwrap_or_default()));
+    modules.chain(outline.python_code.iter().map(|text| ("the definition".to_owned(), text.clone()))).collect()
+}
+
+fn manifest_of(selection: &Selection, uses_disk: bool) -> Result<Project> {
     let mut files = BTreeMap::new();
     for path in &selection.files {
         files.insert(selection.name_of(path), ProjectFile::of(path).map_err(|error| unreadable(path, &error))?);
     }
-    Ok(Project { folder: selection.name_of(&selection.folder), files })
+    let origin = uses_disk.then(|| selection.folder.display().to_string());
+    Ok(Project { folder: selection.name_of(&selection.folder), files, origin })
 }
 
 fn upload(client: &Client, root: &Path, project: &Project, mut missing: BTreeSet<String>) -> Result<()> {
@@ -118,18 +130,29 @@ fn print_advice(selection: &Selection, outline: &Outline) {
     if outline.requirements().is_none() && selection.folder.join("requirements.txt").is_file() {
         print_note("note: to check the nodes' packages, SET 'python.requirements' = 'requirements.txt'");
     }
+}
+
+/// Warns of the files that `code` seems to open, and that will not come from the version.
+fn warn_of_files_from_disk(selection: &Selection, code: &[(String, String)], uses_disk: bool) {
+    let unsent =
+        [Reason::Ignored, Reason::Link].into_iter().filter_map(|reason| selection.left_out.get(&reason)).flatten();
+    let unsent: BTreeSet<&str> = unsent.filter_map(|path| path.file_name()?.to_str()).collect();
     // Python runs in the pipeline's directory, so a bare name reads whatever the node's disk has.
     let data = selection.files.iter().filter(|path| !exclusions::is_code(path));
     let data: BTreeSet<&str> = data.filter_map(|path| path.strip_prefix(&selection.folder).ok()?.to_str()).collect();
-    for path in selection.files.iter().filter(|path| exclusions::is_code(path)) {
-        let code = fs::read_to_string(path).unwrap_or_default();
+    for (module, code) in code {
+        if uses_disk && let Some(name) = code.split(['"', '\'', '/']).find(|name| unsent.contains(*name)) {
+            print_note(format!(
+                "warning: {module} names '{name}', which is not sent, so each start reads it from the node's disk; \
+                 to make it part of the version, list '.' and its path in 'python.files'"
+            ));
+        }
         let arguments = code.split(['(', '=']).filter_map(|rest| rest.trim_start().strip_prefix(['"', '\'']));
         let opened = arguments.filter_map(|rest| rest.split(['"', '\'']).next()).find(|name| data.contains(*name));
         if let Some(name) = opened.filter(|_| !code.contains("__file__")) {
             print_note(format!(
-                "warning: {} names '{name}' by a relative path, which leads to the node's disk and not to the submitted file; \
-                 begin it with Path(__file__).parent",
-                selection.name_of(path)
+                "warning: {module} names '{name}' by a relative path, which leads to the node's disk and not to the submitted file; \
+                 begin it with Path(__file__).parent"
             ));
         }
     }

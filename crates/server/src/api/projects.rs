@@ -36,7 +36,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
     (status = 404, description = "A node of the cluster is too old for projects", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The manifest is wrong, or the server runs no Python", body = Problem, content_type = "application/problem+json")))]
 async fn announce_project(State(server): Shared, request: JsonRequest<Project>) -> Result<Json<Announced>, Failure> {
-    blocking(move || server.announce(&request.body)).await.map(Json)
+    blocking(move || server.announce(request.body)).await.map(Json)
 }
 
 /// Upload a chunk of a Python project

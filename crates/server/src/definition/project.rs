@@ -4,6 +4,7 @@
 //! and the cluster's log has only the checksum of the manifest. No process holds more than a few chunks in memory.
 
 mod copies;
+mod links;
 mod listing;
 pub(crate) mod sweep;
 
@@ -19,6 +20,7 @@ use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use utoipa::ToSchema;
 
 /// The size of each chunk of a file but the last.
@@ -45,6 +47,10 @@ pub struct Project {
     pub folder: String,
     /// The files, by their paths from the project's root
     pub files: BTreeMap<String, ProjectFile>,
+    /// The folder of the definition on the nodes, if its code may also open the files around it that the project lacks. The server's
+    /// current directory stands for a folder that it does not have
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
 }
 
 /// A file of a Python project
@@ -117,7 +123,7 @@ impl Project {
 
 impl Server {
     /// Stores the manifest `project`. While the cluster has an older node, the error is `NotFound`, like the answer of that node.
-    pub(crate) fn announce(&self, project: &Project) -> Result<Announced> {
+    pub(crate) fn announce(&self, mut project: Project) -> Result<Announced> {
         self.places.policy.interpreter()?;
         project.check()?;
         let state = self.state();
@@ -126,7 +132,10 @@ impl Server {
             let message = format!("node '{name}' is older than 0.4.0, and cannot run a Python project");
             return Err(Error::new(ErrorKind::NotFound, message).help("upgrade all nodes first"));
         }
-        let manifest = serde_json::to_vec(project).map_err(|error| Error::internal(error.to_string()))?;
+        if project.origin.as_deref().map(Path::new).is_some_and(|origin| origin.is_relative() || !origin.is_dir()) {
+            project.origin = std::env::current_dir().ok().map(|directory| directory.display().to_string());
+        }
+        let manifest = serde_json::to_vec(&project).map_err(|error| Error::internal(error.to_string()))?;
         let name = checksum(&manifest);
         let store = self.cluster_store()?;
         store.put(&format!("{UPLOADS}/{name}-{}", nonce()?), Bytes::new())?;

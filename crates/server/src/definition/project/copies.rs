@@ -1,6 +1,6 @@
 //! A node's copies of projects, as folders from which Python imports.
 
-use super::{CHUNK_BYTES, ProjectFile, not_stored};
+use super::{CHUNK_BYTES, ProjectFile, links, not_stored};
 use crate::definition::files;
 use crate::node::Server;
 use highwater_checkpoint::seal::checksum;
@@ -32,7 +32,10 @@ impl Server {
         let project = self.project(name)?;
         let store = self.cluster_store()?;
         let copy = self.places.directory.join(COPIES).join(name);
-        let root = copy.join("files");
+        let top = copy.join("files");
+        let origin = project.origin.as_deref().map(Path::new);
+        let root =
+            top.join(origin.map(|origin| links::root_in_copy(origin, Path::new(&project.folder))).unwrap_or_default());
         let folder = root.join(&project.folder);
         {
             let _removal = lock(&REMOVAL);
@@ -41,8 +44,18 @@ impl Server {
         for (path, file) in &project.files {
             let target = root.join(path);
             if !is_intact(file, &target).unwrap_or(false) {
+                if target.exists() {
+                    tracing::warn!(
+                        "{} is reset to its submitted content: let Python write outside its project",
+                        target.display()
+                    );
+                }
                 fetch(&store, file, &copy, &target).map_err(|error| error.within(format!("file \"{path}\"")))?;
             }
+        }
+        let copied = folder.ancestors().take_while(|above| above.starts_with(&top));
+        for (copied, disk) in copied.zip(origin.into_iter().flat_map(Path::ancestors)) {
+            links::link_missing(copied, disk, &self.places.directory).map_err(cannot_copy)?;
         }
         Ok(folder)
     }
