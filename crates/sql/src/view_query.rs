@@ -241,6 +241,8 @@ struct SortAndLimit {
 impl Session<'_> {
     /// Declares the view `name` as a table of the session.
     fn declare_view(&mut self, name: &str, schema: &SchemaRef) {
+        self.catalog.spellings.note_served_view(name, schema);
+        let schema = &Arc::new(Schema::new(schema.fields().clone()));
         let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from(VIEWS))]);
         let definition = connector::Table {
             name: name.to_owned(),

@@ -16,13 +16,16 @@ use std::time::Duration;
 
 /// The view `v` with the ids from 1 to `rows`.
 fn views_of(rows: usize) -> Views {
-    let sql = &format!(
+    serve(&format!(
         "CREATE TABLE t (id BIGINT) WITH
            ('connector' = 'datagen', 'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{rows}');
          CREATE MATERIALIZED VIEW v AS SELECT id, CAST(NULLIF(id % 7, 3) AS TINYINT) AS small, 'r' || NULLIF(id % 5, 2) AS region,
            CASE id % 50 WHEN 0 THEN CAST('NaN' AS DOUBLE) WHEN 1 THEN NULL ELSE CAST(id * 7919 % 101 - 50 AS DOUBLE) END AS score,
            id % 2 = 0 AS even, ARRAY[id % 3] AS list FROM t;"
-    );
+    ))
+}
+
+fn serve(sql: &str) -> Views {
     let plan = sql::plan(Text { name: "v", sql }, &[], &Builtin::default()).unwrap();
     let running = runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default())).unwrap();
     let views = running.views();
@@ -68,6 +71,25 @@ fn a_top_n_is_the_beginning_of_the_whole_order() {
         let top = format!("{sorted} LIMIT {limit} OFFSET {skip}");
         assert_eq!(numbers(&views, &top), numbers(&views, &sorted)[skip..skip + limit], "{top}");
     });
+}
+
+#[test]
+fn json_operators_see_the_declared_names_of_fields() {
+    let views = serve(
+        r#"CREATE TABLE t (id BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1');
+        CREATE MATERIALIZED VIEW v AS SELECT id, CAST('{"zipCode": 7, "nearBy": [{"houseNumber": 7}]}'::jsonb
+          AS ROW<zipCode INT, nearBy ARRAY<ROW<houseNumber INT>>>) AS address FROM t;"#,
+    );
+    for value in [
+        "address ->> 'zipCode'",
+        "address.zipcode",
+        "address -> 'nearBy' -> 0 ->> 'houseNumber'",
+        "to_json(address.nearBy) #>> '{0,houseNumber}'",
+    ] {
+        assert_eq!(numbers(&views, &format!("SELECT count(*) FROM v WHERE CAST({value} AS INT) = 7")), [1], "{value}");
+    }
+    let whole = views.query("SELECT address FROM v").unwrap();
+    assert!(!format!("{:?}", whole.schema).contains("zipCode"), "clients receive the names in lower case");
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use super::tables::{TableRead, ViewRead};
 use crate::text::types::{arrow_type, declared};
 use crate::text::walk::walk;
-use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::logical_plan::{Distinct, LogicalPlan};
@@ -18,6 +18,7 @@ use highwater_format::declared::{DeclaredField, find_name, parts};
 use highwater_plan::expr::row_query::RowQuery;
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, Visit, Visitor};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -35,9 +36,48 @@ pub(crate) struct Spellings {
     functions: Columns,
     /// The targets of the casts in views and computed columns.
     casts: Vec<DataType>,
+    /// True if the tables are the materialized views of a running pipeline.
+    has_served_views: bool,
 }
 
+/// The prefix of the keys under which the schema of a materialized view has the declarations of its columns. They are not attached to the
+/// fields, because encoders would follow them there, and clients rely on the lower-case names in the ROWs that they receive.
+const VIEW_COLUMN: &str = "highwater.spelled.";
+
 impl Spellings {
+    /// `schema`, that of the materialized view with this `plan`, with the metadata for [`Spellings::note_served_view`].
+    pub fn served_schema(&self, schema: &Schema, plan: &LogicalPlan) -> SchemaRef {
+        let speller = self.speller(&None::<ast::Expr>, Some(plan));
+        let mut schema = schema.clone();
+        for (index, field) in schema.fields.iter().enumerate().take(plan.schema().fields().len()) {
+            let spelled = speller.column_type(plan, index, field.data_type());
+            if spelled != *field.data_type() {
+                let declared = DeclaredField::of(&Field::new(field.name(), spelled, true));
+                let text = serde_json::to_string(&declared).expect("names and numbers are JSON");
+                schema.metadata.insert(format!("{VIEW_COLUMN}{index}"), text);
+            }
+        }
+        Arc::new(schema)
+    }
+
+    /// Records the spelled types of the columns of a materialized view that is queried.
+    pub fn note_served_view(&mut self, view: &str, schema: &Schema) {
+        let spelled = |(index, field): (usize, &FieldRef)| {
+            let text = schema.metadata().get(&format!("{VIEW_COLUMN}{index}"));
+            let declared =
+                text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| DeclaredField::of(field));
+            (field.name().clone(), spelled_type(&declared, field.data_type()))
+        };
+        let with_rows = schema.fields().iter().enumerate().filter(|(_, field)| has_row(field.data_type()));
+        self.tables.insert(view.to_owned(), with_rows.map(spelled).collect());
+        self.has_served_views = true;
+    }
+
+    /// The spellings for the ROWs in the result of a query. Those of materialized views [are left out](VIEW_COLUMN).
+    pub fn for_results(&self) -> Cow<'_, Spellings> {
+        if self.has_served_views { Cow::Owned(Spellings::default()) } else { Cow::Borrowed(self) }
+    }
+
     /// Records the spelled types of the columns of a table.
     pub fn note_table(&mut self, table: String, columns: Vec<(String, DataType)>) {
         self.current = columns.into_iter().filter(|(_, spelled)| has_row(spelled)).collect();

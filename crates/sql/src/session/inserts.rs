@@ -115,7 +115,8 @@ impl Session<'_> {
 
     /// `schema`, which starts with the columns of the `plan` of `query`, with the declared names of their fields as metadata.
     pub fn with_spellings(&self, schema: &Schema, query: &ast::Query, plan: &LogicalPlan) -> SchemaRef {
-        let speller = self.catalog.spellings.speller(query, Some(plan));
+        let spellings = self.catalog.spellings.for_results();
+        let speller = spellings.speller(query, Some(plan));
         let mut fields = schema.fields().to_vec();
         for (index, field) in fields.iter_mut().enumerate().take(plan.schema().fields().len()) {
             *field = with_spelling(field, &speller.column_type(plan, index, field.data_type()));

@@ -126,7 +126,9 @@ impl Session<'_> {
             .and_then(|plan| time_zone::localize_results(plan, self.catalog.options()))
             .and_then(|plan| self.queries().optimize(plan));
         let plan = plan.map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
-        let table = connector::Table { name, ..printed(&plan, 0, &NameCasing::default()) };
+        let table = printed(&plan, 0, &NameCasing::default());
+        let schema = self.catalog.spellings.served_schema(&table.schema, &self.catalog.views[&name].plan);
+        let table = connector::Table { name, schema, ..table };
         Ok(Some(Query { serves: true, printed: false, emit_final: false, ..Query::at_end(plan, table, start) }))
     }
 }

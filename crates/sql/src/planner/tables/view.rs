@@ -5,6 +5,7 @@ use crate::planner::stream::Stream;
 use highwater_connector::Table;
 use highwater_core::error::Result;
 use highwater_plan::{Action, Emit, Input, Route, StepId, stateless_inputs, upstream};
+use std::sync::Arc;
 
 /// Advice for a view whose rows would grow without bound.
 const BOUNDS: &str = "aggregate by key, without windows: SELECT key, count(*) AS n FROM … GROUP BY key; \
@@ -23,7 +24,9 @@ impl Planner<'_> {
         }
         let input = Input { from: stream.base, route: Route::Single };
         let name = format!("view {}", view.name);
-        self.step(name, Action::View(view.name.clone()), vec![input], stream.rows, Emit::Updating);
+        // Queries of the view find the spelling of nested fields in the metadata.
+        let schema = Arc::new(stream.rows.as_ref().clone().with_metadata(view.schema.metadata().clone()));
+        self.step(name, Action::View(view.name.clone()), vec![input], schema, Emit::Updating);
         Ok(())
     }
 
