@@ -6,12 +6,17 @@
 use crate::seal::{checksum, seal, unseal};
 use crate::store::Store;
 use highwater_connector::Reservation;
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use tracing::warn;
 
 const FOLDER: &str = "reservations";
 const BYTES_MAX: u64 = 1 << 20;
+
+/// The number of requests that run at once, and the fewest for which a thread is started.
+const REQUESTS_MAX: usize = 32;
+const SHARE_MIN: usize = 8;
 
 /// A reservation of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,17 +47,95 @@ impl Reserved {
 
     /// Reads all records. A damaged one is left out with a warning: no result depends on it.
     pub fn read_all(store: &Store) -> Result<Vec<Reserved>> {
+        Reserved::read_expecting(store, &[])
+    }
+
+    /// As [`Reserved::read_all`]. The `expected` records are recognized by the names of their objects, so the restart of a mirror takes
+    /// one request and not one for each table.
+    pub fn read_expecting(store: &Store, expected: &[Reserved]) -> Result<Vec<Reserved>> {
+        let mut by_path = HashMap::new();
+        for reserved in expected {
+            by_path.insert(reserved.path()?, reserved);
+        }
         let mut all = Vec::new();
+        let mut unknown = Vec::new();
         for entry in store.list(FOLDER)? {
-            let bytes = store.get_within(&entry.path, BYTES_MAX);
-            match bytes.and_then(|bytes| bytes.map(|bytes| unseal::<Reserved>(&bytes)).transpose()) {
-                Ok(reserved) => all.extend(reserved),
-                Err(error) if error.kind() == ErrorKind::Corrupt => {
-                    warn!(object = entry.path, %error, "the record of a reservation, such as a replication slot, is damaged");
-                }
-                Err(error) => return Err(error),
+            match by_path.remove(&entry.path) {
+                Some(reserved) => all.push(reserved.clone()),
+                None => unknown.push(entry.path),
             }
         }
+        all.extend(request_all(&unknown, |path| read(store, path))?.into_iter().flatten());
         Ok(all)
+    }
+
+    /// Changes the records in `store` from `recorded` to `current`.
+    pub fn replace_all(store: &Store, recorded: &[Reserved], current: &[Reserved]) -> Result<()> {
+        let added = Vec::from_iter(current.iter().filter(|reserved| !recorded.contains(reserved)));
+        request_all(&added, |reserved| reserved.write(store))?;
+        let removed = Vec::from_iter(recorded.iter().filter(|reserved| !current.contains(reserved)));
+        request_all(&removed, |reserved| reserved.delete(store)).map(drop)
+    }
+}
+
+fn read(store: &Store, path: &str) -> Result<Option<Reserved>> {
+    let bytes = store.get_within(path, BYTES_MAX);
+    match bytes.and_then(|bytes| bytes.map(|bytes| unseal::<Reserved>(&bytes)).transpose()) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => {
+            warn!(object = path, %error, "the record of a reservation, such as a replication slot, is damaged");
+            Ok(None)
+        }
+        other => other,
+    }
+}
+
+/// The results of `request` for all `items`, in their order. Each request waits for a disk or a network, so many run at once.
+fn request_all<I: Sync, T: Send>(items: &[I], request: impl Fn(&I) -> Result<T> + Sync) -> Result<Vec<T>> {
+    let run = &|share: &[I]| share.iter().map(&request).collect::<Result<Vec<T>>>();
+    if items.len() <= SHARE_MIN {
+        return run(items);
+    }
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for share in items.chunks(items.len().div_ceil(REQUESTS_MAX).max(SHARE_MIN)) {
+            let thread =
+                std::thread::Builder::new().name("reservations".into()).spawn_scoped(scope, move || run(share));
+            threads.push(thread.map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?);
+        }
+        let mut results = Vec::new();
+        for thread in threads {
+            results.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        }
+        Ok(results)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_stored_records_whichever_are_expected() {
+        let reserved = |number: usize| Reserved {
+            table: format!("t{number:03}"),
+            reservation: Reservation {
+                connector: "postgres".into(),
+                name: format!("slot_{number}"),
+                description: String::new(),
+                command: String::new(),
+                details: Default::default(),
+                splits: Vec::new(),
+            },
+            savepoint: None,
+        };
+        let all = Vec::from_iter((0..100).map(reserved));
+        let store = Store::in_memory("p");
+        Reserved::replace_all(&store, &[], &all[..60]).unwrap();
+        Reserved::replace_all(&store, &all[..60], &all[20..80]).unwrap();
+        for expected in [&all[..0], &all[..50], &all[..]] {
+            let mut found = Reserved::read_expecting(&store, expected).unwrap();
+            found.sort_by(|one, other| one.table.cmp(&other.table));
+            assert_eq!(found, all[20..80]);
+        }
     }
 }

@@ -126,7 +126,8 @@ pub(super) fn ensure_for_slot(
     statements.push(create_statement(name, &[relation], retracts));
     let comment = escape_literal(&format!("{MADE_FOR}{slot}"));
     statements.push(format!("COMMENT ON PUBLICATION {} IS {comment}", quoted(name)));
-    match client.run(&statements.join("; ")) {
+    // The slot that is created next flushes the log, so the commits of a thousand tables need not each wait for the disk.
+    match client.run(&format!("SET LOCAL synchronous_commit TO off; {}", statements.join("; "))) {
         Ok(()) => info!(publication = name, "created"),
         // another generation created it concurrently
         Err(_) if statements.len() == 2 && find_for_slot(client, slot)?.is_some() => {}

@@ -126,8 +126,6 @@ impl Catalog for PostgresCatalog {
 
 impl PostgresCatalog {
     fn list(&self, client: &Client, is_wanted: TableFilter) -> Result<Vec<Listed>> {
-        // The estimated cost would have the server compile the query, which takes far longer than running it.
-        client.run("SET jit TO off")?;
         let query = format!(
             "SELECT n.nspname::text, c.relname::text, pg_table_is_visible(c.oid) IS NOT FALSE, c.oid, {VERSION}, {OBSTACLE}, \
                c.relfilenode::text, c.relkind = 'p' FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \

@@ -316,9 +316,10 @@ impl Client {
         // a connection error is returned by the pending call
         runtime.spawn(async move { drop(connection.await) });
         let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT, prepared: OnceLock::new() };
-        // what is acknowledged must outlive a crash of the server
+        // An acknowledged commit must outlive a crash of the server. Compiling a query of the catalog for many tables would take far longer
+        // than running it.
         client.run(&format!(
-            "{TEXT_SETTINGS}; \
+            "{TEXT_SETTINGS}; SELECT set_config('jit', 'off', false) WHERE current_setting('jit', true) = 'on'; \
              SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"
         ))?;
         Ok(client)

@@ -28,8 +28,6 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let has_rows = has_rows(server.clone(), name.clone());
     let connect = move || {
         let client = server.connect(&name.display())?;
-        // Compiling the queries of the catalog would take much longer than running them.
-        client.run("SELECT set_config('jit', 'off', false) WHERE current_setting('jit', true) = 'on'")?;
         marker::limit_idle_time(&client)?;
         let location = server.address()?.display();
         Ok(Box::new(SinkConnection { client, location, statements: HashMap::new(), limits_lock_waits: false })

@@ -76,7 +76,10 @@ pub fn record_reservations(
     let used = find_used(&local.plan, store, |step| {
         checkpoints.resumed_splits(&step.table).into_iter().flatten().map(|split| split.start.clone()).collect()
     })?;
-    let recorded = Reserved::read_all(store)?;
+    // The positions of a table that is read are in the checkpoints, so its record has none.
+    let mut expected = used.clone();
+    expected.iter_mut().for_each(|reserved| reserved.reservation.splits.clear());
+    let recorded = Reserved::read_expecting(store, &expected)?;
     let is_used = |reserved: &Reserved| used.iter().any(|used| used.reservation.is_named_like(&reserved.reservation));
 
     // a savepoint may be another pipeline's, and so may the reservations of its tables
@@ -100,15 +103,13 @@ pub fn record_reservations(
     let all = current.iter().map(|reserved| reserved.reservation.clone()).collect();
     for reserved in &mut current {
         if is_among(reserved, &used) {
-            // the positions of a table that is read are in the checkpoints
             reserved.reservation.splits.clear();
             reserved.savepoint = None;
         } else if has_just_moved(reserved) && savepoint.is_some() {
             reserved.savepoint.clone_from(&savepoint);
         }
     }
-    current.iter().filter(|reserved| !recorded.contains(reserved)).try_for_each(|reserved| reserved.write(store))?;
-    recorded.iter().filter(|reserved| !current.contains(reserved)).try_for_each(|reserved| reserved.delete(store))?;
+    Reserved::replace_all(store, &recorded, &current)?;
     current.retain(|reserved| !is_among(reserved, &used));
     let (used, context) = (used.into_iter().map(|used| used.reservation).collect(), local.context.clone());
     Ok((!current.is_empty()).then_some(Leftovers { unused: current, used, all, releasers, context }))

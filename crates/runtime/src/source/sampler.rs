@@ -112,7 +112,7 @@ impl Sampler {
             table: step.table.clone(),
             time_column: step.time.as_ref().map(|time| time.column),
             column_count: step.columns.len(),
-            deadlines: deadlines(&local.plan, id),
+            deadlines: if step.time.is_some() { deadlines(&local.plan, id) } else { Vec::new() },
             local: local.clone(),
             epoch: 0,
             late: 0,
