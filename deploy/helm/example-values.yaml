@@ -1,4 +1,5 @@
 # An example of the optional values, which tools/manifests.sh validates.
+maxReplicas: 8
 spillSize: 50Gi
 imagePullSecrets: [{ name: registry }]
 nodeSelector: { pool: streaming }

@@ -3,6 +3,8 @@ image: ""
 # The bucket for the cluster's log and for checkpoints: s3://, gs:// or az://.
 store: ""
 replicas: 3
+# Add pods up to this number when pipelines want more slots; 0 for never. It needs an adapter for external metrics.
+maxReplicas: 0
 # Cores of a node, which are also its slots, and memory for all its pipelines together.
 cores: 2
 memory: 4Gi

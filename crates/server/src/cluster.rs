@@ -10,5 +10,6 @@ pub(crate) mod readiness;
 pub(crate) mod rebalance;
 pub mod record;
 pub mod request;
+pub mod scaling;
 pub mod state;
 pub mod transitions;

@@ -1,7 +1,7 @@
 //! The types that the API answers with, and that the command line and the page read.
 
 pub mod audit;
-pub(crate) mod history;
+pub mod history;
 pub mod live;
 pub mod members;
 mod outdated;

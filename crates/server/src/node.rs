@@ -5,6 +5,7 @@ use crate::attempt::child::host;
 use crate::cluster::contacts::{Contacts, Identity};
 use crate::cluster::log::ClusterLog;
 use crate::cluster::record::{Name, Node};
+use crate::cluster::scaling::Scaler;
 use crate::cluster::state::{Attempt, State};
 use crate::cluster::transitions::Readiness;
 use crate::diagnosis::cause::StartTimes;
@@ -93,6 +94,7 @@ pub struct Server {
     pub(crate) start_times: Mutex<StartTimes>,
     pub(crate) outdated: Mutex<OutdatedCache>,
     pub(crate) histories: Mutex<Histories>,
+    pub(crate) scalers: Mutex<BTreeMap<Name, Scaler>>,
     pub(crate) readiness: Mutex<Readiness>,
     pub(crate) rebalance_after: Option<Duration>,
     pub(crate) places: Places,
@@ -179,6 +181,7 @@ impl Server {
             start_times: Mutex::default(),
             outdated: Mutex::default(),
             histories: Mutex::default(),
+            scalers: Mutex::default(),
             places,
             network,
             mesh_secret,

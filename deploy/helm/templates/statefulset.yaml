@@ -5,7 +5,9 @@ metadata:
   labels: {{ include "labels" . }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
+  {{- if not .Values.maxReplicas }}
   replicas: {{ .Values.replicas }}
+  {{- end }}
   podManagementPolicy: Parallel
   # cached DNS answers with a pod's former address have expired before the next pod goes
   minReadySeconds: 35

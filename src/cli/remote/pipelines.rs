@@ -11,6 +11,7 @@ use highwater_server::cluster::request::{StartOptions, StopOptions};
 use highwater_server::definition::stored_state::Removed;
 use highwater_server::diagnosis::why::{Cause, Detail, Health};
 use highwater_server::model::audit::AuditEntry;
+use highwater_server::model::history::History;
 use highwater_server::model::live::Live;
 use highwater_server::model::view::{Details, Status, Summary};
 use reqwest::Method;
@@ -179,10 +180,11 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         for (summary, live) in all.iter().zip(client.get_all::<Live>(&paths, HEALTH_TIMEOUT)) {
             let causes = live.iter().flat_map(|live| &live.why).filter(|cause| table_detail(cause).is_some());
             tables_behind.extend(causes.map(|cause| format!("\n\n{}: {}", summary.name, cause.text)));
-            let workers = match summary.processes {
+            let mut workers = match summary.processes {
                 1 => summary.workers.to_string(),
                 processes => format!("{processes} × {}", summary.workers),
             };
+            workers.extend(summary.autoscale.map(|bounds| format!(" ({}..{})", bounds.min, bounds.max)));
             let attempt = summary.attempt.map_or_else(String::new, |attempt| attempt.to_string());
             let (status, since) = (summary.status.text().to_owned(), short(summary.since_ms));
             let (version, node) = (summary.version.to_string(), summary.nodes.join(", "));
@@ -229,6 +231,7 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         }
         parts.extend(summary.error.as_ref().map(|error| error_report(error, &summary.name)));
         parts.extend(rollback_text(summary));
+        parts.extend(scaling_text(&client, summary));
         let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
         for attempt in attempts.iter().take(10) {
             let run_time =
@@ -254,6 +257,18 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
     })?;
     warn_of_outdated([(&details.summary.name, &details.summary.outdated_outputs)]);
     Ok(())
+}
+
+/// The bounds of a pipeline that scales by load, and the reasons for its number of workers.
+fn scaling_text(client: &Client, summary: &Summary) -> Option<String> {
+    let bounds = summary.autoscale?;
+    let mut text = format!("workers: {}, scaling from {} to {}", summary.workers, bounds.min, bounds.max);
+    text.extend(summary.scaled.as_ref().map(|reason| format!("\nscaled because {reason}")));
+    // Only the leader has the history, and a pipeline must stay inspectable without one.
+    let history: Option<History> = client.get(&["pipelines", &summary.name, "history"]).ok();
+    let held = history.and_then(|history| history.scaling_held);
+    text.extend(held.map(|reason| format!("\noverloaded, but not scaling up: {reason}")));
+    Some(text)
 }
 
 /// The time between two moments in RFC 3339.

@@ -9,6 +9,7 @@ use crate::cli::print_note;
 use clap::Args;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, SystemClock};
+use highwater_server::cluster::record::Autoscale;
 use highwater_server::cluster::request::{StartOptions, Submission};
 use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
@@ -32,9 +33,12 @@ pub struct Arguments {
     /// Name of the pipeline on the server [default: the name in the definition, or the file's name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Worker threads in each process [default: unchanged; 1 for a new pipeline]
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    workers: Option<u16>,
+    /// Worker threads in each process, or a range such as 2..8 to scale by load [default: unchanged; 1 for a new pipeline]
+    #[arg(long, short, value_name = "N", value_parser = parse_workers)]
+    workers: Option<Workers>,
+    /// With a range of workers: add some after an overload of this length, and remove some after ten times as long [default: 3m]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    scale_after: Option<Duration>,
     /// Number of processes, which are placed on separate nodes if possible [default: unchanged; 1 for a new pipeline]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     processes: Option<u16>,
@@ -45,6 +49,24 @@ pub struct Arguments {
     deployment: Deployment,
     #[command(flatten)]
     server: ServerArguments,
+}
+
+/// The value of `--workers`.
+#[derive(Debug, Clone, Copy)]
+enum Workers {
+    Fixed(u16),
+    Between(u16, u16),
+}
+
+fn parse_workers(text: &str) -> std::result::Result<Workers, &'static str> {
+    let number = |text: &str| {
+        let number = text.parse::<u16>().ok().filter(|number| (1..=1024).contains(number));
+        number.ok_or("expected a number from 1 to 1024, or a range such as 2..8")
+    };
+    match text.split_once("..") {
+        Some((min, max)) => Ok(Workers::Between(number(min)?, number(max)?)),
+        None => number(text).map(Workers::Fixed),
+    }
 }
 
 /// The options with which a version replaces the running one.
@@ -86,10 +108,21 @@ struct Report<'a, T> {
 
 /// Submits a definition. It runs as it would with `highwater run` in this folder.
 pub fn run(arguments: &Arguments) -> Result<()> {
+    let (workers, autoscale) = match (arguments.workers, arguments.scale_after) {
+        (Some(Workers::Between(min, max)), after) => {
+            let seconds = after.map(|after| u32::try_from(after.as_secs()).unwrap_or(u32::MAX));
+            (None, Some(Autoscale { min, max, after_seconds: seconds.unwrap_or(Autoscale::default_after_seconds()) }))
+        }
+        (_, Some(_)) => {
+            return Err(Error::invalid("--scale-after needs a range of workers").help("pass one, as in --workers 2..8"));
+        }
+        (Some(Workers::Fixed(workers)), None) => (Some(workers), None),
+        (None, None) => (None, None),
+    };
     let client = arguments.server.client()?.patient();
     let (submission, local) = prepare(&client, &arguments.definition)?;
-    let Arguments { replaces, workers, processes, .. } = *arguments;
-    let submission = Submission { replaces, workers, processes, ..submission };
+    let Arguments { replaces, processes, .. } = *arguments;
+    let submission = Submission { replaces, workers, autoscale, processes, ..submission };
     deploy(&client, arguments.name.as_deref(), submission, &arguments.deployment, &local)
 }
 

@@ -17,6 +17,7 @@ mod preview;
 mod refused_rows;
 mod region;
 mod released;
+mod scaling;
 mod security;
 mod several;
 mod soak;

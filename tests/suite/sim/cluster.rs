@@ -7,6 +7,7 @@
 //! at most once after the last node has returned.
 
 mod rebalancing;
+mod scaling;
 
 use highwater::checkpoint::store::Store;
 use highwater::cluster::contacts::{Contacts, HEARTBEAT_INTERVAL, HeartbeatOutcome, Identity};

@@ -115,6 +115,8 @@ async fn of_pipeline(server: &Server, state: &State, name: &Name, pipeline: &Pip
          highwater_pipeline_attempts_total {}\n",
         pipeline.last().map_or(0, |last| last.number)
     ));
+    let slots = format!(" {}", server.wanted_slots(name, pipeline));
+    text += &gauge("highwater_pipeline_wanted_slots", "The slots that the pipeline has or waits for.", [slots]);
     // each server has the metrics of its own processes, and the one with process 0 the verdict
     let own = pipeline.open().and_then(|open| Some((open, open.index_of(&server.me().node.name)?)));
     let judge = async {

@@ -49,7 +49,7 @@ async fn poll(server: &Server, name: &Name, pipeline: &Pipeline) {
     }
 }
 
-fn phase_of(pipeline: &Pipeline, facts: &Facts) -> Phase {
+pub(super) fn phase_of(pipeline: &Pipeline, facts: &Facts) -> Phase {
     if facts.is_restoring() {
         Phase::Restoring
     } else if facts.is_backfilling || facts.committed.is_none() || pipeline.pending_upgrade(facts.committed).is_some() {

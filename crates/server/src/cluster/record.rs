@@ -361,6 +361,12 @@ pub struct Spec {
     pub workers: u16,
     /// Number of processes.
     pub processes: u16,
+    /// The bounds within which the leader changes `workers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
+    /// The reason, if the leader has set this desired state in order to change `workers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaled: Option<String>,
     /// Options that apply until an attempt has committed a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_start: Option<FirstStart>,
@@ -376,6 +382,28 @@ pub struct Spec {
     /// True if the leader has repeated the desired state in order to move the pipeline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rebalanced: bool,
+}
+
+/// The bounds within which the workers of each process follow the load
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Autoscale {
+    /// The fewest workers
+    #[schema(minimum = 1, maximum = 1024)]
+    pub min: u16,
+    /// The most workers
+    #[schema(minimum = 1, maximum = 1024)]
+    pub max: u16,
+    /// Seconds of overload after which workers are added, by default 180. Removing them takes ten times as long
+    #[serde(default = "Autoscale::default_after_seconds")]
+    #[schema(minimum = 15, maximum = 86400)]
+    pub after_seconds: u32,
+}
+
+impl Autoscale {
+    /// The default of [`Autoscale::after_seconds`].
+    pub fn default_after_seconds() -> u32 {
+        180
+    }
 }
 
 /// A version of a definition with its parallelism.
@@ -428,6 +456,8 @@ impl Spec {
             version,
             workers,
             processes,
+            autoscale: None,
+            scaled: None,
             first_start: None,
             savepoint: None,
             upgrade: None,
@@ -441,9 +471,9 @@ impl Spec {
         Deployment { version: self.version, workers: self.workers, processes: self.processes }
     }
 
-    /// Clears the fields that apply to one request only: `savepoint`, `upgrade`, `rollback` and `rebalanced`.
+    /// Clears the fields that apply to one request only: `scaled`, `savepoint`, `upgrade`, `rollback` and `rebalanced`.
     pub fn persistent(&self) -> Spec {
-        Spec { savepoint: None, upgrade: None, rollback: None, rebalanced: false, ..self.clone() }
+        Spec { scaled: None, savepoint: None, upgrade: None, rollback: None, rebalanced: false, ..self.clone() }
     }
 
     /// Number of workers in all processes.

@@ -1,6 +1,6 @@
 //! Requests to the server: each is checked, and appended to the log as a new desired state.
 
-use super::record::{Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
+use super::record::{Autoscale, Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use super::state::{State, find_pipeline};
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
@@ -61,6 +61,9 @@ pub struct Submission {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1024)]
     pub workers: Option<u16>,
+    /// Scale by load. `workers` without it ends scaling; as before if both are left out
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
     /// Number of processes; as before if it is left out, at first 1
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1024)]
@@ -260,10 +263,12 @@ impl Server {
             let known = state.pipelines.get(name).filter(|known| known.is_listed());
             let before = known.and_then(|known| known.spec.as_ref()).map(|recorded| &recorded.spec);
             let workers = submission.workers.or(before.map(|spec| spec.workers)).unwrap_or(1);
+            let autoscale = submission.autoscale.or_else(|| before?.autoscale.filter(|_| submission.workers.is_none()));
+            let workers = autoscale.map_or(workers, |bounds| workers.max(bounds.min).min(bounds.max));
             let processes = submission.processes.or(before.map(|spec| spec.processes)).unwrap_or(1);
             // options of a first start that has not committed anything still apply
             let first_start = first_start.clone().or_else(|| before?.first_start.clone());
-            let mut spec = Spec { first_start, ..Spec::running(Deployment { version, workers, processes }) };
+            let mut spec = Spec { first_start, autoscale, ..Spec::running(Deployment { version, workers, processes }) };
             if known.is_some_and(|known| known.open().is_some())
                 && before.is_some_and(|before| before.persistent() == spec)
             {
@@ -452,6 +457,7 @@ impl Server {
         {
             return Err(Error::invalid(format!("'{what}' must be from 1 to {WORKERS_MAX}")));
         }
+        submission.autoscale.map_or(Ok(()), expect_bounds)?;
         if Path::new(file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
             return Err(Error::invalid(format!("'{file}' is not the name of a file"))
                 .help("the request's field 'file' takes a name of up to 200 bytes, such as job.sql; its folder goes into the field 'folder'"));
@@ -522,6 +528,18 @@ impl Server {
             }
         })
     }
+}
+
+fn expect_bounds(Autoscale { min, max, after_seconds }: Autoscale) -> Result<()> {
+    if min == 0 || min > max || max > WORKERS_MAX {
+        return Err(Error::invalid(format!("cannot scale from {min} to {max} workers"))
+            .help(format!("both bounds are from 1 to {WORKERS_MAX}, and the lower one comes first")));
+    }
+    if !(15..=86_400).contains(&after_seconds) {
+        return Err(Error::invalid(format!("cannot scale after {after_seconds} seconds"))
+            .help("give a delay from 15 seconds to 24 hours"));
+    }
+    Ok(())
 }
 
 /// Refuses a submission that `replaces` another version than pipeline `name` has. 0 stands for no pipeline.

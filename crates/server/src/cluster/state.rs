@@ -362,7 +362,8 @@ impl Pipeline {
         let previous = self.pending_upgrade(last.checkpoint)?.previous?;
         let is_given_up = !last.restart || self.attempts.iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
         let rollback = Rollback { failed: recorded.spec.deployment(), error: last.error? };
-        is_given_up.then(|| Spec { rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
+        let autoscale = recorded.spec.autoscale;
+        is_given_up.then(|| Spec { autoscale, rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
     }
 
     /// True if the next attempt gets the first-start options of the desired state, because no attempt with them has committed a checkpoint.

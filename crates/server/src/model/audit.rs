@@ -47,6 +47,9 @@ impl AuditEntry {
 fn change_of(spec: &Spec) -> String {
     let change = match spec.state {
         DesiredStatus::Running if spec.rebalanced => "move to rebalance the cluster".to_owned(),
+        DesiredStatus::Running if spec.scaled.is_some() => {
+            format!("scale to {}: {}", spec.deployment(), spec.scaled.as_deref().unwrap_or_default())
+        }
         DesiredStatus::Running if spec.rollback.is_some() => format!("roll back to {}", spec.deployment()),
         DesiredStatus::Running => format!("run {}", spec.deployment()),
         DesiredStatus::Stopped => "stop".to_owned(),

@@ -28,6 +28,9 @@ pub struct History {
     pub interval: u64,
     /// The oldest first. There are none for a time in which the pipeline did not run or did not answer
     pub points: Vec<Point>,
+    /// The reason why a pipeline that scales by load gets no more workers, although it is overloaded
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling_held: Option<String>,
 }
 
 /// A pipeline at one time. Rates are rows a second since the point before, or since the start of the attempt; null if that is long ago
@@ -139,7 +142,7 @@ impl Histories {
 
     fn of(&self, name: &Name) -> History {
         let points = self.0.get(name).into_iter().flatten().map(|(_, point)| point.clone()).collect();
-        History { interval: INTERVAL.as_secs(), points }
+        History { interval: INTERVAL.as_secs(), points, scaling_held: None }
     }
 }
 

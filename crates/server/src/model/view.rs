@@ -4,7 +4,7 @@ use super::outputs::{OutdatedOutput, OutputEffect};
 use super::time;
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
-use crate::cluster::record::{Name, Outcome, Rollback};
+use crate::cluster::record::{Autoscale, Name, Outcome, Rollback};
 use crate::cluster::state::{Pipeline, State, find_pipeline};
 use crate::node::Server;
 use highwater_checkpoint::log::Log;
@@ -80,6 +80,12 @@ pub struct Summary {
     pub version: u64,
     /// Worker threads of each process
     pub workers: u16,
+    /// The bounds of `workers`, if it scales by load
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
+    /// The reason for the present number of workers, if scaling was the last change
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaled: Option<String>,
     /// Number of processes
     pub processes: u16,
     /// Number of the newest attempt to run it; none before the first
@@ -264,6 +270,8 @@ impl Server {
             since_ms: u64::try_from(elapsed / 1000).unwrap_or_default(),
             version: recorded.spec.version,
             workers: recorded.spec.workers,
+            autoscale: recorded.spec.autoscale,
+            scaled: recorded.spec.scaled.clone(),
             processes: recorded.spec.processes,
             attempt: last.map(|last| last.number),
             node: last.and_then(|last| last.node.as_ref()).map(Name::to_string),

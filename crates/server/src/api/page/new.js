@@ -127,9 +127,11 @@ export class NewPipeline extends Component {
     let fields = { text: EXAMPLE, name: null, kind: "sql", directory: "", workers: "" };
     if (this.props.name) {
       try {
-        const { name, versions, version, definition: text, workers } = await get(pipelinePath(this.props.name));
+        const { name, versions, version, definition: text, workers, autoscale } = await get(pipelinePath(this.props.name));
         const before = versions.find((known) => known.version === version);
         fields = { text, name, kind: kindOf(before?.file), directory: before?.directory ?? "", workers, before };
+        // A number of workers in the submission would end scaling by load.
+        if (autoscale) fields.workers = "";
       } catch (error) {
         return this.setState({ mistakes: [problemOf(error)] });
       }
@@ -271,7 +273,7 @@ export class NewPipeline extends Component {
           }
           <label>
             Workers
-            <input id="workers" type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.change({ workers: event.target.value })} />
+            <input id="workers" type="number" min="1" max="1024" placeholder=${before ? "same" : "1"} value=${workers} onInput=${(event) => this.change({ workers: event.target.value })} />
           </label>
           <label class="long">
             Runs in

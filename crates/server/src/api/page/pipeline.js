@@ -134,6 +134,7 @@ export class PipelinePage extends Component {
       !silent && `for ${duration(since_ms / 1000)}`,
       `version ${version}`,
       counted(workers, "worker") + (processes > 1 ? ` in each of ${processes} processes` : ""),
+      details.autoscale && `scales from ${details.autoscale.min} to ${details.autoscale.max}`,
     ];
     return html`
       <div class="title">

@@ -22,6 +22,8 @@ fn summary(status: Status) -> Summary {
         since_ms: 3_600_000,
         version: 1,
         workers: 2,
+        autoscale: None,
+        scaled: None,
         processes: 1,
         attempt: Some(1),
         node: None,

@@ -1,7 +1,8 @@
-//! Collects the points of the history.
+//! Collects the points of the history. Scaling by load uses the same statistics.
 
 use super::{History, INTERVAL};
 use crate::cluster::record::Name;
+use crate::cluster::scaling::leader::is_scaled;
 use crate::node::Server;
 use futures_util::future::join_all;
 use highwater_core::error::poison::lock;
@@ -17,11 +18,15 @@ pub(crate) async fn record(server: Arc<Server>) {
         let state = server.state();
         if server.contacts().is_leader(&state) {
             let server = &server;
-            let running = state.listed().filter_map(|(name, pipeline)| Some((name, pipeline.open()?)));
+            let running = state.listed().filter_map(|(name, pipeline)| Some((name, pipeline, pipeline.open()?)));
             // all at once, so that a process that hangs delays no other pipeline's point
-            let points = running.map(|(name, attempt)| async move {
+            let points = running.map(|(name, pipeline, attempt)| async move {
                 if let Ok(facts) = server.facts(name, attempt).await {
                     lock(&server.histories).add(name, attempt.number, attempt.at, &facts);
+                    if is_scaled(pipeline) {
+                        let (server, name, number) = (Arc::clone(server), name.clone(), attempt.number);
+                        let _ = tokio::task::spawn_blocking(move || server.scale(&name, number, &facts)).await;
+                    }
                 }
             });
             join_all(points).await;
@@ -31,12 +36,14 @@ pub(crate) async fn record(server: Arc<Server>) {
             pipeline.versions.values().next().map(|version| version.at)
         };
         lock(&server.histories).expire(server.clock.wall(), created);
+        server.expire_scalers();
     }
 }
 
 impl Server {
     /// The points that this server has of pipeline `name`.
     pub(crate) fn own_history(&self, name: &Name) -> History {
-        lock(&self.histories).of(name)
+        let scaling_held = self.scaling_held(name).map(|held| held.reason);
+        History { scaling_held, ..lock(&self.histories).of(name) }
     }
 }
