@@ -40,6 +40,8 @@ done
 alive $pid || { cat log >&2; exit 1; }
 echo $pid >pid; echo "$port" >port
 if [ -n "$watch" ]; then
+  # In a process group of its own, the watcher survives a signal to the group of the test.
+  set -m
   (while alive "$watch" && alive $pid; do sleep 1; done
    alive "$watch" || { kill -KILL $pid || true; sleep 1; rm -rf "$dir"; }) </dev/null >/dev/null 2>&1 &
 fi

@@ -68,6 +68,8 @@ for setting in "$@"; do settings+=(-c "$setting"); done
 "${as[@]}" "$bin/pg_ctl" -D "$dir/data" -l "$dir/data/log" -w -s start -o "${settings[*]}" </dev/null >&2 || { tail data/log >&2; exit 1; }
 if [ -n "$watch" ]; then
   pid=$(server)
+  # In a process group of its own, the watcher survives a signal to the group of the test.
+  set -m
   (while kill -0 "$watch" 2>/dev/null && kill -0 "$pid" 2>/dev/null; do sleep 1; done
    kill -0 "$watch" 2>/dev/null && exit
    ! kill -QUIT "$pid" 2>/dev/null || while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done

@@ -23,9 +23,12 @@ control() {
   [[ " ${*:2} " == *" $1 "* ]] || { echo "the commands are ${*:2} kill pause resume" >&2; exit 2; }
 }
 
-# end_with PID: kills the nodes and deletes $dir when that process has ended
+# end_with PID: kills the nodes and deletes $dir when that process has ended. With `set -m` the watcher gets a process group of its own:
+# a time limit or a closed terminal signals the whole group of a test, and some servers survive that.
 end_with() {
-  (trap '' INT TERM; while kill -0 "$1"; do sleep 1; done; signal KILL; rm -rf "$dir") </dev/null >/dev/null 2>&1 &
+  set -m
+  (while kill -0 "$1"; do sleep 1; done; signal KILL; rm -rf "$dir") </dev/null >/dev/null 2>&1 &
+  set +m
 }
 
 # A self-signed certificate for 127.0.0.1.
