@@ -37,6 +37,12 @@ def test_every_kind_of_item_gives_the_same_rows(project):
     assert sorted(rows) == [[n, 5, 1.5] for n in range(11)]
 
 
+def test_a_missing_key_is_null_unless_it_is_there_in_another_case(project):
+    # The message keeps the two lists in separate chunks.
+    project.write("own.py", """def rows(): return [[{"a": 1, "c": 0}, {"b": 2}], '{"a": 3}', [{"a": 4, "b": 4}, {"A": 5}]]""")
+    assert project.rows(source("a INT, b INT", "rows"), "SELECT * FROM t") == [[1, None], [3, None], [4, 4], [5, None], [None, 2]]
+
+
 def test_positions_and_batch_ids_survive_a_kill_and_a_rescale(project):
     project.write(
         "own.py",

@@ -159,7 +159,7 @@ impl Process {
             "declared_state": function.declared_state,
             "timeout": function.timeout.as_secs_f64(),
             "tolerant": function.is_tolerant,
-        "detects_outages": function.detects_outages,
+            "detects_outages": function.detects_outages,
         });
         let state = function.state.iter().map(|column| (column.name().as_str(), new_empty_array(column.data_type())));
         let types = Message::new("load").table([("result", new_empty_array(returns))].into_iter().chain(state))?;

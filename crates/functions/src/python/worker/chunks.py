@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
-from itertools import accumulate, chain
+from itertools import accumulate, chain, repeat
 from operator import itemgetter
 from typing import Any
 from uuid import UUID, uuid4
@@ -188,7 +188,14 @@ class Converter:
         return array if array.type == column.type else array.cast(column.type)
 
     def columns_of(self, rows: list[dict[str, Any]]) -> pa.Table:
-        values = (list(map(itemgetter(name), rows)) for name in self.names)
+        try:
+            values = [list(map(itemgetter(name), rows)) for name in self.names]
+        except KeyError:
+            # The decoder also finds a key in another case, and warns of a column that no row has.
+            names = {name.lower() for name in self.names}
+            if {key for key in set().union(*rows) if str(key).lower() in names} != set(self.names):
+                raise
+            values = [list(map(dict.get, rows, repeat(name))) for name in self.names]
         arrays = list(map(exact_array, values, self.columns, self.exact_types))
         return pa.Table.from_arrays(arrays, schema=self.columns) if arrays else pa.table({"row": pa.nulls(len(rows))}).select([])
 

@@ -32,6 +32,8 @@ LINGER_SECONDS = 0.01
 # The time that generators get for their `finally` blocks when the run ends.
 STOP_SECONDS = 1.0
 
+ENCODER = json.JSONEncoder(sort_keys=True)
+
 
 class Source(TableCode):
     main = "read"
@@ -83,7 +85,7 @@ class Source(TableCode):
 
     def json_of(self, value: Any, subject: str) -> str:
         try:
-            return json.dumps(value, sort_keys=True)
+            return ENCODER.encode(value)
         except (TypeError, ValueError):
             message = f"{self.name} has given the {subject} {reprlib.repr(value)}, which cannot be stored as JSON"
             raise Failure(INVALID, message, "use a number, a string, or a list or dict of these") from None
