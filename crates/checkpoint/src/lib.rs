@@ -5,6 +5,7 @@
 //! <store>/<pipeline>/gc/00000000000000000030.json         boundary: records up to it may be deleted; the last one counts
 //! <store>/<pipeline>/g7/e1042/manifest-<hash>.json        manifest of a checkpoint
 //! <store>/<pipeline>/g7/e1042/…                           objects that workers wrote for it; later checkpoints share them
+//! <store>/<pipeline>/g8/e0/feed-3.f57.json                epochs for follower 57, which becomes generation 8 if it takes over
 //! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
 //! <store>/<pipeline>/reservations/<hash>.json             something that a source keeps outside, such as a replication slot
 //! <store>/<pipeline>/gaps/7-<hash>                        a table in which generation 7 has found changes missing
@@ -22,6 +23,7 @@
 
 pub mod control;
 pub mod decide;
+pub mod feed;
 pub mod gaps;
 pub mod history;
 pub mod journal;

@@ -455,7 +455,15 @@ impl Log {
 
     /// Begins a new generation that restores the newest checkpoint, [`Log::latest_checkpoint`], and returns its number.
     pub fn start(&mut self, workers: u32, fingerprint: &str, version: &str) -> Result<u64> {
-        self.begin(workers, fingerprint, version, |log| log.latest_checkpoint().map(|committed| committed.epoch))
+        self.start_after(u64::MAX, workers, fingerprint, version)
+    }
+
+    /// As [`Log::start`], unless a generation after `generation` has begun.
+    pub fn start_after(&mut self, generation: u64, workers: u32, fingerprint: &str, version: &str) -> Result<u64> {
+        self.begin(workers, fingerprint, version, |log| {
+            log.expect_newest(generation)?;
+            Ok(log.latest_checkpoint().map(|committed| committed.epoch))
+        })
     }
 
     /// Begins a new generation that restores the checkpoint a user has chosen, or begins with empty state.
@@ -478,7 +486,7 @@ impl Log {
             };
             return Err(Error::invalid(format!("checkpoint {epoch} is not kept")).help(help));
         }
-        self.begin(workers, fingerprint, version, |_| restores)
+        self.begin(workers, fingerprint, version, |_| Ok(restores))
     }
 
     fn begin(
@@ -486,7 +494,7 @@ impl Log {
         workers: u32,
         fingerprint: &str,
         version: &str,
-        restores: impl Fn(&Log) -> Option<Epoch>,
+        restores: impl Fn(&Log) -> Result<Option<Epoch>>,
     ) -> Result<u64> {
         let new_id = nonce()?;
         let number = self.append_with(|log| {
@@ -501,7 +509,7 @@ impl Log {
                 workers,
                 fingerprint: fingerprint.to_owned(),
                 // all earlier records are known here: otherwise the number would be taken
-                restores: restores(log),
+                restores: restores(log)?,
                 version: version.to_owned(),
                 reprocesses: log.reprocesses,
                 by: log.starter.clone(),

@@ -82,6 +82,9 @@ pub struct Manifest {
     /// What 0.3.0 reads and writes instead of `choices`: the number of the oldest rules in the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
+    /// The number of the [follower](crate::feed) that may take over at this checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follower: Option<u64>,
     /// Time of the checkpoint, by the wall clock.
     pub created: Micros,
 }

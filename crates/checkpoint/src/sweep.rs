@@ -11,6 +11,7 @@
 //! Garbage ages from when it became garbage, so that a reader of a checkpoint has that long to finish. The writer of a savepoint and a fold
 //! have as long as they need.
 
+use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
@@ -162,7 +163,7 @@ fn unneeded_among(
             !is_kept && !needed.paths.contains(&entry.path) && !starts::is_current(&entry.path, log)
         }
     };
-    let in_progress = in_progress(log, objects);
+    let in_progress = in_progress(log, objects, needed.follower);
     let unneeded = |entry: &&Entry| unneeded(entry) && !in_progress.contains(&entry.path);
     let mut old: Vec<&Entry> = objects.iter().filter(|entry| entry.modified < cutoff).filter(unneeded).collect();
     old.sort_by_key(|entry| !is_manifest(entry));
@@ -243,13 +244,15 @@ fn needed_around(store: &Store, objects: &[Entry], cutoff: Micros) -> Result<Vec
 }
 
 /// Paths of the objects that a checkpoint in progress may refer to, whatever their age.
-fn in_progress(log: &Log, objects: &[Entry]) -> BTreeSet<String> {
+fn in_progress(log: &Log, objects: &[Entry], follower: Option<FollowerId>) -> BTreeSet<String> {
     let (generation, committed) = (log.generation(), log.last_epoch());
     let mut paths = BTreeSet::new();
     let mut bases: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
     for path in objects.iter().map(|entry| entry.path.as_str()) {
         let Some((of, epoch, name)) = parse_path(path) else { continue };
-        if of > generation || of == generation && Some(epoch) > committed {
+        // The objects of a dismissed follower are garbage, although they are of a future generation.
+        let is_ahead = FollowerId::of_path(path).map_or(of > generation, |owner| Some(owner) == follower);
+        if is_ahead || of == generation && Some(epoch) > committed {
             paths.insert(path.to_owned());
         } else if of == generation && (name.starts_with("base-") || name.starts_with("merged-")) {
             let newest = bases.entry(name).or_insert((epoch, path));
@@ -267,6 +270,8 @@ struct Needed {
     oldest: Option<u64>,
     paths: BTreeSet<String>,
     savepoints: BTreeSet<String>,
+    /// The follower that may take over at the latest checkpoint.
+    follower: Option<FollowerId>,
 }
 
 fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
@@ -276,8 +281,16 @@ fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
     for committed in &kept {
         if needed.paths.insert(committed.manifest.to_owned()) {
             let manifest = Manifest::read(store, &committed.manifest_ref())?;
+            if log.latest_checkpoint().is_some_and(|latest| latest.number == committed.number) {
+                needed.follower = FollowerId::of(&manifest);
+            }
             needed.paths.extend(manifest.objects().map(|object| object.path.clone()));
         }
+    }
+    if let Some(follower) = needed.follower
+        && let Some(base) = Base::read(store, follower)?
+    {
+        needed.paths.extend(base.manifest.state_objects().map(|object| object.path.clone()));
     }
     needed.savepoints.extend(log.savepoints().map(|(_, name, ..)| name.to_owned()));
     Ok(needed)

@@ -225,6 +225,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         targets: Default::default(),
         choices: None,
         revision: None,
+        follower: None,
         failing_rows: Default::default(),
         state: vec![reference(object, true, (0, 64)), reference(object, false, (0, 256))],
         spilled: Vec::new(),

@@ -264,6 +264,11 @@ impl Output {
         }
     }
 
+    /// The batches that have not been taken.
+    pub fn batches(&self) -> &[Batch] {
+        &self.0
+    }
+
     /// Takes all batches, in order.
     pub fn drain(&mut self) -> std::vec::Drain<'_, Batch> {
         self.0.drain(..)

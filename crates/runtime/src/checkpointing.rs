@@ -2,7 +2,7 @@
 
 mod chain;
 mod changed_inputs;
-mod changed_schemas;
+pub(crate) mod changed_schemas;
 pub(crate) mod changed_sinks;
 pub(crate) mod committer;
 pub(crate) mod custom_state;

@@ -21,7 +21,7 @@ use crate::checkpointing::step_checkpoint::{
 use crate::checkpointing::unpublished::shard_name;
 use crate::checkpointing::writer::{self, part_writer, writer};
 use crate::collections::Collections;
-use crate::collections::edge::drop_replayed;
+use crate::collections::edge::{drop_replayed, keep_epochs};
 use crate::collections::recursion::recurse;
 use crate::dataflow::coalesce::coalesce;
 use crate::dataflow::exchange::Router;
@@ -29,7 +29,7 @@ use crate::dataflow::join_filter::JoinFilter;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::{StepOperator, edge_schema, merges_rows_directly};
 use crate::dataflow::routes::{is_exchanged, route_of};
-use crate::epochs::metronome::metronome;
+use crate::epochs::metronome::{Orders, metronome};
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::epochs::watermarks::Watermarks;
 use crate::process::io_thread::Offload;
@@ -84,8 +84,15 @@ use timely::dataflow::{Scope, Stream};
 pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<Range<Epoch>> {
     let orders = metronome(scope, local).exchange(|(worker, _)| *worker);
     let mut dataflow = Dataflow::new(scope, local)?;
+    let worker = local.clone();
     let inboxes = Rc::clone(&dataflow.inboxes);
-    observed(orders, move |order| inboxes.deliver(order));
+    let orders = observed(orders, move |order| {
+        worker.on_order(order);
+        inboxes.deliver(order);
+    });
+    if local.is_following() {
+        dataflow.orders = orders;
+    }
     dataflow.undo_former_rows()?;
     let plan = &local.plan;
     // dead letters come from later steps, too; a sink that is written exactly once follows the reports of all sources
@@ -112,6 +119,8 @@ struct Dataflow<'scope, 'a> {
     local: &'a Local,
     plan: &'a Plan,
     inboxes: Rc<Inboxes>,
+    /// In a follower, the metronome's orders; otherwise empty.
+    orders: Stream<'scope, Epoch, Orders>,
     /// The restored states of the steps that are still to be built.
     states: BTreeMap<StepId, OperatorState>,
     /// The times of the rounds in which spilled rows are replayed. They are the same for all steps, so that the inputs of a join replay the
@@ -172,6 +181,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             local,
             plan: &local.plan,
             inboxes: Rc::default(),
+            orders: scope.concatenate([]),
             states,
             replay_rounds,
             outputs: vec![None; local.plan.steps.len()],
@@ -268,6 +278,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             }
             Action::Sink(definition) => {
                 self.add_key_log(id)?;
+                self.drop_rows_of_primary(id);
                 self.sink(id, definition)?;
                 None
             }
@@ -521,6 +532,15 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             watermarks = watermarks.from(checkpoints.beginning.mark_of_tables(tables));
         }
         self.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks });
+    }
+
+    /// In a follower, removes the rows from the input of sink `id` that the primary writes.
+    fn drop_rows_of_primary(&mut self, id: StepId) {
+        if self.local.follower_role().is_some_and(|role| !role.filled_sinks.contains(&id)) {
+            let local = self.local.clone();
+            let rows = keep_epochs(self.input(id, 0), move |epoch| !local.is_before_takeover(epoch));
+            self.screened.insert(id, rows);
+        }
     }
 
     /// Removes the rows that sink `id` would refuse from its input, if they are not to end the run.

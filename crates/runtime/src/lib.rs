@@ -15,6 +15,7 @@ mod collections;
 #[doc(hidden)]
 pub mod dataflow;
 mod epochs;
+pub mod handover;
 mod legacy;
 pub mod mesh;
 pub mod metrics;
@@ -151,9 +152,26 @@ impl Environment {
 /// # Errors
 /// As [`start`], and if the store of checkpoints cannot be opened.
 pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Result<Running> {
+    launch(plan, workers, environment, RunControl::default())
+}
+
+/// Starts `plan` as the [follower](handover) with this `number` of the generation that is running in its checkpoint store.
+///
+/// # Errors
+/// As [`start_with`], and if the plan has no checkpoints.
+pub fn start_follower(plan: Plan, workers: Workers, environment: Environment, number: u64) -> Result<Running> {
+    if plan.settings.checkpoint_store.is_none() && environment.store.is_none() {
+        return Err(handover::give_up("the pipeline has no checkpoints"));
+    }
+    let control = RunControl::default();
+    control.handover().follow(number);
+    launch(plan, workers, environment, control)
+}
+
+fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunControl) -> Result<Running> {
     plan.check()?;
     let (embedded_broker, clock) = (environment.embedded_broker.clone(), Arc::clone(&environment.clock));
-    let control = Arc::new(RunControl::default());
+    let control = Arc::new(control);
     let (first, count) = match &workers {
         Workers::Threads(threads) => (0, *threads),
         Workers::Mesh(mesh) => {
@@ -321,6 +339,8 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         logs: Rc::new(source::logs::Logs::new(plan)),
         last_read: Arc::clone(&last_read),
         ended: Rc::default(),
+        recorder: Rc::default(),
+        following: Rc::default(),
     };
     // a panic is a bug; the other workers must be notified instead of waiting for this one
     if let Err(panic) =

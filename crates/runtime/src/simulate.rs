@@ -122,6 +122,11 @@ impl Simulated {
         Ok(Simulated { control, metrics, handles, guards: Some(guards.map_err(Error::internal)?) })
     }
 
+    /// Makes the run the [follower](crate::handover) with this `number`, before its first step.
+    pub fn follow(&self, number: u64) {
+        self.control.handover().follow(number);
+    }
+
     /// The run's first error and its stop requests. A driver can also stop the run by it.
     pub fn control(&self) -> Arc<RunControl> {
         Arc::clone(&self.control)

@@ -18,6 +18,7 @@ pub(crate) mod tap;
 pub(crate) mod threads;
 
 use crate::dataflow::exchange::Packet;
+use crate::dataflow::local::Local;
 use crate::steps::poller::Poller;
 use crate::steps::{Rows, Site};
 use arrow::datatypes::Schema;
@@ -50,13 +51,14 @@ pub fn sink<'scope>(
     let name = plan.steps[site.id].name.clone();
     let writes = !step.sink.single() || scope.index() == 0;
     let (number, count) = if step.sink.single() { (0, 1) } else { (scope.index(), scope.peers()) };
-    let mut shard: Option<Box<dyn Shard>> = None;
-    if writes {
-        match step.sink.open(number, count, &site.local.context) {
-            Ok(opened) => shard = Some(opened),
-            Err(error) => site.local.control.fail(error.within(format!("table \"{}\"", step.table))),
-        }
-    }
+    let target = Arc::clone(&step.sink);
+    let place = format!("table \"{}\"", step.table);
+    let mut unopened = writes.then_some(move |local: &Local| {
+        target.open(number, count, &local.context).map_err(|error| local.control.fail(error.within(place))).ok()
+    });
+    // Opening a shard may fence the primary's, or truncate its file.
+    let mut open_when_live = move |local: &Local| unopened.take_if(|_| !local.is_following())?(local);
+    let mut shard: Option<Box<dyn Shard>> = open_when_live(&site.local);
     let only_insertions =
         takes_insertions_only(plan, from, step) && !site.local.backfill().corrected.contains_key(&site.id);
     let schema = Arc::clone(&plan.steps[site.id].schema);
@@ -74,6 +76,7 @@ pub fn sink<'scope>(
         move |frontiers| {
             let Some(capability) = held.as_mut() else { return };
             let _busy = site.busy();
+            shard = shard.take().or_else(|| open_when_live(&site.local));
             let fail = |error: Error| match closed_by_reader(&error) {
                 true => site.local.control.stop(),
                 false => site.fail(error.within(format!("table \"{table}\""))),

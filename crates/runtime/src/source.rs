@@ -14,6 +14,7 @@ mod deletion_times;
 pub(crate) mod discovery;
 pub(crate) mod file_scans;
 pub(crate) mod follow;
+mod following;
 pub(crate) mod footprint;
 pub(crate) mod inboxes;
 pub(crate) mod leftovers;
@@ -23,7 +24,7 @@ pub(crate) mod pacing;
 mod poison_row;
 mod preview;
 mod reading;
-mod recorded;
+pub(crate) mod recorded;
 mod rehearsal;
 mod reporting;
 pub(crate) mod reservations;
@@ -295,6 +296,8 @@ struct Reader {
     in_flight_bytes: usize,
     /// Set if the run replays recorded epochs.
     replay: Option<ReplayCursor>,
+    /// Set in a follower until the takeover.
+    following: Option<following::FollowCursor>,
 }
 
 /// A split that is being read.
@@ -433,6 +436,7 @@ impl Reader {
             epoch: local.first_epoch(),
             wall: local.context.clock.wall(),
             replay: local.replay.as_ref().map(ReplayCursor::new),
+            following: local.is_following().then(Default::default),
             local,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -443,6 +447,9 @@ impl Reader {
     fn turn(&mut self, inbox: &mut VecDeque<Order>, outbox: &mut Vec<Event>) -> Result<Turn> {
         if let Some(replay) = self.replay.take() {
             return self.replay_turn(replay, outbox);
+        }
+        if let Some(cursor) = self.following.take() {
+            return self.follow_turn(cursor, inbox, outbox);
         }
         while let Some(order) = inbox.pop_front_if(|order| !self.must_finish_commit(order)) {
             match order {
@@ -472,6 +479,7 @@ impl Reader {
                         commits.admit(ends, self.order == RowOrder::AcrossSplits);
                     }
                 }
+                Order::Record { .. } | Order::Replay { .. } | Order::GoLive { .. } => {}
                 Order::Release { ceiling, .. } => self.ceiling = Some(ceiling),
                 Order::Close { epoch, checkpoint, wall } => {
                     debug_assert_eq!(epoch, self.epoch, "the metronome and a source disagree about the open epoch");
@@ -545,6 +553,9 @@ impl Reader {
 
     /// Asks the splits to call `waker` when they have new rows. True if all will, so that the source need not poll.
     fn wake_on_rows(&mut self, waker: &Waker) -> bool {
+        if let Some(cursor) = &self.following {
+            return cursor.open.is_none();
+        }
         // otherwise the source ends its epochs itself, and has to notice when earlier ones are finished
         let follows_metronome = matches!(self.local.plan.settings.tick, Tick::Every(_)) && self.local.replay.is_none();
         // the memory of finished epochs is released in a turn, and other sources may wait for it

@@ -86,6 +86,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
         targets: Default::default(),
         choices: None,
         revision: None,
+        follower: None,
         failing_rows: Default::default(),
         state,
         spilled: Vec::new(),

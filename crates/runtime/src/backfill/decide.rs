@@ -226,7 +226,7 @@ impl<'a> Decider<'a> {
         let losses = self.find_losses(&comparison.matches);
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
-        decision.has_edits = !edited.is_empty();
+        decision.edited = edited.keys().copied().collect();
         // reading the sources again would not give the rows of a former input either
         let has_gap = |id: &StepId| stored[id].has_gap || comparison.reads_other_input(plan, *id);
         let earlier_gaps = stored.keys().filter(|id| has_gap(id) && !suppliers.empty.contains(id));
@@ -240,7 +240,7 @@ impl<'a> Decider<'a> {
             || projections.any(|projection| !taken.contains(&projection.state));
         decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
         decision.inexact =
-            find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), decision.has_edits);
+            find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), !edited.is_empty());
         let (dropped, refusal) = comparison.describe_losses(losses);
         decision.dropped = dropped;
         decision.refusal_of_losses = refusal.filter(|_| !options.drop_state);

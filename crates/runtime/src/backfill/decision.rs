@@ -37,8 +37,8 @@ pub struct Decision {
     pub(super) incomplete: BTreeSet<StepId>,
     /// The steps whose past is what is left in a source.
     pub(super) lossy: BTreeSet<StepId>,
-    /// True if the query of a restored step or of a sink has changed since the checkpoint.
-    pub(crate) has_edits: bool,
+    /// The restored steps and the sinks whose queries have changed since the checkpoint.
+    pub(crate) edited: BTreeSet<StepId>,
     pub(crate) comparison: Comparison,
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
@@ -81,7 +81,7 @@ impl Decision {
     pub(crate) fn report(&self, plan: &Plan, manifest: &Manifest) {
         let captions = describe_steps(plan);
         // an edit that the fingerprint does not cover shows in the lineages
-        let is_changed = !self.comparison.is_same_plan || self.has_edits;
+        let is_changed = !self.comparison.is_same_plan || !self.edited.is_empty();
         for Match { step, verdict, .. } in self.matches.iter().filter(|_| is_changed) {
             let planned = plan.steps.iter().position(|planned| planned.name == *step).map(|id| &captions[id]);
             let (effect, of) = match verdict {

@@ -38,7 +38,8 @@ pub(crate) fn defer_changes<'scope>(
     let first = site.local.first_epoch();
     let mut deferral = Deferral {
         held: Some(LastChanges::new(key, &site)),
-        backfill_times: site.local.backfill().state_times(first).start..first,
+        correction_times: 0..site.local.backfill().state_times(first).start,
+        backfill_end: site.local.follower_role().is_none().then_some(first),
         watermarks: Watermarks::new(&sources, scope.peers(), 0),
         awaits_absent_table: sources.iter().any(|source| site.local.host_of(*source as usize).is_some()),
         sources,
@@ -55,6 +56,11 @@ pub(crate) fn defer_changes<'scope>(
                 stash.entry(epoch_of(&message)).or_default().reports.extend(batch.drain(..).map(|(_, report)| report));
             });
             let Some(mut capability) = capabilities.pop() else { return };
+            if let Some(time) = site.local.correction_time().filter(|_| deferral.backfill_end.is_none()) {
+                deferral.correction_times = time..time + 1;
+                deferral.backfill_end = Some(time + 1);
+                stash.entry(time).or_default();
+            }
             let open = least(frontiers);
             while let Some(mut entry) = stash.first_entry().filter(|entry| open.is_none_or(|open| *entry.key() <= open))
             {
@@ -87,8 +93,10 @@ struct PendingEpoch {
 struct Deferral {
     /// None once the changes have been passed on.
     held: Option<LastChanges>,
-    /// Corrections come before these times.
-    backfill_times: std::ops::Range<Epoch>,
+    /// The times at which all rows are corrections.
+    correction_times: std::ops::Range<Epoch>,
+    /// The first epoch with new input; in a follower it is unknown until the takeover.
+    backfill_end: Option<Epoch>,
     /// The sources whose snapshots have not ended.
     sources: Vec<u32>,
     awaits_absent_table: bool,
@@ -103,8 +111,8 @@ impl Deferral {
             input.changes.drain(..).for_each(|changes| out.push(changes));
             return Ok(false);
         };
-        input.changes.drain(..).try_for_each(|changes| held.add(&changes, epoch < self.backfill_times.start))?;
-        if is_complete && !self.is_due && epoch + 1 >= self.backfill_times.end {
+        input.changes.drain(..).try_for_each(|changes| held.add(&changes, self.correction_times.contains(&epoch)))?;
+        if is_complete && !self.is_due && self.backfill_end.is_some_and(|end| epoch + 1 >= end) {
             for report in input.reports.iter().filter(|report| report.reset.is_some()) {
                 self.sources.retain(|source| *source != report.source);
             }

@@ -1,6 +1,7 @@
 //! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::checkpointing::key_log).
 
 use crate::checkpointing::stored_state::StoredState;
+use crate::epochs::metronome::Orders;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};
 use arrow::array::{ArrayRef, AsArray, Int64Array, make_comparator, new_null_array};
@@ -17,7 +18,8 @@ use highwater_operator::changes::upsert;
 use highwater_plan::operator::{Operator, Output};
 use std::ops::Range;
 use std::sync::Arc;
-use timely::dataflow::Scope;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
@@ -25,15 +27,24 @@ use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 const PASSES_MAX: u64 = 64;
 
 /// The entries of this worker's key groups, at time 0, with the columns of `site`. Those of one key are in order.
-pub(crate) fn read_former_keys(scope: Scope<'_, Epoch>, keys: SinkKeys, site: Site) -> Rows<'_> {
+///
+/// A follower's primary goes on writing keys, so it reads those of the last checkpoint, once its `orders` have told it to go live.
+pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys, site: Site) -> Rows<'_> {
+    let scope = orders.scope();
     let mut builder = OperatorBuilder::new("former keys".into(), scope);
-    let (output, stream) = builder.new_output();
+    let mut orders = builder.new_input(orders, Pipeline);
+    let (output, stream) = builder.new_output_connection([]);
     let mut output: RowOutput = OutputBuilder::from(output);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     builder.build(move |mut capabilities| {
         let mut unread = site.local.groups();
-        move |_| {
-            let Some(capability) = capabilities.pop() else { return };
+        move |frontiers| {
+            orders.for_each(|_, _| {});
+            let Some(mut capability) = capabilities.pop() else { return };
+            if site.local.is_following() {
+                return capabilities.extend(frontiers[0].frontier().first().map(|open| capability.delayed(open)));
+            }
+            site.local.correction_time().iter().for_each(|time| capability.downgrade(time));
             let mut out = Output::default();
             let read = site.attempt(|| read_next_groups(&keys, &mut unread, &site, &mut out));
             send(&mut output, &capability, &mut out, &site.counters);
@@ -49,7 +60,8 @@ pub(crate) fn read_former_keys(scope: Scope<'_, Epoch>, keys: SinkKeys, site: Si
 /// Reads as many of the `unread` key groups as the memory budget allows.
 fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out: &mut Output) -> Result<()> {
     let local = &site.local;
-    let (Some(checkpoints), Some(manifest)) = (&local.checkpoints, &local.backfill().former) else {
+    let former = local.following.former.get().or(local.backfill().former.as_ref());
+    let (Some(checkpoints), Some(manifest)) = (&local.checkpoints, former) else {
         return Err(Error::internal("the checkpoint with the former keys is missing"));
     };
     let stored = StoredState::new(&checkpoints.store, manifest, &keys.state);

@@ -13,6 +13,7 @@ use highwater_core::error::Result;
 use highwater_core::state::records::{Combine, Records, Token, TokenRange, token_of};
 use highwater_plan::operator::Output;
 use std::collections::{HashMap, HashSet};
+use std::iter::repeat;
 use std::sync::Arc;
 
 /// The memory that a row takes besides its values while it is compared, in bytes.
@@ -131,7 +132,7 @@ impl LastChanges {
         let mut former: HashMap<u128, bool> = HashMap::new();
         if self.pass == Pass::Deletions {
             for (key, event) in keys.iter().flatten().zip(batches.iter().flat_map(weights)) {
-                if [Event::FormerWrite as i64, Event::FormerDeletion as i64].contains(event) {
+                if is_former(*event) {
                     former.entry(*key).or_insert(*event == Event::FormerWrite as i64);
                 }
             }
@@ -143,8 +144,11 @@ impl LastChanges {
             Pass::Writes => event == Event::Write as i64,
         };
         let mut seen = HashSet::new();
-        for (batch, keys) in batches.iter().zip(&keys) {
+        // The new query decides, also in a follower, which gets the former keys last.
+        let rounds = [false, true].into_iter().flat_map(|of_former| batches.iter().zip(&keys).zip(repeat(of_former)));
+        for ((batch, keys), of_former) in rounds {
             let rows = (0..).zip(keys.iter().zip(weights(batch)));
+            let rows = rows.filter(|(_, (_, event))| is_former(**event) == of_former);
             let rows = rows.filter(|(_, (key, event))| seen.insert(**key) && is_emitted(key, **event));
             let rows = take_rows(batch, rows.map(|(row, _)| row).collect())?;
             out.push(match self.pass {
@@ -167,6 +171,10 @@ impl LastChanges {
         }
         batch_of(schema, columns, count)
     }
+}
+
+fn is_former(event: i64) -> bool {
+    event == Event::FormerWrite as i64 || event == Event::FormerDeletion as i64
 }
 
 fn with_last_column(rows: &Batch, values: Int64Array) -> Result<Batch> {

@@ -79,7 +79,7 @@ impl<'a> Planned<'a> {
 
 /// The schema changes with which a generation starts.
 #[derive(Default)]
-pub(super) struct ChangedSchemas {
+pub(crate) struct ChangedSchemas {
     generation: u64,
     accepts_gap: bool,
     before: StoredCopies,
@@ -267,6 +267,11 @@ impl ChangedSchemas {
         for (_, step) in by_age.iter().rev().skip(FORMER_COPIES_MAX) {
             self.now.copies.remove(step);
         }
+    }
+
+    /// True if no copy has to be altered or written again.
+    pub fn are_none(&self) -> bool {
+        self.now == self.before && self.now.copies.values().all(|copy| copy.pending.is_empty())
     }
 
     /// Stores the schemas, and alters the copies.

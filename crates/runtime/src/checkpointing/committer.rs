@@ -8,8 +8,11 @@
 //! A generation also detects on append that a newer one has begun. But its next checkpoint may take long to complete,
 //! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
 
+use crate::handover::feeder::{FeedObject, Feeder, common_follower, has_rows};
+use crate::handover::shadow::ShadowCheckpoints;
+
 use super::projections::choose_projection;
-use super::restore_point::{Checkpoints, Maintenance, SplitNames};
+use super::restore_point::{Beginning, Checkpoints, Maintenance, SplitNames};
 use super::sweeper::Sweeper;
 use super::writer::{Ack, Acks};
 use crate::backfill::captions::describe_steps;
@@ -114,6 +117,7 @@ pub fn committer<'scope>(
     let followers = Followers::start(&local.plan, local, checkpoints, index == 0 && checkpoints.maintenance.follow)?;
     let is_local = checkpoints.store.is_local();
     let local = local.clone();
+    let checkpoints = Arc::clone(checkpoints);
     builder.build(move |_| {
         let mut stash: EpochBuffer<Ack> = EpochBuffer::new();
         let mut pending: VecDeque<Pending> = VecDeque::new();
@@ -124,6 +128,8 @@ pub fn committer<'scope>(
         let mut checked_at = now(&local);
         let mut wake_at = checked_at;
         let mut has_read = true;
+        let mut feeder = Feeder::default();
+        let mut shadow = ShadowCheckpoints::default();
         move |frontiers| {
             let Some((manifest_builder, io_thread)) = tail.as_mut() else {
                 acks.for_each(|_, _| {});
@@ -140,18 +146,34 @@ pub fn committer<'scope>(
                 last = None;
                 return;
             }
-            while let Some((epoch, EpochInput { capability, reports, items: acks })) = stash.complete(frontiers) {
+            while let Some((epoch, EpochInput { capability, reports, items: mut acks })) = stash.complete(frontiers) {
                 has_read |= reports.iter().flat_map(|report| &report.splits).any(|split| split.rows > 0);
                 if local.snapshots.delay_checkpoint() {
                     limit_bindings(&mut manifest_builder.bindings);
                 }
-                if let Some(job) = manifest_builder.complete(epoch, reports, acks, local.context.clock.wall()) {
+                let recorded = Vec::from_iter(acks.iter_mut().filter_map(|ack| ack.recorded.take()));
+                if local.is_before_takeover(epoch) {
+                    acks.iter().for_each(|ack| shadow.note_objects(ack));
+                } else if let Some(resumed) = local.following.resumed.take() {
+                    manifest_builder.resume(&resumed.beginning);
+                    io_thread.submit(Task::TakeOver(resumed.leftovers.clone().map(Box::new)));
+                }
+                if let Some(mut job) = manifest_builder.complete(epoch, reports, acks, local.context.clock.wall()) {
+                    if local.is_before_takeover(epoch) {
+                        shadow
+                            .verify(&job.manifest, recorded, &local)
+                            .unwrap_or_else(|error| local.control.fail(error));
+                        io_thread.submit(Task::Delete(shadow.take_garbage(&job.manifest, &job.pinned)));
+                        continue;
+                    }
+                    job.manifest.follower = common_follower(&recorded, peers).filter(|_| !job.ended);
                     // an earlier one that is still being committed may fail
-                    if pending.is_empty() && manifest_builder.is_unchanged(&job) {
+                    if pending.is_empty() && manifest_builder.is_unchanged(&job) && !has_rows(&recorded) {
                         local.committed.set(Some(epoch));
                         local.metrics.checkpoint_unchanged(epoch);
                         continue;
                     }
+                    job.feed = feeder.feed(&job.manifest, &job.bindings, recorded, &local.plan, &checkpoints.beginning);
                     manifest_builder.last = Some(job.manifest.clone());
                     let positions = followers.positions(&job.manifest);
                     let (last, bytes) = (job.ended || job.stopped, job.bytes);
@@ -162,13 +184,15 @@ pub fn committer<'scope>(
                 }
             }
             let interval = if is_local || has_read { FENCE_CHECK_INTERVAL } else { IDLE_FENCE_CHECK_INTERVAL };
-            if io_thread.in_flight() == 0 && now(&local).saturating_sub(checked_at) >= interval {
+            if io_thread.in_flight() == 0 && !local.is_following() && now(&local).saturating_sub(checked_at) >= interval
+            {
                 has_read = false;
                 io_thread.submit(Task::CheckFenced);
             }
             loop {
                 match io_thread.poll().and_then(Option::transpose) {
                     Ok(None) => break,
+                    Ok(Some(Done::Nothing)) => {}
                     Ok(Some(Done::Checked)) => checked_at = now(&local),
                     Ok(Some(Done::Committed)) => {
                         poller.found();
@@ -230,11 +254,16 @@ enum Task {
     Commit(Box<Job>),
     /// Check the log for a newer generation.
     CheckFenced,
+    /// Delete objects that no shadow checkpoint needs any more.
+    Delete(Vec<String>),
+    /// The follower has taken over, and has these reservations to release.
+    TakeOver(Option<Box<Leftovers>>),
 }
 
 enum Done {
     Committed,
     Checked,
+    Nothing,
 }
 
 /// Everything to write for the commit of a checkpoint.
@@ -245,6 +274,7 @@ struct Job {
     bindings: Vec<Binding>,
     /// The paths of the objects that workers are reading.
     pinned: Vec<String>,
+    feed: Option<FeedObject>,
     /// Size of the objects that were written for the checkpoint.
     bytes: u64,
 }
@@ -268,6 +298,11 @@ impl LogWriter {
     fn work(mut self) -> impl FnMut(Task) -> Result<Done> + Send {
         move |task| match task {
             Task::Commit(job) => self.commit(*job).map(|()| Done::Committed),
+            Task::Delete(paths) => paths.iter().try_for_each(|path| self.store.delete(path)).map(|()| Done::Nothing),
+            Task::TakeOver(leftovers) => {
+                self.leftovers = leftovers.map(|leftovers| *leftovers);
+                Ok(Done::Nothing)
+            }
             Task::CheckFenced => self.check_fenced().map(|()| Done::Checked),
         }
     }
@@ -294,6 +329,7 @@ impl LogWriter {
         let _span = tracing::debug_span!("commit checkpoint", epoch, bytes = job.bytes).entered();
         fail::point("commit.begin")?;
         let ManifestRef { path, blake3, bytes } = job.manifest.write(&self.store)?;
+        job.feed.iter().try_for_each(|feed| feed.write(&self.store))?;
         fail::point("commit.manifest")?;
         let record = Record::Checkpoint {
             generation: self.generation,
@@ -422,10 +458,16 @@ impl ManifestBuilder {
             workers: workers as u32,
             last: None,
         };
-        for (table, splits) in builder.sources.values_mut() {
-            splits.extend(beginning.splits_of(table).iter().map(|split| (split.number, split.clone())));
-        }
+        builder.resume(beginning);
         builder
+    }
+
+    /// Goes on from the positions of `beginning`.
+    fn resume(&mut self, beginning: &Beginning) {
+        self.bindings.clear();
+        for (table, splits) in self.sources.values_mut() {
+            *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
+        }
     }
 
     /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
@@ -476,6 +518,7 @@ impl ManifestBuilder {
             stopped: over && !ended,
             bindings: std::mem::take(&mut self.bindings),
             pinned,
+            feed: None,
             bytes,
         })
     }
@@ -488,7 +531,8 @@ impl ManifestBuilder {
         let same_state = now.steps == last.steps
             && now.sources == last.sources
             && now.state == last.state
-            && now.spilled == last.spilled;
+            && now.spilled == last.spilled
+            && now.follower == last.follower;
         !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
     }
 
@@ -614,6 +658,7 @@ impl ManifestBuilder {
             sink_keys: self.sink_keys.clone(),
             choices: Some(self.choices.clone()),
             revision: Some(self.choices.oldest().revision.number()),
+            follower: None,
             created: wall,
         }
     }

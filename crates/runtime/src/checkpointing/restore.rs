@@ -228,7 +228,7 @@ impl FoldJob {
         if self.compaction == Compaction::Merge {
             let mut sections = self.merged_sections(&deltas, &own)?;
             sections.extend(compact_key_logs(plan, checkpoints, &self.objects, &own, false)?);
-            let path = format!("g{generation}/e{}/merged-w{worker}.hw", self.epoch);
+            let path = checkpoints.beginning.object_paths()(self.epoch, &format!("merged-w{worker}"));
             let groups = (own.start, own.end);
             let write = || object::write(&checkpoints.store, &path, &sections, self.epoch, generation, groups, false);
             return (!sections.is_empty()).then(write).into_iter().collect();
@@ -245,7 +245,7 @@ impl FoldJob {
             let mut sections = self.sections(&deltas, &(start..end), worker, workers)?;
             sections.extend(compact_key_logs(plan, checkpoints, &self.objects, &(start..end), true)?);
             let suffix = if pass == 0 { String::new() } else { format!("-{pass}") };
-            let path = format!("g{generation}/e{}/base-w{worker}{suffix}.hw", self.epoch);
+            let path = checkpoints.beginning.object_paths()(self.epoch, &format!("base-w{worker}{suffix}"));
             object::write(&checkpoints.store, &path, &sections, self.epoch, generation, (start, end), true)
         };
         own.clone().step_by(width).enumerate().map(base).collect()

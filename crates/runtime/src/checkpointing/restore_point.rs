@@ -1,12 +1,14 @@
 //! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
 
 use crate::backfill::roles::Backfill;
+use crate::handover::following::FollowerRole;
 use crate::process::io_thread::Offload;
 use crate::sink::threads::SinkThreads;
 use crate::source::leftovers::Leftovers;
 use crate::source::start_positions::StartPositions;
 use crate::source::suspect::{Skip, Suspect};
 use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::feed::FollowerId;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SplitState, StepState, Targets};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
@@ -56,6 +58,9 @@ pub struct Beginning {
     pub(crate) targets: Targets,
     /// How new steps get their past.
     pub(crate) backfill: Backfill,
+    /// Set if the run begins as a follower. It is not a generation yet.
+    #[serde(default)]
+    pub(crate) follower: Option<FollowerRole>,
 }
 
 impl Beginning {
@@ -84,6 +89,21 @@ impl Beginning {
             absent: BTreeMap::new(),
             targets: Targets::default(),
             backfill: Backfill::default(),
+            follower: None,
+        }
+    }
+
+    pub(crate) fn follower_id(&self) -> Option<FollowerId> {
+        self.follower.as_ref().map(|role| FollowerId { generation: self.generation, number: role.number })
+    }
+
+    /// A function that gives the path of the run's object for an epoch and a name.
+    pub(crate) fn object_paths(&self) -> impl Fn(Epoch, &str) -> String + Copy + Send + use<> {
+        let generation = self.generation;
+        let follower = self.follower_id();
+        move |epoch: Epoch, name: &str| match follower {
+            Some(follower) => follower.path(epoch, name, "hw"),
+            None => format!("g{generation}/e{epoch}/{name}.hw"),
         }
     }
 

@@ -10,7 +10,7 @@ use super::changed_schemas::ChangedSchemas;
 use super::changed_sinks::{SinkChanges, drop_outputs, targets_of};
 use super::restore_point::{self, Beginning, Checkpoints, skips};
 use super::sweeper::make_room;
-use super::unpublished::{Handover, publish_all, shard_name};
+use super::unpublished::{Reason, publish_all, shard_name};
 use crate::backfill::captions::{describe_output, describe_step};
 use crate::backfill::roles::Backfill;
 use crate::backfill::{BackfillOptions, Decision, Resyncs};
@@ -94,6 +94,13 @@ pub struct StartOptions {
     pub releasers: Vec<Arc<dyn Releaser>>,
 }
 
+impl StartOptions {
+    pub(crate) fn backfill(&self) -> BackfillOptions {
+        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
+        BackfillOptions { from_now, recompute, accept_gap, drop_state }
+    }
+}
+
 /// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
 pub fn agree(
     worker: &mut Worker,
@@ -115,7 +122,7 @@ pub fn agree(
             let mut capability = capabilities.pop().filter(|_| index == 0);
             move |_| {
                 let Some(now) = capability.take() else { return };
-                let result = begin(&leader_local, &store, peers, &start_options);
+                let result = crate::handover::start::begin(&leader_local, &store, &start_options);
                 let text = result.and_then(|beginning| {
                     serde_json::to_string(&beginning).map_err(|error| Error::internal(error.to_string()))
                 });
@@ -154,7 +161,7 @@ pub fn agree(
 }
 
 /// Chooses the checkpoint to begin from, and appends the `Start` record that makes this generation the newest.
-fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOptions) -> Result<Beginning> {
+pub(crate) fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOptions) -> Result<Beginning> {
     let (plan, context) = (local.plan.as_ref(), &local.context);
     custom_state::check_plan(plan)?;
     let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
@@ -167,11 +174,10 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let starter = with_takeover_count(&log, starter, is_attempt, context.clock.wall()).map_err(within)?;
         log.started_by(starter);
     }
-    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
+    let fingerprint = fingerprint_of(plan);
     let decide = |manifest: &Manifest, has_ended: bool, resyncs: &Resyncs| {
-        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *start_options;
         // a pipeline that has finished reads no source again
-        let options = BackfillOptions { from_now: from_now || has_ended, recompute, accept_gap, drop_state };
+        let options = BackfillOptions { from_now: start_options.from_now || has_ended, ..start_options.backfill() };
         Decision::showing(manifest, plan, options, context, resyncs, false)
     };
     // a plan that does not fit is refused before anything is changed
@@ -185,7 +191,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         if found.ended {
             decision.comparison.expect_same_inputs()?;
             decision.expect_nothing_lost()?;
-            if decision.has_edits || !decision.pasts.is_empty() && !found.manifest.predates_lineages() {
+            if !decision.edited.is_empty() || !decision.pasts.is_empty() && !found.manifest.predates_lineages() {
                 warn!("the pipeline has finished, so its changed queries have no effect without --reprocess beginning");
             }
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
@@ -195,9 +201,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             return has_all_outputs.map(|()| beginning);
         }
         decision.expect_possible()?;
-        for (id, warning) in decision.check_targets(is_repeated(&log, &fingerprint), context)? {
-            warn!(step = plan.steps[id].name, "{} {warning}", describe_step(plan, id));
-        }
+        check_targets(&decision, is_repeated(&log, &fingerprint), local)?;
     }
     if matches!(start_options.from, StartFrom::Input(_))
         && !start_options.drop_state
@@ -236,7 +240,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
                 store,
                 &incarnation,
                 &mut left.manifest,
-                Handover::Rewound,
+                Reason::Rewound,
                 generation,
                 start_options.skip_refused,
             )?;
@@ -278,7 +282,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
                 store,
                 &incarnation,
                 &mut found,
-                Handover::Rescaled,
+                Reason::Rescaled,
                 generation,
                 start_options.skip_refused,
             )?;
@@ -310,7 +314,20 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         absent,
         targets,
         backfill,
+        follower: None,
     })
+}
+
+pub(crate) fn fingerprint_of(plan: &Plan) -> String {
+    blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string()
+}
+
+/// Runs [`Decision::check_targets`], and logs its warnings.
+pub(crate) fn check_targets(decision: &Decision, is_repeated: bool, local: &Local) -> Result<()> {
+    for (id, warning) in decision.check_targets(is_repeated, &local.context)? {
+        warn!(step = local.plan.steps[id].name, "{} {warning}", describe_step(&local.plan, id));
+    }
+    Ok(())
 }
 
 /// Refuses a sink or view that a pipeline did not have when it finished with `manifest`: it would stay empty.
@@ -369,7 +386,7 @@ fn end(
             store,
             &incarnation(log)?,
             &mut manifest,
-            Handover::Ended,
+            Reason::Ended,
             generation,
             start_options.skip_refused,
         )?;
@@ -394,6 +411,7 @@ fn end(
         skips,
         skip_refused,
         rewind: None,
+        follower: None,
     })
 }
 
@@ -408,7 +426,7 @@ pub fn record_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
 /// The `how` of a [`Record::Stop`] after the end of the input.
 const FINISHED: &str = "finished";
 
-fn incarnation(log: &Log) -> Result<String> {
+pub(crate) fn incarnation(log: &Log) -> Result<String> {
     let none = || Error::internal("the log has no record of a start");
     log.incarnation().map(str::to_owned).ok_or_else(none)
 }
@@ -468,7 +486,7 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
 
 /// The sink steps that would [repeat](highwater_connector::Staging::repeats) the records of the latest checkpoint,
 /// although the log shows that they are published: the run stopped cleanly.
-fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
+pub(crate) fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
     let stopped = has_stopped_cleanly(log);
     let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
     plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
@@ -482,7 +500,7 @@ fn is_repeated(log: &Log, fingerprint: &str) -> bool {
 }
 
 /// True if a run has stopped since the latest checkpoint, and so has published it.
-fn has_stopped_cleanly(log: &Log) -> bool {
+pub(crate) fn has_stopped_cleanly(log: &Log) -> bool {
     let Some(latest) = log.latest_checkpoint() else { return false };
     log.records().iter().any(|(number, record)| *number > latest.number && matches!(record, Record::Stop { .. }))
 }
@@ -508,8 +526,7 @@ pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
 /// Lets the sinks update their [pins](highwater_connector::pins) for this `generation`, and stores them.
 fn pin_sinks(local: &Local, store: &Store, log: &Log, generation: u64, from: &StartFrom) -> Result<Pins> {
     let plan = local.plan.as_ref();
-    let sinks: Vec<_> = plan.sinks().filter_map(|(_, step)| Some((step, step.sink.pinning()?))).collect();
-    if sinks.is_empty() {
+    if plan.sinks().all(|(_, step)| step.sink.pinning().is_none()) {
         return Ok(Pins::new());
     }
     let latest = match find(store, log, &StartFrom::Latest) {
@@ -518,27 +535,31 @@ fn pin_sinks(local: &Local, store: &Store, log: &Log, generation: u64, from: &St
         found => found?,
     };
     let previous = if latest.is_some() { latest } else { find(store, log, from)? };
-    let own = previous.as_ref().filter(|_| log.last_epoch().is_some()).map(|found| &found.manifest);
+
     let pins = highwater_checkpoint::pins::update(store, generation, |pins| {
         if let Some(found) = previous.as_ref().filter(|_| pins.is_empty()) {
             pins.clone_from(&found.manifest.targets.pins);
         }
-        for (step, pinning) in &sinks {
-            let with_table = own.filter(|manifest| manifest.sinks.iter().any(|saved| saved.table == step.table));
-            let run = SinkRun {
-                first_shard: shard_name(plan, step, None, &incarnation(log)?, 0),
-                delivery: step.delivery,
-                is_resumed: previous.is_some(),
-                former_shards: with_table.map_or(0, |manifest| manifest.workers as usize),
-            };
-            pinning
-                .pin(&run, pins, &local.context)
-                .map_err(|error| error.within(format!("table \"{}\"", step.table)))?;
-        }
-        Ok(())
+        update_pins(local, log, previous.as_ref().map(|found| &found.manifest), pins)
     })?;
     use_pins(plan, &pins);
     Ok(pins)
+}
+
+/// Lets the sinks update `pins` for a run after the checkpoint `previous`.
+pub(crate) fn update_pins(local: &Local, log: &Log, previous: Option<&Manifest>, pins: &mut Pins) -> Result<()> {
+    let own = previous.filter(|_| log.last_epoch().is_some());
+    for (step, pinning) in local.plan.sinks().filter_map(|(_, step)| Some((step, step.sink.pinning()?))) {
+        let with_table = own.filter(|manifest| manifest.sinks.iter().any(|saved| saved.table == step.table));
+        let run = SinkRun {
+            first_shard: shard_name(&local.plan, step, None, &incarnation(log)?, 0),
+            delivery: step.delivery,
+            is_resumed: previous.is_some(),
+            former_shards: with_table.map_or(0, |manifest| manifest.workers as usize),
+        };
+        pinning.pin(&run, pins, &local.context).map_err(|error| error.within(format!("table \"{}\"", step.table)))?;
+    }
+    Ok(())
 }
 
 /// Gives the sinks of `plan` the stored `pins`.

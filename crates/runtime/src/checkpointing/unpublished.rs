@@ -33,11 +33,13 @@ const PARALLEL_MAX: usize = 16;
 
 /// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Handover {
+pub(crate) enum Reason {
     /// Rows go to other shards, as when the number of workers has changed.
     Rescaled,
     /// The checkpoint is not restored.
     Rewound,
+    /// A follower has made its outboxes before the checkpoint was taken.
+    Followed,
     /// The input had ended.
     Ended,
 }
@@ -46,27 +48,26 @@ pub(super) enum Handover {
 type Attempt<'a> = Box<dyn FnMut(&mut Refusals) -> Result<()> + Send + 'a>;
 
 /// Publishes the records in `manifest`, and removes them from it.
-pub(super) fn publish_all(
+pub(crate) fn publish_all(
     local: &Local,
     store: &Store,
     incarnation: &str,
     manifest: &mut Manifest,
-    handover: Handover,
+    reason: Reason,
     generation: u64,
     skip_refused: bool,
 ) -> Result<()> {
     let (plan, context) = (local.plan.as_ref(), &local.context);
     // a sink with a single shard has the same one with any number of workers
-    let is_due = |sink: &SinkStep| {
-        sink.delivery == Delivery::ExactlyOnce && (handover != Handover::Rescaled || !sink.sink.single())
-    };
+    let is_due =
+        |sink: &SinkStep| sink.delivery == Delivery::ExactlyOnce && (reason != Reason::Rescaled || !sink.sink.single());
     let sinks = BTreeMap::from_iter(plan.sinks().filter(|(_, sink)| is_due(sink)));
     let describe = |id: StepId, shard: usize| {
         let step = &plan.steps[id].name;
         let name = shard_name(plan, sinks[&id], manifest.targets.present.get(step), incarnation, shard);
         // publishing moves the markers, after which a loss would not show any more; reprocessing writes the lost rows again
         let checks_history =
-            handover != Handover::Rewound && sinks[&id].sink.staging().is_some_and(|staging| !staging.repeats());
+            reason != Reason::Rewound && sinks[&id].sink.staging().is_some_and(|staging| !staging.repeats());
         let progress = manifest.sinks.iter().find(|progress| checks_history && progress.step == *step);
         (
             Refusals::new(name, store, generation, skip_refused),
@@ -99,7 +100,7 @@ pub(super) fn publish_all(
         for (refusals, reached) in shards {
             let attempt = move |refusals: &mut Refusals| {
                 let publisher = publish_shard(sink, step, context, store, outputs, reached, refusals);
-                publisher.and_then(|mut publisher| publisher.finish(handover == Handover::Ended)).map_err(within)
+                publisher.and_then(|mut publisher| publisher.finish(reason == Reason::Ended)).map_err(within)
             };
             attempts.push((refusals, Box::new(attempt)));
         }

@@ -12,6 +12,7 @@ use super::step_checkpoint::{Parts, SharedOutbox, StepDelta};
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
+use crate::handover::recorder::{Recorded, Unstored};
 use crate::process::io_thread::IoThread;
 use crate::source::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
@@ -56,6 +57,8 @@ pub struct Ack {
     pub published: Vec<(StepId, u32, Option<Epoch>)>,
     /// The summed weights of the changes that its steps have left out since the last checkpoint.
     pub left_out: Vec<(StepId, i64)>,
+    /// What it has recorded for a handover.
+    pub recorded: Option<Recorded>,
 }
 
 /// Acknowledgements, each with the number of the worker that it is sent to.
@@ -88,6 +91,7 @@ struct Gathered {
     sections: Vec<Section>,
     /// The newest runs of each step: one whose watermark has ended emits them in every epoch.
     spilled: BTreeMap<StepId, SpilledState<Arc<SsTable>>>,
+    recorded: Option<Unstored>,
 }
 
 /// A worker's stored part of a checkpoint.
@@ -96,6 +100,7 @@ struct Written {
     /// The object with all sections; `None` if there are none.
     object: Option<ObjectRef>,
     spilled: Vec<SpilledState>,
+    recorded: Option<Recorded>,
 }
 
 /// Builds the operator.
@@ -123,9 +128,10 @@ pub fn writer<'scope>(
     }
     let mut chain = Chain::new(&checkpoints.beginning.state(), (groups.start, groups.end), maintenance);
     let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
+    let path_of = checkpoints.beginning.object_paths();
     let mut io_thread =
         IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, gathered): (Epoch, Gathered)| {
-            write(&store, generation, epoch, worker, (groups.start, groups.end), gathered)
+            write(&store, &path_of, generation, epoch, worker, (groups.start, groups.end), gathered)
         })?;
     let (plan, peers, folding) = (Arc::clone(&local.plan), scope.peers(), Arc::clone(checkpoints));
     let (folded_plan, budget) = (Arc::clone(&plan), Arc::clone(&local.budget));
@@ -165,6 +171,7 @@ pub fn writer<'scope>(
                     gathered.spilled.extend(step_delta.spilled.map(|runs| (step_delta.step, runs)));
                 }
                 if watermarks.checkpoint() {
+                    gathered.recorded = local.recorder.take_until(epoch);
                     io_thread.submit((epoch, std::mem::take(&mut gathered)));
                     let marks = known.iter().map(|(step, mark)| (*step, *mark)).collect();
                     pending.push_back(Pending { epoch, capability, marks, written: None });
@@ -189,7 +196,7 @@ pub fn writer<'scope>(
                     let Some(parts) = parts.collect::<Option<Vec<_>>>() else { break };
                     let Pending { capability, marks, written, .. } =
                         pending.pop_front().expect("it was there a moment ago");
-                    let Written { object, spilled } = written.unwrap_or_default();
+                    let Written { object, spilled, recorded } = written.unwrap_or_default();
                     spilled.iter().for_each(|state| state.clone().replace_in(&mut all_spilled));
                     let mut objects: Vec<ObjectRef> = parts.into_iter().flatten().collect();
                     log_parts.extend(inputs.log_parts.try_iter());
@@ -223,6 +230,7 @@ pub fn writer<'scope>(
                         marks,
                         published,
                         left_out: local.left_out.take_until(epoch),
+                        recorded,
                     };
                     output.activate().session_with_builder(&capability).give((0, ack));
                 }
@@ -249,26 +257,34 @@ pub fn writer<'scope>(
 /// Writes a worker's object for a checkpoint, and the SSTables that are new since the last one.
 fn write(
     store: &Store,
+    path_of: &dyn Fn(Epoch, &str) -> String,
     generation: u64,
     epoch: Epoch,
     worker: usize,
     groups: (usize, usize),
-    Gathered { sections, spilled }: Gathered,
+    Gathered { sections, spilled, recorded }: Gathered,
 ) -> Result<Written> {
+    let recorded = recorded.map(|recorded| recorded.store(store, generation, epoch, worker)).transpose()?;
     if sections.is_empty() && spilled.is_empty() {
-        return Ok(Written::default());
+        return Ok(Written { recorded, ..Written::default() });
     }
     fail::point("checkpoint.write")?;
-    let (folder, mut number) = (format!("g{generation}/e{epoch}"), 0);
+    let mut number = 0;
     let mut next_sstable = || {
         number += 1;
-        ObjectRef { path: format!("{folder}/sst-w{worker}-{number}.hw"), epoch, generation, ..ObjectRef::default() }
+        ObjectRef {
+            path: path_of(epoch, &format!("sst-w{worker}-{number}")),
+            epoch,
+            generation,
+            ..ObjectRef::default()
+        }
     };
     let spilled = spilled.into_values().map(|state| state.store(store, &mut next_sstable)).collect::<Result<_>>()?;
-    let write = || object::write(store, &format!("{folder}/w{worker}.hw"), &sections, epoch, generation, groups, false);
+    let path = path_of(epoch, &format!("w{worker}"));
+    let write = || object::write(store, &path, &sections, epoch, generation, groups, false);
     let object = (!sections.is_empty()).then(write).transpose()?;
     fail::point("checkpoint.written")?;
-    Ok(Written { object, spilled })
+    Ok(Written { object, spilled, recorded })
 }
 
 /// The background job that writes records of a sink's shard early, as parts of the next checkpoint. `step` is the name of the
@@ -284,13 +300,14 @@ pub fn part_writer(
 ) -> Parts {
     let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
     let groups = groups_of(worker, workers);
+    let path_of = checkpoints.beginning.object_paths();
     let mut number = 0_u64;
     IoThread::on_thread(
         checkpoints.threads.assign("parts", sink),
         &checkpoints.offload,
         move |(epoch, records): (Epoch, Vec<Batch>)| {
             let section = Section::Output { step: step.clone(), shard, records };
-            let path = format!("g{generation}/e{epoch}/part-s{id}-w{worker}-{number}.hw");
+            let path = path_of(epoch, &format!("part-s{id}-w{worker}-{number}"));
             number += 1;
             fail::point("part.write")?;
             // the part gets its epoch when the checkpoint comes

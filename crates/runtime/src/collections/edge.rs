@@ -193,6 +193,11 @@ fn decode(changes: &[(&[u8], i64)], output: &Output, updating: bool, schema: &Sc
 /// Drops rows before epoch `first`: after a restart collections send their old results again, which have left in an earlier
 /// run.
 pub fn drop_replayed(rows: Rows<'_>, first: Epoch) -> Rows<'_> {
+    keep_epochs(rows, move |epoch| epoch >= first)
+}
+
+/// Drops the rows of all epochs but those that are kept.
+pub fn keep_epochs(rows: Rows<'_>, is_kept: impl Fn(Epoch) -> bool + 'static) -> Rows<'_> {
     let mut builder = OperatorBuilder::new("fresh".into(), rows.scope());
     let mut batches = builder.new_input(rows, Pipeline);
     builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
@@ -201,7 +206,7 @@ pub fn drop_replayed(rows: Rows<'_>, first: Epoch) -> Rows<'_> {
     builder.build(move |_| {
         move |_| {
             batches.for_each(|capability, packet| {
-                if capability.least().is_some_and(|epoch| *epoch >= first) {
+                if capability.least().is_some_and(|epoch| is_kept(*epoch)) {
                     out.activate().session_with_builder(&capability).give_container(packet);
                 }
             });

@@ -135,7 +135,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let sink =
             KeyedSink::of(self.plan, id).ok_or_else(|| Error::internal("a sink cannot delete its former keys"))?;
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
-        let entries = read_former_keys(self.scope, keys.clone(), site.clone());
+        let entries = read_former_keys(self.orders.clone(), keys.clone(), site.clone());
         let undo = UndoEntries { key: sink.key, schema: self.site(id).input };
         self.corrections.insert(id, stateless(entries, site, undo));
         Ok(())

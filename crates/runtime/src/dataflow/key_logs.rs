@@ -34,7 +34,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
         let mut entries = self.log_entries(&sink, &role);
         if let Some(keys) = role.copied {
-            entries = self.scope.concatenate([read_former_keys(self.scope, keys, site.clone()), entries]);
+            entries = self.scope.concatenate([read_former_keys(self.orders.clone(), keys, site.clone()), entries]);
         }
         let log = KeyLog::new(sink.entry_schema(), role.sums_weights)?;
         let route = Route::Key(log.key());
@@ -68,10 +68,11 @@ impl<'scope> Dataflow<'scope, '_> {
         let worker = self.local.worker;
         let groups = self.local.groups();
         let parts = self.log_parts.0.clone();
+        let path_of = checkpoints.beginning.object_paths();
         let mut number = 0;
         let write_part = move |table, epoch| {
             number += 1;
-            let path = format!("g{generation}/e{epoch}/keys-s{id}-w{worker}-{number}.hw");
+            let path = path_of(epoch, &format!("keys-s{id}-w{worker}-{number}"));
             let sections = [Section::State { step: name.clone(), table }];
             let part = object::write(&store, &path, &sections, epoch, generation, (groups.start, groups.end), false)?;
             parts.send(part).map_err(|_| Error::internal("the writer of checkpoints has ended before a key log"))

@@ -2,6 +2,8 @@
 
 use crate::backfill::roles::Backfill;
 use crate::checkpointing::restore_point::Checkpoints;
+use crate::handover::following::Following;
+use crate::handover::recorder::Recorder;
 use crate::metrics::{Metrics, StepCounters};
 use crate::process::control::RunControl;
 use crate::replay::Replay;
@@ -97,6 +99,10 @@ pub struct Local {
     pub last_read: LastRead,
     /// True once all input has ended; stays false after a request to stop.
     pub ended: Rc<Cell<bool>>,
+    /// Records results and input during a handover.
+    pub recorder: Rc<Recorder>,
+    /// The state of a run that has begun as a follower.
+    pub following: Rc<Following>,
 }
 
 /// Finds the place of the record for which a step has failed with an error.

@@ -7,6 +7,8 @@
 use super::assignment::{Assignment, warn_of_idle_workers};
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
+use crate::handover::feeder::Admissions;
+use crate::handover::pacemaker::{Beat, Pacemaker};
 use crate::source::absent::{AWAITED_SNAPSHOT, AbsentTable};
 use crate::source::bootstrap::is_lookup_table;
 use crate::source::commits::has_whole_commits;
@@ -18,7 +20,7 @@ use highwater_checkpoint::gaps::Refusal;
 use highwater_checkpoint::manifest::SplitState;
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{Ceiling, Epoch, Micros, Rewind, Watermark};
+use highwater_core::time::{Ceiling, Epoch, Micros, Report, Rewind, Watermark};
 use highwater_plan::{Action, Interval, SourceStep, StepId, Tick};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -85,6 +87,27 @@ pub enum Order {
         /// For each commit, the number after that of its last split.
         ends: Vec<u32>,
     },
+    /// Record from now on what a follower needs.
+    Record {
+        /// The follower's number; `None` ends the recording.
+        follower: Option<u64>,
+    },
+    /// In a follower: read the rows of the open epoch as the primary has, and end it.
+    Replay {
+        /// The splits to open first.
+        new: Vec<AssignedSplit>,
+        /// The report that ends the epoch, with the number of rows of each split.
+        report: Box<Report>,
+    },
+    /// In a follower: the open epoch is empty, and the last before the takeover.
+    GoLive {
+        /// The next epoch.
+        first: Epoch,
+        /// The processing time of the last replayed epoch.
+        wall: Micros,
+        /// The manifest of the primary's last checkpoint, as JSON, if sinks are corrected from it.
+        former: Option<String>,
+    },
 }
 
 /// A split that is assigned to a worker.
@@ -137,7 +160,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
     let (index, peers) = (scope.index(), scope.peers() as u64);
     local.early_tick.wakes(scope.activator_for(builder.operator_info().address));
     local.logs.wakes(scope.activator_for(builder.operator_info().address));
-    let local = local.clone();
+    let mut local = local.clone();
     builder.build(move |mut capabilities| {
         // a replay takes the ends of its epochs from the log
         let mut capability = capabilities.pop().filter(|_| index == 0 && local.replay.is_none());
@@ -148,6 +171,9 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
         let mut open: VecDeque<(Epoch, Duration)> = VecDeque::new();
         let mut latency = Duration::ZERO;
         let mut stop_condition = StopCondition::default();
+        let mut admissions = Admissions::default();
+        let pacemaker = if index == 0 { Pacemaker::new(&local, poller.waker()) } else { Ok(None) };
+        let mut pacemaker = pacemaker.map_err(|error| local.control.fail(error)).unwrap_or_default();
         move |_| {
             let Some(now) = capability.as_mut() else { return };
             if *now.time() < local.first_epoch() {
@@ -163,13 +189,38 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
             // new rows must not overtake the past on their way into a sink
             let is_backfilling = local.backfill().is_active() && local.probe.less_than(&local.first_epoch());
             local.metrics.is_backfilling.store(is_backfilling, Relaxed);
-            if is_backfilling {
+            if is_backfilling && pacemaker.is_none() {
                 stop_condition.note_backfill(&local);
                 return poller.wait();
             }
             let send = |output: &mut OutputBuilder<_, _>, now: &_, orders: Orders| {
                 output.activate().session_with_builder(now).give_iterator(orders.into_iter());
             };
+            while let Some(following) = &mut pacemaker {
+                match following.beat(*now.time(), &local) {
+                    Ok(Beat::Epoch(orders, next)) => {
+                        send(&mut output, now, orders);
+                        now.downgrade(&next);
+                        poller.found();
+                    }
+                    Ok(Beat::Wait) => return poller.wait(),
+                    Ok(Beat::Live(checkpoints)) => {
+                        local.checkpoints = Some(checkpoints);
+                        pacemaker = None;
+                        last = local.context.clock.monotonic();
+                        return poller.poll_now();
+                    }
+                    Err(error) => {
+                        capability = None;
+                        return local.control.fail(error);
+                    }
+                }
+            }
+            if let Some(order) = admissions.next_order(&local) {
+                send(&mut output, now, (0..peers).map(|worker| (worker, order.clone())).collect());
+                // The follower begins at the next checkpoint.
+                checkpoint_schedule.last = None;
+            }
             let reads = match &mut assigner {
                 None => SplitAssigner::start(&local, peers).map(|(started, discovery, orders)| {
                     assigner = Some((started, discovery));
@@ -355,7 +406,8 @@ impl CheckpointSchedule {
             self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested));
         // deltas and staged records are held until a checkpoint, and grow with the rows since the last one
         let admitted = local.budget.admitted();
-        let frees_memory = local.budget.is_short() && admitted - self.admitted > local.budget.staged.limit();
+        let frees_memory = local.recorder.wants_checkpoint()
+            || (local.budget.is_short() && admitted - self.admitted > local.budget.staged.limit());
         let due = match self.every {
             None => false,
             Some(Interval::Every(every)) => match self.last {

@@ -1,5 +1,6 @@
 //! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
 
+use crate::handover::Handover;
 use crate::source::suspect::Suspect;
 use highwater_core::error::Error;
 use highwater_core::error::poison::lock;
@@ -22,6 +23,7 @@ pub struct RunControl {
     /// The publishers of this process that have not yet handled a checkpoint of this run.
     untried_publishers: AtomicU64,
     suspect: Mutex<Option<Suspect>>,
+    handover: Handover,
     is_ending: AtomicBool,
     /// The threads to unpark when `is_ending` is set.
     waiting: Mutex<Vec<Thread>>,
@@ -34,7 +36,7 @@ impl RunControl {
     /// Ends the run with `error`, unless it has failed already.
     pub fn fail(&self, error: Error) {
         let mut first = self.error.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        first.get_or_insert(error);
+        first.get_or_insert_with(|| self.handover.final_error(error));
         self.failed.store(true, Ordering::Release);
         self.set_ending();
     }
@@ -98,6 +100,11 @@ impl RunControl {
     /// The rows that a worker had read last when it panicked, if one did.
     pub fn suspect(&self) -> Option<Suspect> {
         self.suspect.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
+    }
+
+    /// The run's part in handovers.
+    pub fn handover(&self) -> &Handover {
+        &self.handover
     }
 
     /// Records the generation of this run.

@@ -5,6 +5,7 @@ use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
 use crate::checkpointing::startup::{StartFrom, StartOptions, agree, expect_targets, record_end, use_pins};
 use crate::dataflow::build;
 use crate::dataflow::local::Local;
+use crate::handover::Progress;
 use crate::mesh::Peers;
 use crate::metrics::startup::Startup;
 use crate::sink::groups::members::join_groups;
@@ -51,7 +52,15 @@ pub fn run(
         if beginning.finished {
             return drop_all(worker);
         }
-        local.control.set_generation(beginning.generation);
+        if let Some(role) = &beginning.follower {
+            local.recorder.begin(role.number, role.compared.clone());
+            if worker.index() == 0 {
+                local.control.handover().set_progress(Progress::Restoring);
+            }
+        } else {
+            local.control.set_generation(beginning.generation);
+            local.control.handover().set_progress(Progress::Live);
+        }
         beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
         use_pins(&local.plan, &beginning.targets.pins);
         let mut checkpoints = Checkpoints {
@@ -67,6 +76,7 @@ pub fn run(
         };
         if worker.index() == 0
             && maintenance.follow
+            && checkpoints.beginning.follower.is_none()
             && let Err(error) = prepare_sources(&local, &mut checkpoints, &start_options)
         {
             local.control.fail(error);
@@ -128,7 +138,7 @@ fn rebuild_state(worker: &mut Worker, local: &Local, rounds: &Range<Epoch>, step
 }
 
 /// Loads the stored start positions of the sources, and records their reservations.
-fn prepare_sources(local: &Local, checkpoints: &mut Checkpoints, options: &StartOptions) -> Result<()> {
+pub(crate) fn prepare_sources(local: &Local, checkpoints: &mut Checkpoints, options: &StartOptions) -> Result<()> {
     let beginning = &checkpoints.beginning;
     let new = local.plan.sources().map(|(_, step)| step).filter(|step| beginning.splits(&step.table).is_none());
     checkpoints.starts =

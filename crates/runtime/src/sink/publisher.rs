@@ -90,7 +90,7 @@ pub fn publisher<'scope>(
         // the last committed checkpoint, and the last one that the publisher was given
         let (mut newest, mut submitted): (Option<Epoch>, Option<Epoch>) = (None, None);
         let mut checked_at = site.local.context.clock.monotonic();
-        io_thread.submit(Job::Begin);
+        let mut first_job = Some(Job::Begin);
         move |frontiers| {
             commits.for_each(|_, batch| {
                 for (_, epoch) in batch.drain(..) {
@@ -105,6 +105,10 @@ pub fn publisher<'scope>(
                 held = None;
                 return;
             }
+            if site.local.is_following() {
+                return;
+            }
+            first_job.take().into_iter().for_each(|job| io_thread.submit(job));
             let now = site.local.context.clock.monotonic();
             match io_thread.poll() {
                 Ok(None) => {}

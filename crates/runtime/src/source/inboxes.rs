@@ -28,7 +28,9 @@ impl Inboxes {
             | Order::Forget { source, .. }
             | Order::SnapshotRead { source, .. }
             | Order::Release { source, .. } => source as StepId..=source as StepId,
-            Order::Close { .. } | Order::Stop { .. } => 0..=StepId::MAX,
+            Order::Replay { ref report, .. } => report.source as StepId..=report.source as StepId,
+            Order::Record { .. } => return,
+            Order::Close { .. } | Order::Stop { .. } | Order::GoLive { .. } => 0..=StepId::MAX,
         };
         for (_, (operator, orders)) in self.0.borrow_mut().range_mut(receivers) {
             orders.push(order.clone());

@@ -8,6 +8,7 @@ use super::pacing::Pacer;
 use super::rehearsal::Emitted;
 use super::{Event, Open, Reader};
 use arrow::compute::concat_batches;
+use highwater_checkpoint::feed::BatchOrigin;
 use highwater_connector::bad::{Refused, dead_letters};
 use highwater_connector::{Gives, Phase, Polled, RowOrder};
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
@@ -325,6 +326,8 @@ impl Reader {
         open.empty_since = None;
         open.quiet_before = open.quiet_before.and(Some(Duration::ZERO));
         let polled = rows.num_rows();
+        let is_recorded = self.local.recorder.note(self.epoch) && !self.local.is_following();
+        let for_follower = (is_recorded && !self.step.source.can_reread(&open.name)).then(|| rows.clone());
         let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, mark, self.wall, refused)
         {
             Err(error) if open.split.reject(&error) => {
@@ -359,7 +362,13 @@ impl Reader {
             }
             outbox.push(Event::Rows(rows, omissions));
         }
-        if open.split.ends_with_truncation() {
+        let truncates = open.split.ends_with_truncation();
+        if let Some(rows) = for_follower.filter(|rows| rows.num_rows() > 0 || truncates) {
+            let origin =
+                BatchOrigin { table: self.step.table.clone(), split: open.number, epoch: self.epoch, truncates };
+            self.local.recorder.add_input(origin, rows);
+        }
+        if truncates {
             self.reset = Some(Reset::Truncation);
             outbox.push(Event::Truncation);
         }

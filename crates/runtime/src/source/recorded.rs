@@ -7,6 +7,7 @@ use super::bootstrap::Backlog;
 use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
 use crate::epochs::assignment::Assignment;
+use crate::epochs::metronome::AssignedSplit;
 use crate::replay::Replay;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
@@ -14,7 +15,8 @@ use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{PollInterval, Report, Reset, SplitReport, Watermark};
+use highwater_core::time::{Micros, PollInterval, Report, Reset, SplitReport, Watermark};
+use highwater_plan::StepId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,18 +34,24 @@ pub(super) struct ReplayCursor {
     at: usize,
     /// True if the open epoch's splits are open and their goals are set.
     started: bool,
-    /// For each split of the reader, in the same order, where it has to end the open epoch.
-    splits: Vec<SplitReplay>,
+    goals: Goals,
+}
+
+/// What a reader has to read in the open epoch.
+#[derive(Default)]
+pub(super) struct Goals {
+    /// For each split of the reader, in the same order, where it has to end the epoch.
+    pub splits: Vec<SplitReplay>,
     /// Time since which no rows have come.
     waiting_since: Option<Duration>,
 }
 
 /// The recorded end of the open epoch in one split.
-struct SplitReplay {
+pub(super) struct SplitReplay {
     name: String,
     idle: bool,
     /// The recorded report of the open epoch; `None` if the split has not changed in it.
-    goal: Option<SplitReport>,
+    pub goal: Option<SplitReport>,
     /// Records of a later epoch. They had to be read to learn their position.
     ahead: Option<Ahead>,
 }
@@ -64,7 +72,7 @@ enum Step {
 impl ReplayCursor {
     pub(super) fn new(replay: &Arc<Replay>) -> Self {
         let replay = Arc::clone(replay);
-        ReplayCursor { replay, at: 0, started: false, splits: Vec::new(), waiting_since: None }
+        ReplayCursor { replay, at: 0, started: false, goals: Goals::default() }
     }
 
     /// The number of the recorded epoch that is `before` places in front of the open one.
@@ -105,18 +113,31 @@ impl Reader {
             }
             self.begin_recorded_epoch(cursor)?;
         }
+        if let Some(turn) = self.read_goals(&mut cursor.goals, outbox)? {
+            return Ok(turn);
+        }
+        let report = self.close_recorded_epoch(cursor);
+        cursor.replay.extras.inputs.iter().for_each(|inputs| lock(inputs).on_report(self.epoch, &report));
+        let next = cursor.epoch(0).unwrap_or(self.epoch + 1);
+        outbox.push(Event::Closed(report, next));
+        self.epoch = next;
+        Ok(if cursor.at < cursor.replay.recorded.bindings.len() { Turn::Again } else { Turn::Done })
+    }
+
+    /// Reads towards the `goals` for one turn. `None` once all are reached.
+    pub(super) fn read_goals(&mut self, goals: &mut Goals, outbox: &mut Vec<Event>) -> Result<Option<Turn>> {
         let (mut bytes, mut read, mut open) = (0, false, false);
-        for turn in 0..cursor.splits.len() {
+        for turn in 0..goals.splits.len() {
             if open && self.order == RowOrder::AcrossSplits {
                 break;
             }
             loop {
                 if bytes >= TURN_BYTES {
-                    return Ok(Turn::Again);
+                    return Ok(Some(Turn::Again));
                 }
-                match self.replay_split(turn, &mut cursor.splits[turn], outbox).map_err(|error| {
+                match self.replay_split(turn, &mut goals.splits[turn], outbox).map_err(|error| {
                     let epoch = self.epoch;
-                    error.within(format!("epoch {epoch}")).within(format!("split \"{}\"", cursor.splits[turn].name))
+                    error.within(format!("epoch {epoch}")).within(format!("split \"{}\"", goals.splits[turn].name))
                 })? {
                     Step::Read(more) => {
                         bytes += more.max(1);
@@ -131,19 +152,15 @@ impl Reader {
             }
         }
         if !open {
-            let report = self.close_recorded_epoch(cursor);
-            cursor.replay.extras.inputs.iter().for_each(|inputs| lock(inputs).on_report(self.epoch, &report));
-            let next = cursor.epoch(0).unwrap_or(self.epoch + 1);
-            outbox.push(Event::Closed(report, next));
-            self.epoch = next;
-            return Ok(if cursor.at < cursor.replay.recorded.bindings.len() { Turn::Again } else { Turn::Done });
+            goals.waiting_since = None;
+            return Ok(None);
         }
         let now = self.local.context.clock.monotonic();
         if read {
-            cursor.waiting_since = None;
+            goals.waiting_since = None;
         }
-        match now.saturating_sub(*cursor.waiting_since.get_or_insert(now)) < WAIT {
-            true => Ok(if read { Turn::Again } else { Turn::Pause }),
+        match now.saturating_sub(*goals.waiting_since.get_or_insert(now)) < WAIT {
+            true => Ok(Some(if read { Turn::Again } else { Turn::Pause })),
             false => Err(changed(format!("epoch {} recorded more records than the input has now", self.epoch))),
         }
     }
@@ -192,35 +209,45 @@ impl Reader {
                     opened.next().ok_or_else(|| Error::internal("a source has opened less than it was asked to"))?
                 }
             };
-            let (name, last_row) = (start.id().into(), self.local.context.clock.wall());
-            let phase = self.step.source.phase(start.id());
-            splits.push(Open {
-                number,
-                name,
-                description: None,
-                has_read_rows: false,
-                phase,
-                split,
-                watermark,
-                floor: Watermark::NONE,
-                ended,
-                is_obsolete: false,
-                is_idle: idle,
-                rows_in_epoch: 0,
-                last_batch: 0,
-                empty_since: None,
-                backlog: Backlog::Read,
-                quiet_before: Some(Duration::ZERO),
-                last_row,
-            });
-            cursor.splits.push(SplitReplay { name: start.name, idle, goal: None, ahead: None });
+            self.add_recorded_split(&mut cursor.goals, AssignedSplit { number, start, watermark }, split, idle);
         }
-        for (open, follow) in splits.iter().zip(&mut cursor.splits) {
+        for (open, follow) in self.splits.iter().flatten().zip(&mut cursor.goals.splits) {
             follow.goal = goals.remove(&open.number);
         }
         self.wall = cursor.binding().wall;
         cursor.started = true;
         Ok(())
+    }
+
+    /// Adds `split`, which was opened as `assigned` says, without a goal.
+    pub(super) fn add_recorded_split(
+        &mut self,
+        goals: &mut Goals,
+        assigned: AssignedSplit,
+        split: Box<dyn Split>,
+        idle: bool,
+    ) {
+        let AssignedSplit { number, start, watermark } = assigned;
+        self.splits.get_or_insert_default().push(Open {
+            number,
+            name: start.id().into(),
+            description: None,
+            has_read_rows: false,
+            phase: self.step.source.phase(start.id()),
+            split,
+            watermark,
+            floor: Watermark::NONE,
+            ended: watermark == Watermark::END,
+            is_obsolete: false,
+            is_idle: idle,
+            rows_in_epoch: 0,
+            last_batch: 0,
+            empty_since: None,
+            backlog: Backlog::Read,
+            quiet_before: Some(Duration::ZERO),
+            last_row: self.local.context.clock.wall(),
+        });
+        goals.splits.push(SplitReplay { name: start.name, idle, goal: None, ahead: None });
     }
 
     /// Reads one batch of split `turn`, or checks its position if it has all its records.
@@ -261,10 +288,13 @@ impl Reader {
             return Ok(Step::Complete);
         };
         let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
-        let has_own_watermarks = self.local.replay.as_ref().is_some_and(|replay| replay.extras.has_own_watermarks);
+        // A follower, too, may have another definition of the watermark.
+        let has_own_watermarks = self.local.replay.as_ref().is_none_or(|replay| replay.extras.has_own_watermarks);
         let position = open.split.position();
         let reached = match &follow.ahead {
             Some(_) => position > goal.position,
+            // A follower must not wait for the next record only to pass the markers of transactions.
+            None if self.local.is_following() && open.split.skips() => position <= goal.position,
             None => position == goal.position || open.ended,
         };
         if reached {
@@ -327,7 +357,7 @@ impl Reader {
         if drains {
             self.splits.iter_mut().flatten().for_each(|open| open.end(&mut self.reached));
         }
-        let splits = self.splits.iter_mut().flatten().zip(&mut cursor.splits).map(|(open, follow)| {
+        let splits = self.splits.iter_mut().flatten().zip(&mut cursor.goals.splits).map(|(open, follow)| {
             follow.goal = None;
             SplitReport {
                 split: open.number,
@@ -341,36 +371,47 @@ impl Reader {
         let grows = self.step.source.discovery_interval().is_some();
         // a source that looks for new splits ends only with the run
         let ends = !grows || drains || (last && recorded.ended);
-        let bound = cursor.of(&self.step.table);
+        let bound = recorded_report(self.id, self.worker, self.wall, cursor.of(&self.step.table));
         let report = Report {
-            source: self.id as u32,
-            worker: self.worker as u32,
-            reached: bound.map_or(Watermark::NONE, |bound| bound.reached).max(if drains {
-                self.reached
-            } else {
-                Watermark::NONE
-            }),
-            floor: bound.map(|bound| bound.floor),
+            reached: bound.reached.max(if drains { self.reached } else { Watermark::NONE }),
             // a comparison of two definitions drains its input, and their watermarks need not be the recorded ones
-            ceiling: bound.and_then(|bound| bound.ceiling).filter(|_| !cursor.replay.extras.drains),
+            ceiling: bound.ceiling.filter(|_| !cursor.replay.extras.drains),
             grows,
-            waits: bound.is_some_and(|bound| bound.waits),
-            waking: !drains && bound.is_some_and(|bound| bound.waking),
-            loading: false,
-            when_all_idle: bound.map_or(Watermark::NONE, |bound| bound.when_all_idle),
-            wall: self.wall,
-            checkpoint: false,
+            waking: !drains && bound.waking,
             ended: ends && splits.iter().all(|split| split.watermark == Watermark::END),
             last,
             reset: self.reset.take(),
-            cursors: Vec::new(),
             splits,
+            ..bound
         };
         self.show_watermark(&report);
         cursor.at += 1;
         cursor.started = false;
-        cursor.waiting_since = None;
+
         report
+    }
+}
+
+/// A report without splits, with what `bound` has recorded of the whole source. Without that, it moves no watermark.
+pub(crate) fn recorded_report(source: StepId, worker: usize, wall: Micros, bound: Option<&SourceBinding>) -> Report {
+    Report {
+        source: source as u32,
+        worker: worker as u32,
+        splits: Vec::new(),
+        cursors: Vec::new(),
+        reached: bound.map_or(Watermark::NONE, |bound| bound.reached),
+        floor: bound.map(|bound| bound.floor),
+        ceiling: bound.and_then(|bound| bound.ceiling),
+        grows: false,
+        waits: bound.is_some_and(|bound| bound.waits),
+        waking: bound.is_some_and(|bound| bound.waking),
+        loading: false,
+        when_all_idle: bound.map_or(Watermark::NONE, |bound| bound.when_all_idle),
+        wall,
+        checkpoint: false,
+        ended: false,
+        last: false,
+        reset: None,
     }
 }
 

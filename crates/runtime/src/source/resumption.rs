@@ -158,7 +158,10 @@ fn needed_sources(plan: &Plan, backfill: &Backfill, is_first_run: bool) -> BTree
 /// Turns an `error` that concerns only source `id` into a restart without its table, if the others can go on. The run itself cannot, because
 /// the table may have given a part of a transaction.
 pub fn restart_without_table(error: Error, id: StepId, step: &SourceStep, local: &Local) -> Error {
-    let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else { return error };
+    let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints() && !local.is_following())
+    else {
+        return error;
+    };
     let is_present = |other: StepId| local.host_of(other).is_none() || local.absent.has_joined(other, u64::MAX);
     let mut others = local.plan.sources().filter(|(other, _)| *other != id && is_present(*other));
     let is_starting = local.committed.get().is_none();
@@ -205,7 +208,7 @@ pub fn restart_after_refusal(error: Error, id: StepId, local: &Local) -> Error {
 /// With `'scan.on-gap' = 'snapshot'`, records a gap in the checkpoint store and turns it into a retryable error, so that the pipeline
 /// restarts with a new snapshot. Other errors are returned unchanged.
 pub fn restart_after_gap(error: Error, step: &SourceStep, local: &Local) -> Error {
-    if !error.is_gap() || !step.source.snapshots_after_gap() || local.replay.is_some() {
+    if !error.is_gap() || !step.source.snapshots_after_gap() || local.replay.is_some() || local.is_following() {
         return error;
     }
     let Some(checkpoints) = &local.checkpoints else {

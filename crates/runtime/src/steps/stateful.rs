@@ -236,6 +236,9 @@ pub fn stateful<'scope>(
                 }
                 state.measure_if_due();
                 let capability = stashed.capability.as_ref().expect("whatever made the entry brought a capability");
+                if let Some(checkpointer) = checkpointer.as_ref().filter(|_| epoch >= first) {
+                    site.local.recorder.add_results(&checkpointer.name, epoch, &out);
+                }
                 send(&mut rows, capability, &mut out, &site.counters);
                 if has_more {
                     poller.poll_now();
@@ -248,6 +251,8 @@ pub fn stateful<'scope>(
                 }
                 if let (Some(checkpointer), Some(capability), true) =
                     (&checkpointer, &stashed.step_deltas, watermarks.checkpoint())
+// The records that a follower stages wait for its first commit.
+&& !(checkpointer.outbox.is_some() && site.local.is_before_takeover(epoch))
                 {
                     let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
                         return;

@@ -150,7 +150,7 @@ impl Scheduler {
 
     /// Takes a newly `committed` checkpoint and the result of a job, and submits the next job if one is due.
     fn advance(&mut self, committed: Option<Epoch>, is_last: bool) -> Result<()> {
-        if self.local.control.failed() {
+        if self.local.control.failed() || self.local.is_following() {
             return Ok(());
         }
         self.newest = self.newest.max(committed);

@@ -62,7 +62,7 @@ pub(super) fn commit(
         let mut idle_since = Duration::ZERO;
         let mut held = capabilities.pop();
         let mut prepared: Vec<Option<Committable>> = Vec::new();
-        jobs.submit(Job::Open);
+        let mut first_job = Some(Job::Open);
         move |frontiers| {
             let mut progress = progress.borrow_mut();
             notices.for_each(|_, batch| {
@@ -82,6 +82,10 @@ pub(super) fn commit(
             if held.is_none() {
                 return;
             }
+            if target.site.local.is_following() {
+                return poller.rest(Duration::MAX);
+            }
+            first_job.take().into_iter().for_each(|job| jobs.submit(job));
             let now = target.site.local.context.clock.monotonic();
             match jobs.poll() {
                 Ok(None) => {}
