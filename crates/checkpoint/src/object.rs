@@ -64,6 +64,13 @@ pub struct ObjectRef {
     pub sections: Vec<SectionInfo>,
 }
 
+impl ObjectRef {
+    /// True if it has a table of a state whose name `is_wanted`.
+    pub fn has_state(&self, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+        self.sections.iter().any(|section| section.kind == SectionKind::State && is_wanted(&section.step))
+    }
+}
+
 /// Description of a section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SectionInfo {
@@ -158,6 +165,19 @@ struct Stored {
 /// Encodes `sections` as the bytes of an object, compressed.
 pub fn encode(sections: &[Section]) -> Result<Bytes> {
     Ok(write_sections(sections, false)?.chunks.concat().into())
+}
+
+/// Encodes one `table` as the bytes of an object, to be a record of an SSTable.
+pub fn encode_table(table: Table) -> Result<Bytes> {
+    encode(&[Section::State { step: String::new(), table }])
+}
+
+/// Decodes a `record` that [`encode_table`] has made.
+pub fn decode_table(record: &[u8]) -> Result<Table> {
+    match decode(&Bytes::copy_from_slice(record))?.pop() {
+        Some(Section::State { table, .. }) => Ok(table),
+        _ => Err(Error::corrupt("a record has no table")),
+    }
 }
 
 /// An encoded object, with its checksum and the description of its sections.
@@ -420,12 +440,21 @@ pub fn read_outputs(store: &Store, known: &ObjectRef) -> Result<Vec<Section>> {
 /// # Errors
 /// As [`read`].
 pub fn read_states(store: &Store, known: &ObjectRef, is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String, Table)>> {
-    let is_wanted = |section: &SectionInfo| section.kind == SectionKind::State && is_wanted(&section.step);
-    if !known.sections.iter().any(is_wanted) {
+    if !known.has_state(is_wanted) {
         return Ok(Vec::new());
     }
-    let sections =
-        decode_known(&bytes_of(store, known)?, &is_wanted).map_err(|error| store.about(&known.path, error))?;
+    decode_states(store, known, &bytes_of(store, known)?, is_wanted)
+}
+
+/// As [`read_states`], with the `bytes` that [`bytes_of`] has returned.
+pub fn decode_states(
+    store: &Store,
+    known: &ObjectRef,
+    bytes: &Bytes,
+    is_wanted: &dyn Fn(&str) -> bool,
+) -> Result<Vec<(String, Table)>> {
+    let is_wanted = |section: &SectionInfo| section.kind == SectionKind::State && is_wanted(&section.step);
+    let sections = decode_known(bytes, &is_wanted).map_err(|error| store.about(&known.path, error))?;
     let table = |section| match section {
         Section::State { step, table } => Some((step, table)),
         Section::Output { .. } => None,
@@ -434,7 +463,7 @@ pub fn read_states(store: &Store, known: &ObjectRef, is_wanted: &dyn Fn(&str) ->
 }
 
 /// Reads the bytes of the object `known` and compares their size and checksum.
-pub(crate) fn bytes_of(store: &Store, known: &ObjectRef) -> Result<Bytes> {
+pub fn bytes_of(store: &Store, known: &ObjectRef) -> Result<Bytes> {
     checked(store, &known.path, known.bytes, &known.blake3)
 }
 

@@ -1,21 +1,33 @@
 //! Savepoints: a checkpoint with all of its objects in one folder, to keep or to move elsewhere.
 //!
-//! `manifest.json` is written last: a folder without it is no savepoint. Paths in it are relative to the folder, so the folder can be
-//! moved.
+//! `manifest.json` is written last. Paths in it are relative to the folder, so the folder can be moved.
+//!
+//! The savepoint before a change must not delay the pipeline, so it begins as a *pin*: a manifest that names the pipeline's own objects,
+//! which the sweep then keeps. It can be restored from then on, and any later generation can finish the copy (ADR 71).
 
 use crate::log::{Log, Record};
 use crate::manifest::Manifest;
-use crate::object::bytes_of;
+use crate::object::{ObjectRef, bytes_of};
 use crate::seal::seal;
-use crate::store::{Created, Store, check_name, is_name};
+use crate::store::{Created, Entry, Store, check_name, chunks_within, is_name};
 use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
-use highwater_core::time::Epoch;
+use highwater_core::fail;
+use highwater_core::time::{Epoch, Micros};
+use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 const MANIFEST: &str = "manifest.json";
+const PIN: &str = "pin.json";
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+
+/// Limit for the objects that are copied at a time, which are in memory.
+const COPY_BYTES_MAX: u64 = 64 << 20;
+
+/// A checkpoint of at most this many objects and bytes is copied at once, which takes hardly longer than to pin it.
+const SMALL_OBJECTS_MAX: usize = 32;
+const SMALL_BYTES_MAX: u64 = 1 << 20;
 
 /// Well below the ten minutes after which a sweep takes the writer of a savepoint for dead.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -31,10 +43,32 @@ const AUTOMATIC_MAX: usize = 3;
 pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &str) -> Result<String> {
     check_name("savepoint", name)?;
     log.refresh()?;
-    let taken = || Error::invalid(format!("there is a savepoint '{name}' already")).help("choose another name");
     if log.savepoints().any(|(_, known, ..)| known == name) {
-        return Err(taken());
+        return Err(name_is_taken(name));
     }
+    let mut manifest = manifest_to_save(store, log, epoch)?;
+    let path = format!("savepoints/{name}");
+    let folder = store.below(&path);
+    with_heartbeats(&folder, HEARTBEAT_INTERVAL, || {
+        copy_objects(&mut manifest, store, &folder, &path_in_savepoint, &|| Ok(()))
+    })?;
+    // repeated after a crash, this creates the same bytes; other bytes are another savepoint of this name
+    if let Created::Existed(_) = folder.create(MANIFEST, seal(&manifest)?)? {
+        return Err(name_is_taken(name));
+    }
+    log.append(generation, Record::Savepoint { name: name.to_owned(), epoch, path })?;
+    Ok(folder.location().to_owned())
+}
+
+fn name_is_taken(name: &str) -> Error {
+    Error::invalid(format!("there is a savepoint '{name}' already")).help("choose another name")
+}
+
+fn path_in_savepoint(hash: &str) -> String {
+    format!("objects/{hash}")
+}
+
+fn manifest_to_save(store: &Store, log: &Log, epoch: Epoch) -> Result<Manifest> {
     let committed = log.checkpoint(epoch).ok_or_else(|| Error::invalid(format!("checkpoint {epoch} is not kept")))?;
     let mut manifest = Manifest::read(store, &committed.manifest_ref())?;
     // a stopped pipeline has published everything; otherwise the pipeline that restores this publishes what may be missing outside
@@ -42,27 +76,36 @@ pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &
     if after.clone().any(|(_, record)| matches!(record, Record::Stop { .. })) {
         manifest.outputs.clear();
     }
-    let path = format!("savepoints/{name}");
-    let folder = store.below(&path);
-    let mut copied: Vec<String> = Vec::new();
-    with_heartbeats(&folder, HEARTBEAT_INTERVAL, || {
-        for object in manifest.objects_mut() {
-            let bytes = bytes_of(store, object)?;
-            object.path = format!("objects/{}", &object.blake3[..32]);
-            // an object with state and records is in both lists
-            if !copied.contains(&object.path) {
-                folder.put(&object.path, bytes)?;
-                copied.push(object.path.clone());
-            }
-        }
-        Ok(())
-    })?;
-    // repeated after a crash, this creates the same bytes; other bytes are another savepoint of this name
-    if let Created::Existed(_) = folder.create(MANIFEST, seal(&manifest)?)? {
-        return Err(taken());
+    Ok(manifest)
+}
+
+/// Copies the objects of `manifest` to the paths that `path_of` gives for their hashes, and sets these paths in it. Objects that an
+/// interrupted copy has left are skipped. `proceed` is called before each object, and may end the copy with an error.
+fn copy_objects(
+    manifest: &mut Manifest,
+    from: &Store,
+    to: &Store,
+    path_of: &dyn Fn(&str) -> String,
+    proceed: &(dyn Fn() -> Result<()> + Sync),
+) -> Result<()> {
+    let mut missing: BTreeMap<String, ObjectRef> = BTreeMap::new();
+    for object in manifest.objects_mut() {
+        let path = path_of(object.blake3.get(..32).unwrap_or_default());
+        missing.insert(path.clone(), object.clone());
+        object.path = path;
     }
-    log.append(generation, Record::Savepoint { name: name.to_owned(), epoch, path })?;
-    Ok(folder.location().to_owned())
+    for entry in to.list(path_of("").rsplit_once('/').map_or("", |(folder, _)| folder))? {
+        missing.remove(&entry.path);
+    }
+    let missing = Vec::from_iter(missing);
+    for chunk in chunks_within(&missing, COPY_BYTES_MAX, |(_, object)| object.bytes) {
+        to.concurrently(chunk, |(path, object)| {
+            proceed()?;
+            fail::point("savepoint.copy")?;
+            to.put(path, bytes_of(from, object)?)
+        })?;
+    }
+    Ok(())
 }
 
 /// Runs `copy`, and meanwhile adds an empty object to `folder` at each `interval`. A sweep spares a savepoint without a record, and all that it may
@@ -91,7 +134,7 @@ fn with_heartbeats(folder: &Store, interval: Duration, copy: impl FnOnce() -> Re
 }
 
 /// Keeps the newest checkpoint as `before-change-EPOCH`, unless that was done already, and removes the oldest savepoints of this kind,
-/// except the one that is being `restored`.
+/// except the one that is being `restored`. It takes a few requests whatever the size of the state, and leaves the rest to [`Unfinished`].
 pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restored: Option<&str>) -> Result<()> {
     let Some(epoch) = log.latest_checkpoint().map(|committed| committed.epoch) else { return Ok(()) };
     let name_of = |epoch| format!("{AUTOMATIC_PREFIX}{epoch}");
@@ -100,15 +143,86 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
     if earlier.contains(&name_of(epoch)) {
         return Ok(());
     }
-    let place = save(store, log, generation, epoch, &name_of(epoch))?;
-    tracing::info!("savepoint {} in {place}", name_of(epoch));
+    let name = name_of(epoch);
+    let path = format!("savepoints/{name}");
+    let folder = store.below(&path);
+    let manifest = manifest_to_save(store, log, epoch)?;
+    let bytes: u64 = manifest.objects().map(|object| object.bytes).sum();
+    if manifest.objects().count() <= SMALL_OBJECTS_MAX && bytes <= SMALL_BYTES_MAX {
+        save(store, log, generation, epoch, &name)?;
+    } else {
+        // a pin that a crash has left is of the same checkpoint
+        folder.create(PIN, seal(&manifest)?)?;
+        log.append(generation, Record::Savepoint { name: name.clone(), epoch, path })?;
+    }
+    tracing::info!("savepoint {name} in {}", folder.location());
     let is_restored = |name: &str| restored.is_some_and(|place| place.trim_end_matches('/').ends_with(name));
     earlier
         .iter()
         .rev()
         .skip(AUTOMATIC_MAX - 1)
         .filter(|name| !is_restored(name))
-        .try_for_each(|name| remove(store, log, name))
+        .try_for_each(|name| unregister(store, log, name))
+}
+
+/// The work that [`save_before_change`] may have left, in this generation or an earlier one.
+pub struct Unfinished {
+    /// The folders of the automatic savepoints that exist, and of those that were removed.
+    kept: Vec<String>,
+    removed: Vec<String>,
+}
+
+impl Unfinished {
+    /// `None` if `log` has no automatic savepoint.
+    pub fn of(log: &Log) -> Option<Self> {
+        let is_gone = |name: &str| name.starts_with(AUTOMATIC_PREFIX) && log.savepoints().all(|(_, kept, ..)| kept != name);
+        let removed = log.records().iter().filter_map(|(_, record)| match record {
+            Record::RemoveSavepoint { name } if is_gone(name) => Some(format!("savepoints/{name}")),
+            _ => None,
+        });
+        let kept = automatic_folders(log);
+        (!kept.is_empty()).then(|| Unfinished { kept, removed: removed.collect() })
+    }
+
+    /// Deletes the objects of the removed savepoints, and copies those of the pinned ones until `proceed` fails. Several processes may do
+    /// this at the same time.
+    pub fn finish(&self, store: &Store, proceed: &(dyn Fn() -> Result<()> + Sync)) -> Result<()> {
+        self.removed.iter().try_for_each(|folder| delete_folder(store, folder))?;
+        // the newest comes first, so that a damaged older one cannot hold it up
+        for folder in self.kept.iter().rev().map(|path| store.below(path)) {
+            let Some(mut manifest) = read(&folder, PIN)? else { continue };
+            if folder.get(MANIFEST)?.is_some() {
+                continue;
+            }
+            copy_objects(&mut manifest, store, &folder, &path_in_savepoint, proceed)?;
+            // if the savepoint was removed meanwhile, the sweep deletes the copies
+            if folder.get(PIN)?.is_some() {
+                folder.create(MANIFEST, seal(&manifest)?)?;
+                tracing::info!("the savepoint in {} is complete", folder.location());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn automatic_folders(log: &Log) -> Vec<String> {
+    let automatic = log.savepoints().filter(|(_, name, epoch, _)| is_automatic(name, *epoch));
+    automatic.map(|(_, name, ..)| format!("savepoints/{name}")).collect()
+}
+
+/// The paths of the pipeline's objects that savepoints have pinned. A pin holds until the `listing` shows that the copy was complete before
+/// `cutoff`, so that a restore which has begun from the pin can finish.
+pub(crate) fn pinned_objects(store: &Store, log: &Log, listing: &[Entry], cutoff: Micros) -> Result<Vec<String>> {
+    let mut paths = Vec::new();
+    for folder in automatic_folders(log) {
+        let manifest = format!("{folder}/{MANIFEST}");
+        if !listing.iter().any(|entry| entry.path == manifest && entry.modified < cutoff)
+            && let Some(pin) = read(&store.below(&folder), PIN)?
+        {
+            paths.extend(pin.objects().map(|object| object.path.clone()));
+        }
+    }
+    Ok(paths)
 }
 
 /// Keeps the newest checkpoint of `log` as savepoint `name`, and returns its epoch and the savepoint's place.
@@ -140,22 +254,32 @@ pub fn remove(store: &Store, log: &mut Log, name: &str) -> Result<()> {
             None => error.help(format!("the savepoints are {}", names.join(", "))),
         });
     }
-    log.append(log.generation(), Record::RemoveSavepoint { name: name.to_owned() })?;
-    let folder = format!("savepoints/{name}");
-    // the manifest first: without it the rest is no savepoint
-    store.delete(&format!("{folder}/{MANIFEST}"))?;
-    store.list(&folder)?.iter().try_for_each(|entry| store.delete(&entry.path))
+    unregister(store, log, name)?;
+    delete_folder(store, &format!("savepoints/{name}"))
 }
 
-/// Opens a savepoint: one of `store` by its name, or any folder by its path or URL.
+/// Removes a savepoint from the log, and deletes the manifests without which its objects are no savepoint.
+fn unregister(store: &Store, log: &mut Log, name: &str) -> Result<()> {
+    log.append(log.generation(), Record::RemoveSavepoint { name: name.to_owned() })?;
+    [PIN, MANIFEST].iter().try_for_each(|file| store.delete(&format!("savepoints/{name}/{file}")))
+}
+
+fn delete_folder(store: &Store, folder: &str) -> Result<()> {
+    store.concurrently(&store.list(folder)?, |entry| store.delete(&entry.path)).map(drop)
+}
+
+/// Opens a savepoint: one of `store` by its name, or any folder by its path or URL. Returns its manifest and the store that has its objects.
 ///
 /// # Errors
 /// `Invalid` if there is no savepoint; `Corrupt` if it is damaged.
 pub fn open_savepoint(place: &str, store: &Store) -> Result<(Store, Manifest)> {
     if is_name(place) {
         let folder = store.below(&format!("savepoints/{place}"));
-        if let Some(manifest) = read(&folder)? {
+        if let Some(manifest) = read(&folder, MANIFEST)? {
             return Ok((folder, manifest));
+        }
+        if let Some(pin) = read(&folder, PIN)? {
+            return Ok((store.clone(), pin));
         }
     }
     let none = |error: Error| {
@@ -179,17 +303,22 @@ pub fn open_savepoint(place: &str, store: &Store) -> Result<(Store, Manifest)> {
 /// `Invalid` if the directory or URL does not exist; `Corrupt` if the savepoint is damaged.
 pub fn savepoint_at(place: &str) -> Result<Option<(Store, Manifest)>> {
     let folder = Store::at(place, false)?;
-    Ok(read(&folder)?.map(|manifest| (folder, manifest)))
+    if let Some(manifest) = read(&folder, MANIFEST)? {
+        return Ok(Some((folder, manifest)));
+    }
+    let Some(pin) = read(&folder, PIN)? else { return Ok(None) };
+    let whole = std::fs::canonicalize(place).map_or_else(|_| folder.location().to_owned(), |path| path.display().to_string());
+    let pipeline = whole.rsplit_once('/').and_then(|(parent, _)| parent.strip_suffix("/savepoints"));
+    let moved = || {
+        Error::invalid(format!("the savepoint '{place}' was moved out of its pipeline's store before it had a {MANIFEST}"))
+            .help("use it where the pipeline has written it")
+    };
+    Ok(Some((Store::at(pipeline.ok_or_else(moved)?, false)?, pin)))
 }
 
 /// Copies the objects of `manifest`, opened from the savepoint `folder`, into `store`, for `generation` to restore.
 pub fn import(folder: &Store, mut manifest: Manifest, store: &Store, generation: u64) -> Result<Manifest> {
-    for object in manifest.objects_mut() {
-        let bytes = bytes_of(folder, object)?;
-        object.path = format!("g{generation}/import/{}.hw", &object.blake3[..32]);
-        // repeated after a crash, this writes the same bytes
-        store.put(&object.path, bytes)?;
-    }
+    copy_objects(&mut manifest, folder, store, &|hash| format!("g{generation}/import/{hash}.hw"), &|| Ok(()))?;
     Ok(manifest)
 }
 
@@ -198,9 +327,9 @@ pub fn names(store: &Store) -> Result<Vec<String>> {
     store.folders("savepoints")
 }
 
-fn read(folder: &Store) -> Result<Option<Manifest>> {
-    let Some(bytes) = folder.get_within(MANIFEST, MANIFEST_BYTES_MAX)? else { return Ok(None) };
-    Manifest::parse(&bytes).map(Some).map_err(|error| folder.about(MANIFEST, error))
+fn read(folder: &Store, file: &str) -> Result<Option<Manifest>> {
+    let Some(bytes) = folder.get_within(file, MANIFEST_BYTES_MAX)? else { return Ok(None) };
+    Manifest::parse(&bytes).map(Some).map_err(|error| folder.about(file, error))
 }
 
 #[cfg(test)]

@@ -49,6 +49,20 @@ pub struct Fragment<S = Arc<SsTable>> {
     pub range: TokenRange,
 }
 
+impl Fragment {
+    /// All of `sstable`.
+    pub fn whole(sstable: Arc<SsTable>) -> Self {
+        Fragment { range: sstable.layout().range, sstable }
+    }
+}
+
+impl<S> SpilledTable<S> {
+    /// A table whose records are not rows, so that it has no columns.
+    pub fn opaque(name: &str, runs: Vec<Vec<Fragment<S>>>) -> Self {
+        SpilledTable { name: name.to_owned(), schema: String::new(), keys: Vec::new(), runs }
+    }
+}
+
 impl SpilledState<Arc<SsTable>> {
     /// Writes the SSTables that no checkpoint has yet. `next_object` gives each its path, epoch and generation.
     pub fn store(self, store: &Store, next_object: &mut dyn FnMut() -> ObjectRef) -> Result<SpilledState> {

@@ -9,6 +9,7 @@
 //! and filter, and the index has those of the blocks. So any part is checked without reading the rest.
 
 mod filter;
+mod remote;
 mod scratch;
 mod writer;
 
@@ -17,20 +18,30 @@ pub use writer::SsTableWriter;
 
 use crate::object::{ObjectRef, bytes_of};
 use crate::seal::checksum;
-use crate::store::Store;
+use crate::store::{OBJECT_BYTES_MAX, Store, map_concurrently};
 use filter::Filter;
 use highwater_core::error::{Error, Result};
 use highwater_core::state::records::{Records, Token, TokenRange};
+use remote::{PAGE_BYTES, Remote};
 use scratch::Content;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 const HEAD: &[u8] = b"HWOBJECT\x03\0\0\0\0\0\0\0";
 
 /// Blocks that a lookup needs are read with one request if at most this many others lie between them, up to the second number in all.
 const GAP_BLOCKS_MAX: usize = 2;
 const REQUEST_BLOCKS_MAX: usize = 32;
+
+/// A scan in a bucket fetches this many times its size ahead, up to the second number of bytes.
+const READ_AHEAD_FACTOR: u64 = 32;
+const READ_AHEAD_BYTES_MAX: u64 = 8 << 20;
+
+/// Requests of a download at a time. They are few, because all tables of all workers download together.
+const DOWNLOAD_REQUESTS: usize = 2;
 
 /// Summary of an SSTable, and the places of its index and filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,12 +113,21 @@ impl<'a> Block<'a> {
     }
 }
 
-/// An open SSTable. Its index is in memory, and so is its filter until that is dropped.
+enum FilterState {
+    Absent,
+    /// It is read once the lookups without it, which are counted here, would have read as many bytes.
+    Unread(AtomicU64),
+    Loaded(Filter),
+}
+
+/// An open SSTable. Its index is in memory.
 pub struct SsTable {
     content: Content,
     layout: Layout,
     blocks: Vec<BlockInfo>,
-    filter: RwLock<Option<Filter>>,
+    filter: RwLock<FilterState>,
+    /// Set if `content` is a cache of an object in a bucket.
+    remote: Option<Remote>,
     /// The store that it was restored from, for messages.
     origin: Option<Store>,
     /// The object with these bytes, once a checkpoint has one.
@@ -115,22 +135,32 @@ pub struct SsTable {
 }
 
 impl SsTable {
-    /// Opens a stored SSTable, with its filter if `with_filter`. In a directory it is read in place; from a bucket it is copied first.
+    /// Opens a stored SSTable, which reads only its index. Lookups may load its filter if `with_filter`. In a directory it is read in
+    /// place. From a bucket its parts are fetched when they are needed, so the object has to stay until it is [downloaded](SsTable::download).
     ///
     /// # Errors
-    /// `Corrupt` if it is missing, or its size, index or filter differ from what was written.
+    /// `Corrupt` if it is missing or truncated, or its index differs from what was written.
     pub fn open(store: &Store, SsTableRef { object, layout }: &SsTableRef, with_filter: bool) -> Result<SsTable> {
-        let content = match store.open_file(&object.path, object.bytes) {
-            Some(file) => Content::of_file(file),
+        let (content, remote) = match store.open_file(&object.path, object.bytes) {
+            Some(file) => (Content::of_file(file), None),
+            None if (PAGE_BYTES..=OBJECT_BYTES_MAX).contains(&object.bytes) => {
+                (Content::sparse()?, Some(Remote::new(store, object)))
+            }
             None => {
                 let mut content = Content::default();
                 content.append(&bytes_of(store, object)?)?;
-                content.finish()?
+                (content.finish()?, None)
             }
         };
-        let (origin, stored) = (Some(store.clone()), OnceLock::from(object.clone()));
-        let mut table =
-            SsTable { content, layout: layout.clone(), blocks: Vec::new(), filter: RwLock::default(), origin, stored };
+        let mut table = SsTable {
+            content,
+            layout: layout.clone(),
+            blocks: Vec::new(),
+            filter: RwLock::new(FilterState::Absent),
+            remote,
+            origin: Some(store.clone()),
+            stored: OnceLock::from(object.clone()),
+        };
         let Layout { index, filter, range, .. } = layout;
         if ![index.start, index.end, filter.start, filter.end, object.bytes].is_sorted() || range.first > range.last {
             return Err(table.damaged("its index or filter is out of bounds"));
@@ -143,11 +173,68 @@ impl SsTable {
             return Err(table.damaged("its index is out of order"));
         }
         if with_filter && filter.end - filter.start >= filter::BLOCK_BYTES as u64 {
-            let bytes = table.read(filter.clone())?;
-            table.checked(&bytes, layout.filter_crc)?;
-            table.filter = RwLock::new(Some(Filter::from_bytes(bytes, *range)));
+            table.filter = RwLock::new(FilterState::Unread(AtomicU64::new(0)));
         }
         Ok(table)
+    }
+
+    /// True if a read may have to wait for a bucket.
+    pub fn is_remote(&self) -> bool {
+        self.remote().is_some()
+    }
+
+    fn remote(&self) -> Option<&Remote> {
+        self.remote.as_ref().filter(|remote| !remote.is_complete())
+    }
+
+    /// Copies the filter and the blocks with tokens of `range` to the local disk, unless they are there.
+    pub fn download(&self, range: TokenRange) -> Result<()> {
+        self.fetch(self.layout.filter.clone(), DOWNLOAD_REQUESTS)?;
+        self.fetch(self.offset(self.block_of(range.first))..self.offset(self.block_of(range.last) + 1), DOWNLOAD_REQUESTS)
+    }
+
+    /// Fetches the missing pages of the byte `range`, with at most `limit` requests at a time.
+    fn fetch(&self, range: Range<u64>, limit: usize) -> Result<()> {
+        let Some(remote) = self.remote() else { return Ok(()) };
+        let limit = limit.min(remote.store.concurrency());
+        map_concurrently(&remote.requests([range]), limit, |pages| remote.fetch(pages, &self.content)).map(drop)
+    }
+
+    /// Fetches all that the `lookups` will read from a bucket, so that they wait for it together: first filters, then blocks.
+    pub fn fetch_for(lookups: &[(&SsTable, &[Token])]) -> Result<()> {
+        let Some(store) = lookups.iter().find_map(|(table, _)| Some(&table.remote()?.store)) else { return Ok(()) };
+        let unfiltered = lookups.iter().filter(|(table, tokens)| table.is_filter_due(tokens));
+        store.concurrently(&Vec::from_iter(unfiltered), |(table, _)| table.load_filter())?;
+        let mut requests = Vec::new();
+        for (table, tokens) in lookups {
+            let Some(remote) = table.remote() else { continue };
+            let candidates = table.candidates(table.layout.range.select(tokens));
+            let blocks = candidates.into_iter().map(|(block, _)| table.offset(block)..table.offset(block + 1));
+            requests.extend(remote.requests(blocks).into_iter().map(|pages| (remote, pages, &table.content)));
+        }
+        store.concurrently(&requests, |(remote, pages, file)| remote.fetch(pages, file)).map(drop)
+    }
+
+    fn filter(&self) -> RwLockReadGuard<'_, FilterState> {
+        self.filter.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn filter_bytes(&self) -> u64 {
+        self.layout.filter.end - self.layout.filter.start
+    }
+
+    /// True if the filter should be loaded for a lookup of `tokens`.
+    fn is_filter_due(&self, tokens: &[Token]) -> bool {
+        let FilterState::Unread(lookups) = &*self.filter() else { return false };
+        (lookups.load(Relaxed) + self.layout.range.select(tokens).len() as u64) * PAGE_BYTES >= self.filter_bytes()
+    }
+
+    fn load_filter(&self) -> Result<()> {
+        let bytes = self.read(self.layout.filter.clone())?;
+        self.checked(&bytes, self.layout.filter_crc)?;
+        let filter = Filter::from_bytes(bytes, self.layout.range);
+        *self.filter.write().unwrap_or_else(PoisonError::into_inner) = FilterState::Loaded(filter);
+        Ok(())
     }
 
     /// The reference by which manifests name it. If no checkpoint has it yet, it is written as `object`, whose size and checksum are set.
@@ -179,17 +266,15 @@ impl SsTable {
         self.offset(self.block_of(range.last) + 1) - self.offset(self.block_of(range.first))
     }
 
-    /// Memory in use, in bytes.
+    /// Memory in use, in bytes. A filter counts before it is loaded.
     pub fn memory(&self) -> usize {
-        let filter = self.filter.read().unwrap_or_else(PoisonError::into_inner);
-        size_of_val(self.blocks.as_slice())
-            + self.content.memory()
-            + filter.as_ref().map_or(0, |filter| filter.bytes.len())
+        let filter = if matches!(*self.filter(), FilterState::Absent) { 0 } else { self.filter_bytes() as usize };
+        size_of_val(self.blocks.as_slice()) + self.content.memory() + filter
     }
 
     /// Frees the filter. Every lookup reads a block afterwards.
     pub fn drop_filter(&self) {
-        *self.filter.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.filter.write().unwrap_or_else(PoisonError::into_inner) = FilterState::Absent;
     }
 
     /// The last token of a range from `first` on with about `bytes`, and at least one block; `None` if the SSTable ends before.
@@ -203,6 +288,9 @@ impl SsTable {
     pub fn scan(&self, range: TokenRange, found: &mut Records) -> Result<()> {
         let blocks = self.block_of(range.first)..self.block_of(range.last) + 1;
         let (start, end) = (self.offset(blocks.start), self.offset(blocks.end));
+        if self.remote().is_some_and(|remote| !remote.requests(Some(start..end)).is_empty()) {
+            self.fetch(start..end + READ_AHEAD_BYTES_MAX.min(READ_AHEAD_FACTOR * (end - start)), usize::MAX)?;
+        }
         let bytes = self.read(start..end)?;
         // the next scan usually begins where this one ends
         self.content.prefetch(end..2 * end - start);
@@ -211,7 +299,14 @@ impl SsTable {
 
     /// Adds the records of `tokens`, which are sorted and distinct, to `found`.
     pub fn lookup(&self, tokens: &[Token], found: &mut Records) -> Result<()> {
+        if self.is_filter_due(tokens) {
+            self.load_filter()?;
+        }
+        SsTable::fetch_for(&[(self, tokens)])?;
         let candidates = self.candidates(self.layout.range.select(tokens));
+        if let FilterState::Unread(lookups) = &*self.filter() {
+            lookups.fetch_add(candidates.len() as u64, Relaxed);
+        }
         let requests = candidates.chunk_by(|(one, _), (next, _)| {
             next - one <= GAP_BLOCKS_MAX + 1 && one / REQUEST_BLOCKS_MAX == next / REQUEST_BLOCKS_MAX
         });
@@ -233,8 +328,9 @@ impl SsTable {
 
     /// `(block, token)` for each of `tokens` that passes the Bloom filter.
     fn candidates(&self, tokens: &[Token]) -> Vec<(usize, Token)> {
-        let filter = self.filter.read().unwrap_or_else(PoisonError::into_inner);
-        let passed = tokens.iter().filter(|token| filter.as_ref().is_none_or(|filter| filter.may_contain(**token)));
+        let state = self.filter();
+        let filter = if let FilterState::Loaded(filter) = &*state { Some(filter) } else { None };
+        let passed = tokens.iter().filter(|token| filter.is_none_or(|filter| filter.may_contain(**token)));
         passed.map(|token| (self.block_of(*token), *token)).collect()
     }
 
@@ -261,6 +357,7 @@ impl SsTable {
     }
 
     fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
+        self.fetch(range.clone(), usize::MAX)?;
         self.content.read(range).map_err(|error| self.about(Error::unavailable(format!("it cannot be read: {error}"))))
     }
 
@@ -311,6 +408,26 @@ mod tests {
     }
 
     #[test]
+    fn a_remote_table_is_fetched_in_parts_and_cached() {
+        let store = Store::in_memory("p");
+        let all = records(0..30_000);
+        let stored = written(&all).store(&store, || ObjectRef { path: "t.hw".into(), ..ObjectRef::default() }).unwrap();
+        let [partial, whole] = [(); 2].map(|()| SsTable::open(&store, &stored, true).unwrap());
+        let look_up = |table: &SsTable, tokens: &[Token]| {
+            let mut found = Records::default();
+            table.lookup(tokens, &mut found).map(|()| found)
+        };
+        let one = records(7..8);
+        assert_eq!(look_up(&partial, one.tokens()).unwrap(), one);
+        whole.download(TokenRange::ALL).unwrap();
+        assert!(partial.is_remote() && !whole.is_remote());
+        store.delete("t.hw").unwrap();
+        assert_eq!(look_up(&partial, one.tokens()).unwrap(), one);
+        assert_eq!(look_up(&whole, all.tokens()).unwrap(), all);
+        assert_eq!(look_up(&partial, all.tokens()).unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+
+    #[test]
     fn corruption_errors_name_the_object() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path().to_str().unwrap(), "p").unwrap();
@@ -318,7 +435,7 @@ mod tests {
         let stored = written(&all).store(&store, || ObjectRef { path: "t.hw".into(), ..ObjectRef::default() }).unwrap();
         let read = || {
             let mut found = Records::default();
-            SsTable::open(&store, &stored, true)?.scan(TokenRange::ALL, &mut found).map(|()| found)
+            SsTable::open(&store, &stored, true)?.lookup(all.tokens(), &mut found).map(|()| found)
         };
         assert_eq!(read().unwrap(), all);
         let path = folder.path().join("p/t.hw");

@@ -4,10 +4,13 @@
 //! object back tells whether it is this process's or another's. All calls block. Errors that may be transient are
 //! retried, for about half a minute.
 
+mod concurrent;
 mod faults;
 mod memory;
 mod objects;
 
+pub use concurrent::chunks_within;
+pub(crate) use concurrent::map_concurrently;
 pub use faults::{Fault, Faults, Operation};
 
 use bytes::Bytes;
@@ -17,6 +20,7 @@ use rand::rngs::{OsRng, StdRng};
 use rand::{Rng, SeedableRng, TryRngCore};
 use std::ffi::OsStr;
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +99,10 @@ trait Backend: Send + Sync {
     fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError>;
     /// Reads an object of at most `bytes_max` bytes; none if it does not exist.
     fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>, BackendError>;
+    /// Reads `range` of an object that has to exist with `size` bytes.
+    fn get_range(&self, path: &str, size: u64, range: Range<u64>) -> Result<Bytes, BackendError>;
+    /// The number of requests that one caller should send at a time. A simulation needs them in order.
+    fn concurrency(&self) -> usize;
     /// Lists the objects below the folder `path`, in any order.
     fn list(&self, path: &str) -> Result<Vec<Entry>, BackendError>;
     /// Deletes an object; a missing one is no error.
@@ -122,6 +130,14 @@ enum BackendError {
     TimedOut(Duration),
     /// Permanent: a retry would fail, too.
     Permanent(Error),
+}
+
+impl BackendError {
+    /// The error for an object that should have `size` bytes, and is missing or was `found` with another size.
+    fn of_size(found: Option<u64>, size: u64) -> Self {
+        let wrong = found.map_or("it is missing".to_owned(), |found| format!("it has {found} bytes and should have {size}"));
+        BackendError::Permanent(Error::corrupt(wrong))
+    }
 }
 
 const SCHEMES: [&str; 4] = ["file", "s3", "gs", "az"];
@@ -258,7 +274,25 @@ impl Store {
         self.retry_at("read", path, |full_path| self.backend.get(full_path, bytes_max))
     }
 
-    /// Opens `path` to read parts of it, if it is a file of this machine and has `bytes` bytes. Otherwise it has to be read whole.
+    /// Reads `range` of the object `path`, within its `size`.
+    ///
+    /// # Errors
+    /// `Corrupt` if the object is missing or has another size.
+    pub(crate) fn get_range(&self, path: &str, size: u64, range: Range<u64>) -> Result<Bytes> {
+        self.retry_at("read", path, |full_path| self.backend.get_range(full_path, size, range.clone()))
+    }
+
+    /// The number of requests that one caller should send at a time.
+    pub(crate) fn concurrency(&self) -> usize {
+        self.backend.concurrency()
+    }
+
+    /// Calls `request` for all `items`, as many at a time as suits this store, and returns the results in their order.
+    pub fn concurrently<T: Sync, R: Send>(&self, items: &[T], request: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
+        map_concurrently(items, self.concurrency(), request)
+    }
+
+    /// Opens `path` to read it in place, if it is a file of this machine and has `bytes` bytes.
     pub(crate) fn open_file(&self, path: &str, bytes: u64) -> Option<File> {
         check_path(path).ok()?;
         let path = self.backend.file(&format!("{}{path}", self.root))?;

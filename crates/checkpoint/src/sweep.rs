@@ -15,9 +15,10 @@ use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
+use crate::savepoint::pinned_objects;
 use crate::starts;
-use crate::store::{Entry, Store};
-use highwater_core::error::{Error, Result};
+use crate::store::{Entry, Store, map_concurrently};
+use highwater_core::error::Result;
 use highwater_core::fail;
 use highwater_core::time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,18 +76,7 @@ impl Garbage {
 }
 
 fn delete_all(store: &Store, paths: &[String], requests: usize) -> Result<()> {
-    let delete = |paths: &[String]| paths.iter().try_for_each(|path| store.delete(path));
-    if requests == 1 || paths.len() <= 1 {
-        return delete(paths);
-    }
-    std::thread::scope(|scope| {
-        let start = |share| std::thread::Builder::new().name("sweep".into()).spawn_scoped(scope, move || delete(share));
-        let threads = paths.chunks(paths.len().div_ceil(requests)).map(start).collect::<Result<Vec<_>, _>>();
-        let threads = threads.map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    })
+    map_concurrently(paths, requests, |path| store.delete(path)).map(drop)
 }
 
 /// As [`sweep`], but leaves most of the deleting to the caller.
@@ -154,6 +144,7 @@ fn unneeded_among(
     let copied = objects.iter().filter(|entry| savepoint_of(entry).is_some_and(|name| unfinished.contains(name)));
     let cutoff = copied.map(|entry| entry.modified).fold(now, Micros::min).saturating_sub(age_min);
     needed.paths.extend(needed_around(store, objects, cutoff)?);
+    needed.paths.extend(pinned_objects(store, log, objects, cutoff)?);
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {

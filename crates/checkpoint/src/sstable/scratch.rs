@@ -1,4 +1,4 @@
-//! The bytes of an SSTable or of a view's rows on this machine: in memory while they are few, else in a file.
+//! The bytes of an SSTable or of spooled rows on this machine: in memory while they are few, else in a file.
 //!
 //! Scratch files have no name, so the kernel frees them however the process ends.
 
@@ -33,6 +33,16 @@ impl Content {
     pub fn of_file(file: File) -> Self {
         prepare(&file);
         Content { file: Some(file), buffer: Vec::new() }
+    }
+
+    /// An empty file that is filled in any order by [`Content::write_at`].
+    pub(super) fn sparse() -> Result<Self> {
+        Ok(Content::of_file(tempfile::tempfile_in(&*DIRECTORY).map_err(unwritable)?))
+    }
+
+    /// Writes `bytes` at `offset` of a [sparse](Content::sparse) file.
+    pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
+        self.file.iter().try_for_each(|file| file.write_all_at(bytes, offset)).map_err(unwritable)
     }
 
     /// Adds `bytes` at the end.

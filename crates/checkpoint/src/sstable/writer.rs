@@ -2,7 +2,7 @@
 
 use super::filter::Filter;
 use super::scratch::Content;
-use super::{BlockInfo, HEAD, Layout, SsTable};
+use super::{BlockInfo, FilterState, HEAD, Layout, SsTable};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::records::{Token, TokenRange};
 use std::sync::{OnceLock, RwLock};
@@ -97,7 +97,8 @@ impl SsTableWriter {
             content: self.content.finish()?,
             layout,
             blocks: self.blocks,
-            filter: RwLock::new(filter),
+            filter: RwLock::new(filter.map_or(FilterState::Absent, FilterState::Loaded)),
+            remote: None,
             origin: None,
             stored: OnceLock::new(),
         }))

@@ -3,6 +3,7 @@
 use super::{Backend, BackendError, Entry};
 use bytes::Bytes;
 use highwater_core::error::Error;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Decides which operations fail, and how. Called by every thread that uses the store.
@@ -13,6 +14,8 @@ pub trait Faults: Send + Sync {
     fn after(&self, _operation: Operation, _path: &str) -> Option<Fault> {
         None
     }
+    /// Called with the number of bytes that a read has returned.
+    fn on_read(&self, _path: &str, _bytes: usize) {}
 }
 
 /// An operation of a store.
@@ -82,7 +85,17 @@ impl Backend for Faulty {
     }
 
     fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>, BackendError> {
-        self.call(Operation::Get, path, || self.inner.get(path, bytes_max))
+        let found = self.call(Operation::Get, path, || self.inner.get(path, bytes_max))?;
+        Ok(found.inspect(|bytes| self.faults.on_read(path, bytes.len())))
+    }
+
+    fn get_range(&self, path: &str, size: u64, range: Range<u64>) -> Result<Bytes, BackendError> {
+        let found = self.call(Operation::Get, path, || self.inner.get_range(path, size, range));
+        found.inspect(|bytes| self.faults.on_read(path, bytes.len()))
+    }
+
+    fn concurrency(&self) -> usize {
+        self.inner.concurrency()
     }
 
     fn list(&self, path: &str) -> Result<Vec<Entry>, BackendError> {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use highwater_core::error::Error;
 use highwater_core::time::{Clock, Micros};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Objects by path, with the time at which each was written.
@@ -48,6 +49,17 @@ impl Backend for Memory {
             Some((bytes, _)) if bytes.len() as u64 > bytes_max => Err(too_large(bytes.len() as u64, bytes_max)),
             found => Ok(found.map(|(bytes, _)| bytes.clone())),
         }
+    }
+
+    fn get_range(&self, path: &str, size: u64, range: Range<u64>) -> Result<Bytes, BackendError> {
+        match self.objects().get(path) {
+            Some((bytes, _)) if bytes.len() as u64 == size => Ok(bytes.slice(range.start as usize..range.end as usize)),
+            found => Err(BackendError::of_size(found.map(|(bytes, _)| bytes.len() as u64), size)),
+        }
+    }
+
+    fn concurrency(&self) -> usize {
+        1
     }
 
     fn list(&self, path: &str) -> Result<Vec<Entry>, BackendError> {

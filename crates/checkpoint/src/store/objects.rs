@@ -19,6 +19,7 @@ use object_store::{ClientConfigKey, GetResultPayload, ObjectStore, ObjectStoreEx
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::Read;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +28,10 @@ use tokio::runtime::Handle;
 /// The time limit of a request to a bucket is this, and what its bytes take at [`BYTES_PER_SECOND_MIN`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+
+/// Requests of one caller at a time. Those to a bucket spend most of their time waiting.
+const BUCKET_CONCURRENCY: usize = 16;
+const DIRECTORY_CONCURRENCY: usize = 4;
 
 /// A directory or a bucket.
 pub struct Objects {
@@ -187,6 +192,26 @@ impl Backend for Objects {
         bytes.map(Some).map_err(backend_error)
     }
 
+    fn get_range(&self, path: &str, size: u64, range: Range<u64>) -> Result<Bytes, BackendError> {
+        let path = self.path(path)?;
+        let length = range.end - range.start;
+        let error = match self.wait(length, self.store.get_range(&path, range))? {
+            Ok(bytes) if bytes.len() as u64 == length => return Ok(bytes),
+            Ok(_) => BackendError::Transient(Error::unavailable("the response is incomplete")),
+            Err(object_store::Error::NotFound { .. }) => return Err(BackendError::of_size(None, size)),
+            Err(error) => backend_error(error),
+        };
+        // stores differ in their answers to a range beyond the end of a truncated object
+        match self.wait(0, self.store.head(&path))? {
+            Ok(found) if found.size != size => Err(BackendError::of_size(Some(found.size), size)),
+            _ => Err(error),
+        }
+    }
+
+    fn concurrency(&self) -> usize {
+        if self.is_local() { DIRECTORY_CONCURRENCY } else { BUCKET_CONCURRENCY }
+    }
+
     fn list(&self, path: &str) -> Result<Vec<Entry>, BackendError> {
         let path = self.path(path)?;
         let _entered = self.connections.as_ref().map(Handle::enter);
@@ -246,6 +271,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert_eq!(limit(bucket.get("a", 10).map(drop)), 20);
+        assert_eq!(limit(bucket.get_range("a", 10, 2..5).map(drop)), 20);
         assert_eq!(limit(bucket.list("a").map(drop)), 20);
         assert_eq!(limit(bucket.folders("a").map(drop)), 20);
         assert_eq!(limit(bucket.delete("a")), 20);
