@@ -366,6 +366,11 @@ impl Manifest {
             .chain(self.spilled.iter().flat_map(SpilledState::objects).filter(move |object| seen.insert(&object.path)))
     }
 
+    /// The stored indexes of joins, rankings and views (ADR 71). They belong to no state, so earlier releases drop them.
+    pub fn indexes(&self) -> impl Iterator<Item = &SpilledState> {
+        self.spilled.iter().filter(|spilled| self.steps.iter().all(|state| state.name != spilled.step))
+    }
+
     /// All objects. One with both state and records comes twice.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
         self.state_objects().chain(&self.outputs)

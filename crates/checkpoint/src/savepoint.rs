@@ -175,7 +175,8 @@ pub struct Unfinished {
 impl Unfinished {
     /// `None` if `log` has no automatic savepoint.
     pub fn of(log: &Log) -> Option<Self> {
-        let is_gone = |name: &str| name.starts_with(AUTOMATIC_PREFIX) && log.savepoints().all(|(_, kept, ..)| kept != name);
+        let is_gone =
+            |name: &str| name.starts_with(AUTOMATIC_PREFIX) && log.savepoints().all(|(_, kept, ..)| kept != name);
         let removed = log.records().iter().filter_map(|(_, record)| match record {
             Record::RemoveSavepoint { name } if is_gone(name) => Some(format!("savepoints/{name}")),
             _ => None,
@@ -307,11 +308,14 @@ pub fn savepoint_at(place: &str) -> Result<Option<(Store, Manifest)>> {
         return Ok(Some((folder, manifest)));
     }
     let Some(pin) = read(&folder, PIN)? else { return Ok(None) };
-    let whole = std::fs::canonicalize(place).map_or_else(|_| folder.location().to_owned(), |path| path.display().to_string());
+    let whole =
+        std::fs::canonicalize(place).map_or_else(|_| folder.location().to_owned(), |path| path.display().to_string());
     let pipeline = whole.rsplit_once('/').and_then(|(parent, _)| parent.strip_suffix("/savepoints"));
     let moved = || {
-        Error::invalid(format!("the savepoint '{place}' was moved out of its pipeline's store before it had a {MANIFEST}"))
-            .help("use it where the pipeline has written it")
+        Error::invalid(format!(
+            "the savepoint '{place}' was moved out of its pipeline's store before it had a {MANIFEST}"
+        ))
+        .help("use it where the pipeline has written it")
     };
     Ok(Some((Store::at(pipeline.ok_or_else(moved)?, false)?, pin)))
 }

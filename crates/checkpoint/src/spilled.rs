@@ -4,13 +4,16 @@
 
 use crate::object::{ObjectRef, SectionInfo, SectionKind};
 use crate::sstable::{SsTable, SsTableRef};
-use crate::store::Store;
+use crate::store::{Store, chunks_within};
 use highwater_core::error::Result;
 use highwater_core::state::records::TokenRange;
 use highwater_core::time::{Epoch, Micros};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// Limit for the SSTables that a worker writes at a time, which are in memory. A larger one is written alone.
+const UPLOAD_BYTES_MAX: u64 = 4 << 20;
 
 /// The spilled state of a step in some key groups. `S` is an SSTable: an open one, or a reference.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,16 +70,31 @@ impl SpilledState<Arc<SsTable>> {
     /// Writes the SSTables that no checkpoint has yet. `next_object` gives each its path, epoch and generation.
     pub fn store(self, store: &Store, next_object: &mut dyn FnMut() -> ObjectRef) -> Result<SpilledState> {
         let SpilledState { step, groups, since, due, .. } = self;
+        let mut new: Vec<(&SsTable, ObjectRef)> = Vec::new();
+        for table in &self.tables {
+            for Fragment { sstable, .. } in table.runs.iter().flatten().filter(|fragment| !fragment.sstable.is_stored())
+            {
+                let section = SectionInfo {
+                    step: step.clone(),
+                    kind: SectionKind::State,
+                    table: table.name.clone(),
+                    rows: sstable.layout().records,
+                    bytes: sstable.bytes(),
+                    until: None,
+                };
+                let object = ObjectRef { groups: (groups.start, groups.end), sections: vec![section], ..next_object() };
+                new.push((sstable.as_ref(), object));
+            }
+        }
+        for chunk in chunks_within(&new, UPLOAD_BYTES_MAX, |(sstable, _)| sstable.bytes()) {
+            store.concurrently(chunk, |(sstable, object)| sstable.store(store, || object.clone()))?;
+        }
         let mut tables = Vec::new();
         for SpilledTable { name, schema, keys, runs } in self.tables {
-            let mut stored = |Fragment { sstable, range }: Fragment| {
-                let (step, table, rows, bytes) =
-                    (step.clone(), name.clone(), sstable.layout().records, sstable.bytes());
-                let sections = vec![SectionInfo { step, kind: SectionKind::State, table, rows, bytes, until: None }];
-                let object = || ObjectRef { groups: (groups.start, groups.end), sections, ..next_object() };
-                Ok(Fragment { sstable: sstable.store(store, object)?, range })
+            let stored = |Fragment { sstable, range }: Fragment| {
+                Ok(Fragment { sstable: sstable.store(store, ObjectRef::default)?, range })
             };
-            let runs = runs.into_iter().map(|run| run.into_iter().map(&mut stored).collect()).collect::<Result<_>>()?;
+            let runs = runs.into_iter().map(|run| run.into_iter().map(stored).collect()).collect::<Result<_>>()?;
             tables.push(SpilledTable { name, schema, keys, runs });
         }
         Ok(SpilledState { step, groups, since, due, tables })

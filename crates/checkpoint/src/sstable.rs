@@ -190,7 +190,10 @@ impl SsTable {
     /// Copies the filter and the blocks with tokens of `range` to the local disk, unless they are there.
     pub fn download(&self, range: TokenRange) -> Result<()> {
         self.fetch(self.layout.filter.clone(), DOWNLOAD_REQUESTS)?;
-        self.fetch(self.offset(self.block_of(range.first))..self.offset(self.block_of(range.last) + 1), DOWNLOAD_REQUESTS)
+        self.fetch(
+            self.offset(self.block_of(range.first))..self.offset(self.block_of(range.last) + 1),
+            DOWNLOAD_REQUESTS,
+        )
     }
 
     /// Fetches the missing pages of the byte `range`, with at most `limit` requests at a time.
@@ -249,6 +252,11 @@ impl SsTable {
             }
         };
         Ok(SsTableRef { object: object.clone(), layout: self.layout.clone() })
+    }
+
+    /// True if a checkpoint has it.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.stored.get().is_some()
     }
 
     /// The summary of its records.

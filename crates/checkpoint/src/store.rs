@@ -135,7 +135,8 @@ enum BackendError {
 impl BackendError {
     /// The error for an object that should have `size` bytes, and is missing or was `found` with another size.
     fn of_size(found: Option<u64>, size: u64) -> Self {
-        let wrong = found.map_or("it is missing".to_owned(), |found| format!("it has {found} bytes and should have {size}"));
+        let wrong =
+            found.map_or("it is missing".to_owned(), |found| format!("it has {found} bytes and should have {size}"));
         BackendError::Permanent(Error::corrupt(wrong))
     }
 }
@@ -288,7 +289,11 @@ impl Store {
     }
 
     /// Calls `request` for all `items`, as many at a time as suits this store, and returns the results in their order.
-    pub fn concurrently<T: Sync, R: Send>(&self, items: &[T], request: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
+    pub fn concurrently<T: Sync, R: Send>(
+        &self,
+        items: &[T],
+        request: impl Fn(&T) -> Result<R> + Sync,
+    ) -> Result<Vec<R>> {
         map_concurrently(items, self.concurrency(), request)
     }
 

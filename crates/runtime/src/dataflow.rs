@@ -12,6 +12,7 @@ mod tombstones;
 mod unknown_deletions;
 
 use crate::checkpointing::committer::committer;
+use crate::checkpointing::indexes::Indexes;
 use crate::checkpointing::projected_rows::{read_projected_rows, restored_projection};
 use crate::checkpointing::restore::operator_states;
 use crate::checkpointing::restore_point::Checkpoints;
@@ -123,6 +124,7 @@ struct Dataflow<'scope, 'a> {
     orders: Stream<'scope, Epoch, Orders>,
     /// The restored states of the steps that are still to be built.
     states: BTreeMap<StepId, OperatorState>,
+    indexes: Indexes,
     /// The times of the rounds in which spilled rows are replayed. They are the same for all steps, so that the inputs of a join replay the
     /// same keys together.
     replay_rounds: Range<Epoch>,
@@ -171,7 +173,8 @@ struct Feed<'scope> {
 
 impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
-        let states = operator_states(local)?;
+        let mut indexes = Indexes::of(local);
+        let states = operator_states(local, &mut indexes)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
         let times = local.backfill().state_times(local.first_epoch());
         let rounds = local.budget.replay_rounds(to_replay);
@@ -183,6 +186,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             inboxes: Rc::default(),
             orders: scope.concatenate([]),
             states,
+            indexes,
             replay_rounds,
             outputs: vec![None; local.plan.steps.len()],
             reports: BTreeMap::new(),
@@ -401,8 +405,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let step = &self.plan.steps[id];
         let state = self.states.remove(&id).ok_or_else(|| Error::internal("a stateful step has no operator"))?;
         let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
-        // collections have no state in checkpoints
-        let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections());
+        let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections() || state.is_index());
         let state = Rc::new(RefCell::new(state));
         let from = step.inputs[0].from;
         let (Action::Upsert { every, .. }, Some(held)) = (&step.action, self.held_epochs.remove(&from)) else {
@@ -490,7 +493,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let step = &self.plan.steps[id];
         let schemas = state.borrow().inputs.clone();
         let site = Site { input: Arc::clone(&schemas[0]), ..self.site(id) };
-        let rows = match read_projected_rows(self.scope, self.uncounted_site(id)) {
+        let replayed = (!self.indexes.unreplayed.contains(&id)).then(|| self.uncounted_site(id));
+        let rows = match replayed.and_then(|site| read_projected_rows(self.scope, site)) {
             Some(restored) => vec![self.scope.concatenate([restored].into_iter().chain(rows))],
             None => rows,
         };
@@ -531,7 +535,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             let tables = tables.map(|(_, source)| source);
             watermarks = watermarks.from(checkpoints.beginning.mark_of_tables(tables));
         }
-        self.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks });
+        let index = self.indexes.stored.remove(&id);
+        self.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks, index });
     }
 
     /// In a follower, removes the rows from the input of sink `id` that the primary writes.
@@ -590,7 +595,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     }
 
     /// Builds the operators behind the steps: the probe, and those that write, commit and publish checkpoints.
-    fn finish(self) -> Result<()> {
+    fn finish(mut self) -> Result<()> {
         let Dataflow { scope, local, staged: mut done, .. } = self;
         let reports = || scope.concatenate(self.reports.values().cloned());
         if let Some(replay) = &local.replay {
@@ -599,7 +604,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             done.push(tap(scope, tapped, replay.results.clone(), local));
         }
         if !self.views.is_empty() {
-            done.push(serve(scope, self.views, reports(), Arc::clone(&local.view_store), local));
+            let served = serve(scope, self.views, reports(), Arc::clone(&local.view_store), local)?;
+            done.push(served.rows);
+            self.step_deltas.push(served.step_deltas);
         }
         let written = scope.concatenate(self.written);
         done.push(written.clone());

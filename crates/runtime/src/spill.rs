@@ -11,8 +11,10 @@
 
 pub mod budget;
 mod by_token;
+pub(crate) mod downloads;
 mod operator;
 pub mod operator_state;
+mod recording;
 pub mod runs;
 pub(crate) mod scheme;
 pub(crate) mod stored_runs;

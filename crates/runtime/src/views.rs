@@ -15,6 +15,7 @@ pub(crate) mod partial_epochs;
 mod query;
 mod scan;
 pub(crate) mod serve;
+mod stored_view;
 mod subscription;
 mod usage;
 mod view_rows;

@@ -8,6 +8,7 @@ mod custom_state;
 mod descriptors;
 mod emission;
 mod hangs;
+mod lazy_restore;
 mod migration;
 mod old_rules;
 mod ordered_deltas;

@@ -64,7 +64,9 @@ mod tests {
             Ok(*item)
         });
         assert_eq!(results.unwrap(), items);
-        assert!(map_concurrently(&items, 4, |item| if *item == 7 { Err(Error::internal("7")) } else { Ok(()) }).is_err());
+        assert!(
+            map_concurrently(&items, 4, |item| if *item == 7 { Err(Error::internal("7")) } else { Ok(()) }).is_err()
+        );
     }
 
     #[test]

@@ -239,6 +239,7 @@ impl<'a> Decider<'a> {
             || !decision.backfill.converted.is_empty()
             || projections.any(|projection| !taken.contains(&projection.state));
         decision.backfill.former = needs_former.then(|| suppliers.manifest.clone());
+        decision.backfill.indexes = suppliers.manifest.indexes().cloned().collect();
         decision.inexact =
             find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), !edited.is_empty());
         let (dropped, refusal) = comparison.describe_losses(losses);

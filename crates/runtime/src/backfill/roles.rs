@@ -3,6 +3,7 @@
 use super::dropped_tables::DroppedTable;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::sink_keys::SinkKeys;
+use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::{Action, Emit, Plan, Step, StepId, upstream};
@@ -82,6 +83,8 @@ pub struct Backfill {
     pub(crate) key_records: BTreeMap<StepId, KeyRecord>,
     /// The checkpoint with all its state; only if the run reads state that no step restores, such as the former keys of a sink.
     pub(crate) former: Option<Manifest>,
+    /// The indexes of joins and views that the checkpoint has, which spare their steps a replay.
+    pub(crate) indexes: Vec<SpilledState>,
     /// The steps that hold other rows than their queries give, each with what is still known of them.
     pub(super) outdated: BTreeMap<StepId, KnownKeys>,
     /// Those of them that only lack results for earlier input.
@@ -130,6 +133,7 @@ impl Backfill {
         corrected: BTreeMap::new(),
         key_records: BTreeMap::new(),
         former: None,
+        indexes: Vec::new(),
         outdated: BTreeMap::new(),
         began_late: BTreeSet::new(),
         needs_refill: BTreeSet::new(),

@@ -13,6 +13,7 @@ use crate::handover::shadow::ShadowCheckpoints;
 
 use super::projections::choose_projection;
 use super::restore_point::{Beginning, Checkpoints, Maintenance, SplitNames};
+use super::savepoint_copier::SavepointCopier;
 use super::sweeper::Sweeper;
 use super::writer::{Ack, Acks};
 use crate::backfill::captions::describe_steps;
@@ -106,6 +107,7 @@ pub fn committer<'scope>(
             listed_at: None,
             maintenance: checkpoints.maintenance,
             leftovers: checkpoints.leftovers.clone(),
+            savepoints: SavepointCopier::start(&checkpoints.store, &checkpoints.offload)?,
             sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload, Arc::clone(&local.metrics))?,
         };
         let io_thread = IoThread::start("commit", &checkpoints.offload, log_writer.work())?;
@@ -291,6 +293,7 @@ struct LogWriter {
     listed_at: Option<Micros>,
     maintenance: Maintenance,
     leftovers: Option<Leftovers>,
+    savepoints: SavepointCopier,
     sweeper: Sweeper,
 }
 
@@ -348,6 +351,7 @@ impl LogWriter {
         if let Some(leftovers) = self.leftovers.take() {
             leftovers.release(&self.store, log);
         }
+        self.savepoints.on_commit(log, job.ended);
         self.commits += 1;
         let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
         if self.commits % every == first % every {

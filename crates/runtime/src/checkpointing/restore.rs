@@ -1,10 +1,11 @@
-//! Reads the deltas of a checkpoint into operators, one object at a time: to begin a run, and to fold deltas into bases.
+//! Reads the deltas of a checkpoint into operators: to begin a run, and to fold deltas into bases.
 
+use super::indexes::Indexes;
 use super::key_log::{compact_key_logs, passes_for_key_logs};
 use super::migration::read_migrated;
 use super::projections::choose_projection;
 use super::restore_point::{Beginning, Checkpoints};
-use super::stored_state::{StoredState, visible_groups};
+use super::stored_state::{StoredState, fetch_in_order, visible_groups};
 use crate::checkpointing::custom_state::{check_divisible, is_partitioned_custom};
 use crate::checkpointing::joined_deltas::{is_joined, join_deltas, split_deltas};
 use crate::dataflow::local::Local;
@@ -12,6 +13,7 @@ use crate::dataflow::operators::operator_of;
 use crate::legacy::partition_keys::with_stored_key;
 use crate::metrics::startup::Startup;
 use crate::spill::operator_state::OperatorState;
+use bytes::Bytes;
 use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
@@ -22,8 +24,8 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::operator::if_implemented;
 use highwater_plan::{Action, Input, Plan, Route, StepId};
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use tracing::{info, warn};
 
@@ -33,8 +35,8 @@ pub(super) const FOLD_MEMORY_FACTOR: u64 = 16;
 /// Limit for the number of passes of a fold, each of which reads all deltas.
 const FOLD_PASSES_MAX: u64 = 8;
 
-/// The states of this worker's stateful steps, restored from the checkpoint that the run begins from.
-pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>> {
+/// The states of this worker's stateful steps, restored from the checkpoint that the run begins from. They take their `indexes`.
+pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<StepId, OperatorState>> {
     let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
     let is_built =
         |id: &StepId| !plan.is_in_recursion(*id) && (!local.backfill().is_former || local.backfill().emits(*id));
@@ -75,7 +77,21 @@ pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>>
         }
     }
     saved.iter_mut().try_for_each(|(id, state)| state.open_runs(checkpoints).map_err(within(*id)))?;
-    let deltas = Deltas { plan, checkpoints, objects: &beginning.state(), spilled: beginning.spilled() };
+    let mut steps = BTreeSet::new();
+    for (id, state) in &mut saved {
+        if !(indexes.unreplayed.contains(id) && state.skip_replay(&checkpoints.store).map_err(within(*id))?) {
+            steps.insert(*id);
+        }
+    }
+    let objects = &beginning.state();
+    let deltas = Deltas {
+        plan,
+        checkpoints,
+        objects,
+        spilled: beginning.spilled(),
+        steps,
+        memory: local.budget.epoch_bytes() / 2,
+    };
     deltas.read_with_progress(&local.groups(), &report, &mut |id, delta| {
         saved.get_mut(&id).map_or(Ok(()), |state| state.restore(delta).map_err(within(id)))
     })?;
@@ -85,6 +101,11 @@ pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>>
     }
     for (_, state) in new.into_iter().filter(|(id, _)| has_untracked_rows(plan, *id, beginning)) {
         state.restore(upsert::untracked()?.iter().map(|table| table.share(&local.groups())).collect::<Result<_>>()?)?;
+    }
+    for (id, state) in &mut states {
+        if let Some(index) = indexes.stored.remove(id) {
+            state.open_index(index, &checkpoints.store).map_err(within(*id))?;
+        }
     }
     local.metrics.set_startup(local.worker, Startup::Opening);
     Ok(states)
@@ -107,6 +128,10 @@ struct Deltas<'a> {
     checkpoints: &'a Checkpoints,
     objects: &'a [ObjectRef],
     spilled: &'a [SpilledState],
+    /// The steps whose deltas are read.
+    steps: BTreeSet<StepId>,
+    /// The memory for objects that are fetched ahead, in bytes.
+    memory: u64,
 }
 
 impl Deltas<'_> {
@@ -122,17 +147,18 @@ impl Deltas<'_> {
         report: &dyn Fn(u64, u64),
         restore: &mut dyn FnMut(StepId, Delta) -> Result<()>,
     ) -> Result<()> {
-        let objects = parts_of(self.objects, own);
+        let mut objects = parts_of(self.objects, own);
+        objects.retain(|(object, parts)| object.has_state(&|state| self.is_wanted(state, object, parts)));
         let total = objects.iter().map(|(object, _)| object.bytes).sum();
         let mut done = 0;
-        for (object, parts) in objects {
+        fetch_in_order(&self.checkpoints.store, &objects, self.memory, &mut |(object, parts), bytes| {
             report(done, total);
             done += object.bytes;
-            for (id, stored) in self.of_object(object, &parts)? {
+            for (id, stored) in self.of_object(object, bytes, parts)? {
                 split_deltas(stored)?.into_iter().try_for_each(|delta| restore(id, delta))?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// The joined deltas of step `id`, whose operator has no snapshot, in the key `groups`. `mark` is its watermark.
@@ -152,14 +178,18 @@ impl Deltas<'_> {
         Ok(joined)
     }
 
-    fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
+    /// True if a step reads the rows that `object` has of `state` in the key groups `parts`.
+    fn is_wanted(&self, state: &str, object: &ObjectRef, parts: &[Range<usize>]) -> bool {
+        let has_step = |name: &&str| self.steps.iter().any(|id| self.plan.steps[*id].name == *name);
+        self.checkpoints.beginning.steps_of(state).iter().any(has_step)
+            && !visible_groups(object, parts, state, self.spilled).is_empty()
+    }
+
+    fn of_object(&self, object: &ObjectRef, bytes: Bytes, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
         let visible = |state: &str| visible_groups(object, parts, state, self.spilled);
         let mut deltas: BTreeMap<StepId, Delta> = BTreeMap::new();
-        let is_wanted = |state: &str| {
-            let has_step = |name: &&str| self.plan.steps.iter().any(|step| step.name == *name);
-            self.checkpoints.beginning.steps_of(state).iter().any(has_step) && !visible(state).is_empty()
-        };
-        for (state, table) in object::read_states(&self.checkpoints.store, object, &is_wanted)? {
+        let is_wanted = |state: &str| self.is_wanted(state, object, parts);
+        for (state, table) in object::decode_states(&self.checkpoints.store, object, &bytes, &is_wanted)? {
             for name in self.checkpoints.beginning.steps_of(&state) {
                 let Some(id) = self.plan.steps.iter().position(|step| step.name == name) else { continue };
                 deltas.entry(id).or_default().extend(self.shares_of(id, table.clone(), object, visible(&state))?);
@@ -224,7 +254,14 @@ impl FoldJob {
         memory: u64,
     ) -> Result<Vec<ObjectRef>> {
         let (own, generation) = (groups_of(worker, workers), checkpoints.beginning.generation);
-        let deltas = Deltas { plan, checkpoints, objects: &self.objects, spilled: &self.spilled };
+        let deltas = Deltas {
+            plan,
+            checkpoints,
+            objects: &self.objects,
+            spilled: &self.spilled,
+            steps: (0..plan.steps.len()).collect(),
+            memory: 0,
+        };
         if self.compaction == Compaction::Merge {
             let mut sections = self.merged_sections(&deltas, &own)?;
             sections.extend(compact_key_logs(plan, checkpoints, &self.objects, &own, false)?);

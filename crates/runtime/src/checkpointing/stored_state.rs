@@ -2,15 +2,23 @@
 
 use super::joined_deltas::split_deltas;
 use crate::spill::stored_runs::{OpenTables, read_runs};
+use bytes::Bytes;
 use highwater_checkpoint::decide::{parts_of, without_groups};
 use highwater_checkpoint::manifest::Manifest;
-use highwater_checkpoint::object::{self, ObjectRef, SectionKind};
+use highwater_checkpoint::object::{self, ObjectRef};
 use highwater_checkpoint::spilled::SpilledState;
-use highwater_checkpoint::store::Store;
+use highwater_checkpoint::store::{Store, chunks_within};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::state::records::{Combine, TokenRange};
 use std::ops::Range;
+
+/// Bounds for the size of the objects that a worker fetches together.
+const FETCH_BYTES_MIN: u64 = 4 << 20;
+const FETCH_BYTES_MAX: u64 = 128 << 20;
+
+/// An object, and the key groups to read from it.
+pub(super) type Part<'a> = (&'a ObjectRef, Vec<Range<usize>>);
 
 /// One state of a checkpoint.
 pub(crate) struct StoredState<'a> {
@@ -59,19 +67,19 @@ impl<'a> StoredState<'a> {
         for spilled in self.manifest.spilled.iter().filter(|spilled| spilled.overlaps(self.name, groups)) {
             read_runs(self.store, spilled, TokenRange::of_groups(groups), combine, open, consume)?;
         }
-        for (object, parts) in parts_of(&self.manifest.state, groups) {
-            let visible = visible_groups(object, &parts, self.name, &self.manifest.spilled);
-            let has_state = object.sections.iter().any(|of| of.kind == SectionKind::State && of.step == self.name);
-            if has_state && !visible.is_empty() {
-                split_deltas(self.read_object(object, &visible)?)?.into_iter().try_for_each(&mut *consume)?;
-            }
-        }
-        Ok(())
+        let mut parts = parts_of(&self.manifest.state, groups);
+        parts.retain_mut(|(object, groups)| {
+            *groups = visible_groups(object, groups, self.name, &self.manifest.spilled);
+            !groups.is_empty() && object.has_state(&|state| state == self.name)
+        });
+        fetch_in_order(self.store, &parts, FETCH_BYTES_MIN, &mut |(object, visible), bytes| {
+            split_deltas(self.decode_object(object, bytes, visible)?)?.into_iter().try_for_each(&mut *consume)
+        })
     }
 
-    fn read_object(&self, object: &ObjectRef, visible: &[Range<usize>]) -> Result<Delta> {
+    fn decode_object(&self, object: &ObjectRef, bytes: Bytes, visible: &[Range<usize>]) -> Result<Delta> {
         let mut tables = Delta::new();
-        for (_, table) in object::read_states(self.store, object, &|state| state == self.name)? {
+        for (_, table) in object::decode_states(self.store, object, &bytes, &|state| state == self.name)? {
             for groups in visible {
                 tables.push(table.share(groups)?);
             }
@@ -79,6 +87,20 @@ impl<'a> StoredState<'a> {
         tables.retain(|table| table.rows.num_rows() > 0);
         Ok(tables)
     }
+}
+
+/// Calls `consume` with each of `parts` and the bytes of its object. Objects are fetched concurrently, as many as fit into `memory` bytes.
+pub(super) fn fetch_in_order(
+    store: &Store,
+    parts: &[Part],
+    memory: u64,
+    consume: &mut dyn FnMut(&Part, Bytes) -> Result<()>,
+) -> Result<()> {
+    for chunk in chunks_within(parts, memory.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX), |(object, _)| object.bytes) {
+        let fetched = store.concurrently(chunk, |(object, _)| object::bytes_of(store, object))?;
+        chunk.iter().zip(fetched).try_for_each(|(part, bytes)| consume(part, bytes))?;
+    }
+    Ok(())
 }
 
 /// The key groups of `parts` in which no `spilled` state hides the rows that `object` has of `state`.

@@ -6,6 +6,7 @@
 //! kind.
 
 use super::chain::{BUCKET_DELTAS_MAX, Chain};
+use super::indexes::has_index;
 use super::restore::FoldJob;
 use super::restore_point::Checkpoints;
 use super::step_checkpoint::{Parts, SharedOutbox, StepDelta};
@@ -166,7 +167,9 @@ pub fn writer<'scope>(
                     local.ended.set(watermarks.reports().all(|report| report.ended));
                 }
                 for step_delta in states {
-                    known.insert(step_delta.step, step_delta.mark);
+                    if !has_index(&plan.steps[step_delta.step]) {
+                        known.insert(step_delta.step, step_delta.mark);
+                    }
                     gathered.sections.extend(step_delta.sections);
                     gathered.spilled.extend(step_delta.spilled.map(|runs| (step_delta.step, runs)));
                 }

@@ -145,6 +145,11 @@ impl Budget {
         Some(self.bytes.load(Relaxed)).filter(|bytes| *bytes < u64::MAX)
     }
 
+    /// True if state may have to spill.
+    pub fn limits_state(&self) -> bool {
+        self.bytes().is_some() || self.state_memory.is_some()
+    }
+
     /// True under [`Pressure::Short`].
     pub fn is_short(&self) -> bool {
         self.is_short.load(Relaxed)

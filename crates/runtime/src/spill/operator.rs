@@ -92,12 +92,7 @@ impl SpilledOperator {
     /// The time at which all keys are due and the runs, for a checkpoint.
     pub fn runs(&self) -> (Option<Micros>, Vec<SpilledTable<Arc<SsTable>>>) {
         let timers = [(timers::EVENT_TIME, &self.event_timers), (timers::PROCESSING_TIME, &self.processing_timers)];
-        let timers = timers.map(|(name, timers)| SpilledTable {
-            name: name.into(),
-            schema: String::new(),
-            keys: Vec::new(),
-            runs: timers.tree.snapshot(),
-        });
+        let timers = timers.map(|(name, timers)| SpilledTable::opaque(name, timers.tree.snapshot()));
         let tables = self.tables.iter().map(DiskTable::snapshot).chain(timers);
         (self.due, tables.filter(|table| !table.runs.is_empty()).collect())
     }

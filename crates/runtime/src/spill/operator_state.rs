@@ -1,9 +1,13 @@
 //! The state of a stateful step on one worker: it is measured, moved to disk when the budget is exceeded, and back when it has shrunk.
 
+mod index;
+
 use super::budget::{KEY_BYTES_MAX, ROW_OVERHEAD, Reservation};
 use super::operator::SpilledOperator;
+use super::recording::RecordedOperator;
 use super::scheme::{Access, Scheme};
 use crate::checkpointing::custom_state::check_first_delta;
+use crate::checkpointing::indexes::StoredIndex;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::{StepOperator, operator_of};
@@ -11,6 +15,7 @@ use crate::metrics::{StateGauge, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::{SCRATCH_DIRECTORY, SsTable};
+use highwater_checkpoint::store::Store;
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::{bytes_of, format_bytes};
 use highwater_core::error::{Error, Result};
@@ -45,6 +50,12 @@ pub struct OperatorState {
     /// `None` if the state has to stay in memory.
     spillable: Option<(Arc<Scheme>, Reservation)>,
     tracked: bool,
+    /// Set for a step over collections whose state checkpoints may have.
+    index: Option<StoredIndex>,
+    /// See [`OperatorState::skip_replay`].
+    skips_replay: bool,
+    /// True once the sources that the step follows have ended.
+    has_ended: bool,
     /// True once a delta with rows was taken or restored.
     has_deltas: bool,
     /// True until a checkpoint has dropped the restored rows, which are a projection of another state from now on.
@@ -69,6 +80,8 @@ pub struct OperatorState {
 
 enum Place {
     Memory(Box<dyn MultiInputOperator>),
+    /// In memory, too.
+    Recorded(Box<RecordedOperator>),
     Disk(Box<OnDisk>),
 }
 
@@ -96,6 +109,9 @@ impl OperatorState {
             place: Place::Memory(operator),
             spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
             tracked,
+            index: None,
+            skips_replay: false,
+            has_ended: false,
             has_deltas: false,
             drops_stored_rows: false,
             migrated: None,
@@ -128,6 +144,7 @@ impl OperatorState {
     pub fn operator(&mut self) -> &mut dyn MultiInputOperator {
         match &mut self.place {
             Place::Memory(operator) => operator.as_mut(),
+            Place::Recorded(operator) => operator.as_mut(),
             Place::Disk(disk) => &mut disk.operator,
         }
     }
@@ -137,15 +154,17 @@ impl OperatorState {
         let (name, groups) = (beginning.state_name(&self.name), self.local.groups());
         let is_own = |stored: &&SpilledState| stored.overlaps(name, &groups) && !stored.tables.is_empty();
         let own: Vec<&SpilledState> = beginning.spilled().iter().filter(is_own).collect();
-        if own.is_empty() {
-            return Ok(());
-        }
+        if own.is_empty() { Ok(()) } else { self.open_on_disk(store, &own) }
+    }
+
+    fn open_on_disk(&mut self, store: &Store, own: &[&SpilledState]) -> Result<()> {
+        let groups = self.local.groups();
         let (scheme, _) = self.spillable.as_ref().ok_or_else(|| {
             Error::invalid("its state is on disk, where this step cannot use it")
                 .help("restore it with the definition that wrote it")
         })?;
         let mut operator = SpilledOperator::new(scheme, &self.local.budget, Watermark::NONE);
-        own.into_iter().try_for_each(|stored| operator.open(store, stored, TokenRange::of_groups(&groups)))?;
+        own.iter().try_for_each(|stored| operator.open(store, stored, TokenRange::of_groups(&groups)))?;
         self.place = Place::Disk(Box::new(OnDisk {
             operator,
             since: None,
@@ -223,6 +242,7 @@ impl OperatorState {
     /// Bytes on disk that have to be replayed after a restore.
     pub fn bytes_to_replay(&self) -> u64 {
         match (&self.place, self.access()) {
+            _ if self.skips_replay => 0,
             (Place::Disk(disk), Some(Access::Changelog { .. })) => disk.operator.disk_bytes(),
             (Place::Disk(disk), _) if self.gives_past() => disk.operator.disk_bytes(),
             _ => 0,
@@ -231,6 +251,10 @@ impl OperatorState {
 
     /// Emits the restored rows of `round`, one of `rounds`, again. Rows in memory are all in the first one. False if none are left.
     pub fn replay(&mut self, round: u64, rounds: u64, out: &mut Output) -> Result<bool> {
+        if self.skips_replay {
+            // the operator holds its restored rows until it has emitted them
+            return self.operator().replay_restored(&mut Output::default()).map(|()| false);
+        }
         let gives_past = self.gives_past();
         let mut emit = |operator: &mut dyn MultiInputOperator| {
             operator.replay_restored(out)?;
@@ -254,7 +278,7 @@ impl OperatorState {
     /// The number of [parts](OperatorState::part) in which the whole state can be read.
     pub fn parts(&self) -> u64 {
         match &self.place {
-            Place::Memory(_) => 1,
+            Place::Memory(_) | Place::Recorded(_) => 1,
             Place::Disk(disk) => disk.operator.disk_bytes().div_ceil(PART_BYTES).max(1),
         }
     }
@@ -262,7 +286,7 @@ impl OperatorState {
     /// Part number `part` of `parts` of the state, as it was at the end of the last complete epoch.
     pub fn part(&mut self, part: u64, parts: u64) -> Result<Delta> {
         match &mut self.place {
-            Place::Memory(operator) => operator.snapshot(),
+            Place::Memory(_) | Place::Recorded(_) => self.operator().snapshot(),
             Place::Disk(disk) => {
                 disk.operator.snapshot_of(TokenRange::of_groups(&self.local.groups()).part(part, parts))
             }
@@ -294,7 +318,7 @@ impl OperatorState {
         self.settled = self.settled.min(memory);
         self.growth.resize(memory - self.settled);
         let (spillable, disk) = match &self.place {
-            Place::Memory(_) => (memory, 0),
+            Place::Memory(_) | Place::Recorded(_) => (memory, 0),
             Place::Disk(disk) => (0, disk.operator.disk_bytes()),
         };
         self.gauge.set(memory, disk);
@@ -314,11 +338,12 @@ impl OperatorState {
 
     /// Moves the state between memory and disk as needed, after an epoch that has ended at `mark`.
     pub fn end_epoch(&mut self, mark: Watermark, is_last: bool) -> Result<()> {
-        if self.local.budget.bytes().is_some() {
+        if self.local.budget.limits_state() {
             self.settle();
         }
-        if is_last {
-            // the state cannot grow any more
+        // a step that has ended hands in its state after every epoch, so a later spill could not hide the deltas of the same checkpoint
+        let had_ended = std::mem::replace(&mut self.has_ended, is_last);
+        if is_last && (had_ended || !self.must_spill() || !self.may_be_restored_after_end()) {
             Ok(())
         } else if self.must_spill() {
             // the operator of a log has only the rows since its last delta, so the deltas stay valid
@@ -330,6 +355,14 @@ impl OperatorState {
         }
     }
 
+    /// True if the pipeline outlives the step's input. State that has arrived in the last epoch then has to spill, although it cannot grow
+    /// any more. Otherwise it would be one large delta, which a restart reads whole.
+    fn may_be_restored_after_end(&self) -> bool {
+        self.local.takes_checkpoints()
+            && !matches!(self.access(), Some(Access::Windows { .. }))
+            && self.local.plan.sources().any(|(_, step)| !step.source.bounded())
+    }
+
     /// The state for checkpoint `epoch`, in which it is called `step`: a delta, and the runs if it has been on disk since the last one.
     pub fn checkpoint(
         &mut self,
@@ -337,6 +370,9 @@ impl OperatorState {
         epoch: Epoch,
         mark: Watermark,
     ) -> Result<(Delta, Option<SpilledState<Arc<SsTable>>>)> {
+        if self.is_index() {
+            return Ok((Delta::new(), self.checkpoint_index()?));
+        }
         if std::mem::take(&mut self.drops_stored_rows) {
             self.place = Place::Memory(self.new_operator()?);
             self.spillable = None;
@@ -395,7 +431,9 @@ impl OperatorState {
     }
 
     fn must_spill(&self) -> bool {
-        let (Place::Memory(_), Some((_, reservation))) = (&self.place, &self.spillable) else { return false };
+        let (Place::Memory(_) | Place::Recorded(_), Some((_, reservation))) = (&self.place, &self.spillable) else {
+            return false;
+        };
         reservation.must_shrink() || self.logged.unsigned_abs() > self.local.budget.of_worker()
     }
 

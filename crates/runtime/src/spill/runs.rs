@@ -1,6 +1,7 @@
 //! Reads sorted runs: by token, or a range at a time.
 
 use highwater_checkpoint::spilled::Fragment;
+use highwater_checkpoint::sstable::SsTable;
 use highwater_core::error::Result;
 use highwater_core::state::records::{Combine, Records, Token, TokenRange};
 
@@ -40,6 +41,10 @@ impl Runs {
 
     /// The records of `tokens`, which are sorted and distinct.
     pub fn lookup(&self, tokens: &[Token]) -> Result<Records> {
+        let remote = self.runs.iter().flatten().filter(|fragment| fragment.sstable.is_remote());
+        SsTable::fetch_for(&Vec::from_iter(
+            remote.map(|fragment| (&*fragment.sstable, fragment.range.select(tokens))),
+        ))?;
         let (mut missing, mut found) = (tokens.to_vec(), Vec::new());
         for run in self.runs.iter().rev() {
             let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else { break };

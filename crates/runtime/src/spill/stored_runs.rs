@@ -12,7 +12,7 @@ use highwater_core::state::records::{Combine, Token, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Open SSTables by their paths. A reader of consecutive ranges keeps them, because opening one in a bucket downloads it.
+/// Open SSTables by their paths. A reader of consecutive ranges keeps them, because they cache what they have read ahead.
 pub type OpenTables = BTreeMap<String, Arc<SsTable>>;
 
 /// Approximate size of the records that are decoded at a time.

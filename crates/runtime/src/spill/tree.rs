@@ -4,6 +4,7 @@
 //! runs on the disk, a checkpoint can be taken in the middle of it, and new small runs need not wait for the end of a large merge.
 
 use super::budget::{Budget, Reservation};
+use super::downloads::Downloads;
 use super::runs::{Run, Runs, bytes_in};
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::spilled::Fragment;
@@ -19,6 +20,9 @@ const GROWTH: u64 = 3;
 
 /// With more runs than this the worker waits for merges, because each lookup reads all of them.
 const RUNS_MAX: usize = 20;
+
+/// Restored runs are not merged before so many runs were added, so that the first results do not compete with a large merge.
+const RUNS_AFTER_RESTORE: usize = 8;
 
 /// Makes fewer records with the same meaning out of several for a token, while runs are merged.
 pub type Fold = Arc<dyn Fn(Records) -> Result<Records> + Send + Sync>;
@@ -47,6 +51,10 @@ pub struct Tree {
     /// Started for the first merge. It has at most one job.
     merger: Option<IoThread<MergeJob, Result<Merged>>>,
     memory: Reservation,
+    downloads: Downloads,
+    /// The number of restored runs, while they are left out of merges, and the number of runs that were added since.
+    held_runs: usize,
+    added_runs: usize,
 }
 
 /// A merge of the runs at `inputs` into the run before them, which has the tokens before `next`.
@@ -81,6 +89,9 @@ impl Tree {
             merges: Vec::new(),
             merger: None,
             memory: budget.filters.reserve(),
+            downloads: Downloads::default(),
+            held_runs: 0,
+            added_runs: 0,
         }
     }
 
@@ -88,17 +99,26 @@ impl Tree {
     pub fn restore(&mut self, store: &Store, stored: &[Vec<Fragment<SsTableRef>>], own: TokenRange) -> Result<()> {
         let mut memory = self.memory();
         // newest first: where not all filters fit, those of new runs save most reads for their size
+        let wanted = stored.iter().rev().flatten().filter(|fragment| fragment.range.intersect(own).is_some());
+        let opened =
+            store.concurrently(&Vec::from_iter(wanted), |fragment| SsTable::open(store, &fragment.sstable, true));
+        let mut opened = opened?.into_iter();
         for fragments in stored.iter().rev() {
             let mut run = Run::new();
-            for Fragment { sstable, range } in fragments {
-                let Some(range) = range.intersect(own) else { continue };
-                let sstable = SsTable::open(store, sstable, self.budget.filters.free() > 0)?;
+            for (range, sstable) in
+                fragments.iter().filter_map(|fragment| fragment.range.intersect(own)).zip(&mut opened)
+            {
+                if self.budget.filters.free() == 0 {
+                    sstable.drop_filter();
+                }
                 memory += sstable.memory();
                 self.memory.resize(memory);
                 run.push(Fragment { sstable: Arc::new(sstable), range });
             }
+            run.iter().for_each(|fragment| self.downloads.add(fragment));
             self.runs.runs.insert(0, run);
         }
+        self.held_runs = self.runs.runs.len();
         Ok(())
     }
 
@@ -131,6 +151,7 @@ impl Tree {
         self.added.extend(fragment(std::mem::take(&mut self.writer), &self.options)?);
         if !self.added.is_empty() {
             self.runs.runs.push(std::mem::take(&mut self.added));
+            self.added_runs += 1;
         }
         self.advance_merges()?;
         self.limit_filters();
@@ -141,6 +162,7 @@ impl Tree {
     pub fn clear(&mut self) {
         self.runs.runs.clear();
         self.merges.clear();
+        self.held_runs = 0;
         // the result of a job in progress is dropped with its thread
         self.merger = None;
     }
@@ -152,9 +174,18 @@ impl Tree {
 
     /// Takes the result of the merging thread and gives it the next job. Blocks while there are too many runs.
     pub fn advance_merges(&mut self) -> Result<()> {
+        self.downloads.advance(&self.budget.offload)?;
+        // a merge that reads from a bucket would be slow, and the worker may have to wait for it
+        if self.downloads.are_done() && (self.added_runs >= RUNS_AFTER_RESTORE || self.runs.runs.len() > RUNS_MAX) {
+            self.held_runs = 0;
+        }
         loop {
             if let Some(merger) = self.merger.as_mut().filter(|merger| merger.in_flight() > 0) {
-                let merged = if self.runs.runs.len() > RUNS_MAX { Some(merger.wait()?) } else { merger.poll()? };
+                let merged = if self.runs.runs.len() > self.held_runs + RUNS_MAX {
+                    Some(merger.wait()?)
+                } else {
+                    merger.poll()?
+                };
                 let Some(merged) = merged else { return Ok(()) };
                 self.install(merged?);
             }
@@ -176,7 +207,7 @@ impl Tree {
     /// Begins a merge of the newest runs, if they are in none and have grown enough.
     fn begin_merge(&mut self) {
         let runs = &mut self.runs.runs;
-        let free = self.merges.last().map_or(0, |merge| merge.inputs.end);
+        let free = self.merges.last().map_or(self.held_runs, |merge| merge.inputs.end);
         runs.extract_if(free.., |run| run.is_empty()).for_each(drop);
         let (mut newer, mut oldest) = (0, None);
         for at in (free..runs.len()).rev() {
@@ -247,7 +278,7 @@ impl MergeJob {
 
 fn fragment(writer: SsTableWriter, options: &TreeOptions) -> Result<Option<Fragment>> {
     let sstable = writer.finish(options.for_lookups)?;
-    Ok(sstable.map(|sstable| Fragment { range: sstable.layout().range, sstable: Arc::new(sstable) }))
+    Ok(sstable.map(Arc::new).map(Fragment::whole))
 }
 
 fn truncate(run: &mut Run, first: Token) {

@@ -236,7 +236,7 @@ pub fn stateful<'scope>(
                 }
                 state.measure_if_due();
                 let capability = stashed.capability.as_ref().expect("whatever made the entry brought a capability");
-                if let Some(checkpointer) = checkpointer.as_ref().filter(|_| epoch >= first) {
+                if let Some(checkpointer) = checkpointer.as_ref().filter(|_| epoch >= first && !state.is_index()) {
                     site.local.recorder.add_results(&checkpointer.name, epoch, &out);
                 }
                 send(&mut rows, capability, &mut out, &site.counters);

@@ -1,4 +1,4 @@
-//! The rows of a layer: immutable chunks of columns, all in memory or all in one scratch file.
+//! The rows of a layer: immutable chunks of columns, all in memory or all in one SSTable, with a record for each column of a chunk.
 //!
 //! Equal rows of a chunk are stored once. Only a chunk that has such rows has a further column, with the number of copies of each row.
 
@@ -6,14 +6,15 @@ use super::usage::{Charge, Sizes, Usage};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::{Buffer, ScalarBuffer};
 use arrow::datatypes::{Int64Type, Schema, SchemaRef};
-use highwater_checkpoint::sstable::{SCRATCH_DIRECTORY, ScratchContent};
+use highwater_checkpoint::sstable::{SsTable, SsTableWriter};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, take_rows, wire};
 use highwater_core::error::{Error, Result};
+use highwater_core::state::records::{Records, Token};
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
-use std::sync::Arc;
-use xxhash_rust::xxh3::xxh3_64;
+use std::sync::{Arc, OnceLock};
 
 /// Limit for the rows of a chunk.
 pub const CHUNK_ROWS: usize = BATCH_ROWS;
@@ -37,19 +38,17 @@ pub fn is_half_full(rows: usize, size: usize) -> bool {
 }
 
 /// Some rows of a view.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Chunk {
     /// The number of distinct rows.
     pub rows: usize,
     /// Their [size](size_of_rows).
     pub size: usize,
-    columns: Vec<Column>,
-}
-
-#[derive(Clone)]
-enum Column {
-    Memory(ArrayRef),
-    Disk { range: Range<u64>, checksum: u64 },
+    /// The number of its columns, which may include that of the copies.
+    width: usize,
+    /// Empty if the chunk is on the disk.
+    #[serde(skip)]
+    columns: Vec<ArrayRef>,
 }
 
 impl Chunk {
@@ -73,8 +72,8 @@ impl Chunk {
             Ok(coder.decode((0..rows.num_rows()).map(|row| encoded.row(row)))?.remove(0))
         };
         let columns = 0..rows.num_columns() - usize::from(is_distinct);
-        let columns = columns.map(|column| compact(column).map(Column::Memory)).collect::<Result<_>>()?;
-        Ok(Chunk { rows: rows.num_rows(), size: size_of_rows(rows), columns })
+        let columns: Vec<ArrayRef> = columns.map(compact).collect::<Result<_>>()?;
+        Ok(Chunk { rows: rows.num_rows(), size: size_of_rows(rows), width: columns.len(), columns })
     }
 }
 
@@ -84,20 +83,34 @@ pub struct Chunks {
     pub schema: SchemaRef,
     /// The chunks.
     pub list: Vec<Chunk>,
-    file: ScratchContent,
+    /// Chunks in memory have one only if a checkpoint has asked for it.
+    file: OnceLock<Arc<SsTable>>,
     charge: Charge,
 }
 
 impl Chunks {
     /// Takes a `list` of chunks that are in memory.
     pub fn new(schema: &SchemaRef, list: Vec<Chunk>, usage: &Arc<Usage>) -> Self {
-        let memory = |column: &Column| match column {
-            Column::Memory(array) => array.get_array_memory_size(),
-            Column::Disk { .. } => 0,
-        };
-        let state = list.iter().flat_map(|chunk| &chunk.columns).map(memory).sum();
+        let state = list.iter().flat_map(|chunk| &chunk.columns).map(|array| array.get_array_memory_size()).sum();
         let charge = usage.charge(Sizes { state, ..Sizes::default() });
-        Chunks { schema: Arc::clone(schema), list, file: ScratchContent::default(), charge }
+        Chunks { schema: Arc::clone(schema), list, file: OnceLock::new(), charge }
+    }
+
+    /// The chunks of `list`, whose columns are read from `file`.
+    pub fn of_file(schema: &SchemaRef, list: &[Chunk], file: Arc<SsTable>, usage: &Arc<Usage>) -> Self {
+        let list = list.iter().map(|chunk| Chunk { columns: Vec::new(), ..*chunk }).collect();
+        let charge = usage.charge(Sizes { state: 0, filters: file.memory(), disk: file.bytes() as usize });
+        Chunks { schema: Arc::clone(schema), list, file: OnceLock::from(file), charge }
+    }
+
+    /// Reads spilled chunks into memory. If they `keep_file`, checkpoints need not store them again.
+    pub fn load(self, keep_file: bool, usage: &Arc<Usage>) -> Result<Chunks> {
+        let mut list = self.list.clone();
+        for (number, chunk) in list.iter_mut().enumerate() {
+            chunk.columns = self.read(number, &Vec::from_iter(0..chunk.width))?;
+        }
+        let loaded = Chunks::new(&self.schema, list, usage);
+        Ok(if keep_file { Chunks { file: self.file, ..loaded } } else { loaded })
     }
 
     /// The memory that spilling would free, in bytes.
@@ -117,58 +130,55 @@ impl Chunks {
 
     /// The `columns` of chunk number `chunk`.
     pub fn read(&self, chunk: usize, columns: &[usize]) -> Result<Vec<ArrayRef>> {
-        columns.iter().map(|column| self.read_column(&self.list[chunk], *column)).collect()
+        columns.iter().map(|column| self.read_column(chunk, *column)).collect()
     }
 
     /// The number of copies of each row of a chunk; `None` if it is always one.
     pub fn read_copies(&self, chunk: usize) -> Result<Option<ScalarBuffer<i64>>> {
         let weight = self.all_columns().end;
-        if self.list[chunk].columns.len() == weight {
+        if self.list[chunk].width == weight {
             return Ok(None);
         }
-        Ok(Some(self.read_column(&self.list[chunk], weight)?.as_primitive::<Int64Type>().values().clone()))
+        Ok(Some(self.read_column(chunk, weight)?.as_primitive::<Int64Type>().values().clone()))
     }
 
-    /// Writes the chunks to a scratch file, which lasts as long as the result.
+    /// The same chunks on the disk.
     pub fn spill(&self, usage: &Arc<Usage>) -> Result<Chunks> {
-        let mut file = ScratchContent::default();
-        let mut encoder = wire::Encoder::default();
-        let mut list = Vec::new();
-        let mut end = 0;
-        for chunk in &self.list {
-            let mut columns = Vec::new();
-            for column in 0..chunk.columns.len() {
-                let array = self.read_column(chunk, column)?;
-                let bytes = encoder.encode(&batch_of(self.schema_of(column), vec![array], chunk.rows)?)?;
-                file.append(&bytes)?;
-                columns.push(Column::Disk { range: end..end + bytes.len() as u64, checksum: xxh3_64(&bytes) });
-                end += bytes.len() as u64;
-            }
-            list.push(Chunk { columns, ..*chunk });
-        }
-        let file = file.finish()?;
-        let charge = usage.charge(Sizes { state: 0, filters: file.memory(), disk: end as usize });
-        Ok(Chunks { schema: Arc::clone(&self.schema), list, file, charge })
+        Ok(Chunks::of_file(&self.schema, &self.list, self.file()?, usage))
     }
 
-    fn read_column(&self, chunk: &Chunk, column: usize) -> Result<ArrayRef> {
-        let (range, checksum) = match &chunk.columns[column] {
-            Column::Memory(array) => return Ok(Arc::clone(array)),
-            Column::Disk { range, checksum } => (range.clone(), *checksum),
-        };
-        let unreadable = |cause: &str| {
-            let directory = SCRATCH_DIRECTORY.display();
-            Error::unavailable(format!("the rows of a view cannot be read from {directory}: {cause}"))
-                .help("check the disk, and restart the pipeline to rebuild the view")
-        };
-        let bytes = self.file.read(range).map_err(|error| unreadable(&error.to_string()))?;
-        if xxh3_64(&bytes) != checksum {
-            return Err(unreadable("their checksum differs"));
+    /// The SSTable with the chunks, which is written on first use.
+    pub fn file(&self) -> Result<Arc<SsTable>> {
+        if let Some(file) = self.file.get() {
+            return Ok(Arc::clone(file));
         }
-        Ok(Arc::clone(wire::decode(Buffer::from_vec(bytes), self.schema_of(column))?.column(0)))
+        let mut writer = SsTableWriter::default();
+        let mut encoder = wire::Encoder::default();
+        for (number, chunk) in self.list.iter().enumerate() {
+            for (column, array) in chunk.columns.iter().enumerate() {
+                let values = batch_of(self.schema_of(column), vec![Arc::clone(array)], chunk.rows)?;
+                writer.push(token_of(number, column), &encoder.encode(&values)?)?;
+            }
+        }
+        let file = writer.finish(false)?.ok_or_else(|| Error::internal("a layer of a view is empty"))?;
+        Ok(Arc::clone(self.file.get_or_init(|| Arc::new(file))))
+    }
+
+    fn read_column(&self, chunk: usize, column: usize) -> Result<ArrayRef> {
+        if let Some(array) = self.list[chunk].columns.get(column) {
+            return Ok(Arc::clone(array));
+        }
+        let mut found = Records::default();
+        self.file()?.lookup(&[token_of(chunk, column)], &mut found)?;
+        let (_, bytes) = found.iter().next().ok_or_else(|| Error::corrupt("a layer of a view lacks a column"))?;
+        Ok(Arc::clone(wire::decode(Buffer::from(bytes), self.schema_of(column))?.column(0)))
     }
 
     fn schema_of(&self, column: usize) -> SchemaRef {
         Arc::new(Schema::new([Arc::clone(&self.schema.fields()[column])]))
     }
+}
+
+fn token_of(chunk: usize, column: usize) -> Token {
+    (chunk as Token) << u32::BITS | column as Token
 }

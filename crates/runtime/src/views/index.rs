@@ -22,7 +22,8 @@ const COMBINATIONS_MAX: usize = 100_000;
 /// The average number of entries in a bucket, which fill one cache line.
 const BUCKET_ENTRIES: usize = 4;
 
-static SEED: LazyLock<u64> = LazyLock::new(rand::random);
+/// The seed of the views that this process builds. A view that is opened from a checkpoint keeps its own.
+pub static SEED: LazyLock<u64> = LazyLock::new(rand::random);
 
 /// The fingerprint of a row, followed by 32 bits with the row's number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,10 +31,9 @@ pub struct Entry(u128);
 
 impl Entry {
     /// The entries of the rows of `columns`, numbered from `first` on.
-    pub fn of_rows(columns: &[ArrayRef], first: usize) -> Result<Vec<Entry>> {
+    pub fn of_rows(columns: &[ArrayRef], first: usize, seed: u64) -> Result<Vec<Entry>> {
         let fields = columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
         let rows = RowConverter::new(fields).and_then(|converter| converter.convert_columns(columns));
-        let seed = *SEED;
         let entry = |row: &[u8], number: usize| Entry((xxh3_128_with_seed(row, seed) << u32::BITS) | number as u128);
         Ok(rows.map_err(from_arrow)?.iter().zip(first..).map(|(row, number)| entry(row.data(), number)).collect())
     }
@@ -89,7 +89,7 @@ pub struct Keys {
 
 impl Keys {
     /// All combinations of the `allowed` values, by column of the view. A column that would make too many is left to the query's filter.
-    pub fn of(allowed: AllowedValues) -> Result<Option<Keys>> {
+    pub fn of(allowed: AllowedValues, seed: u64) -> Result<Option<Keys>> {
         let mut columns = Vec::new();
         let mut values: Vec<ArrayRef> = Vec::new();
         let mut count = 1;
@@ -110,7 +110,7 @@ impl Keys {
         if columns.is_empty() {
             return Ok(None);
         }
-        let mut entries = Entry::of_rows(&values, 0)?;
+        let mut entries = Entry::of_rows(&values, 0, seed)?;
         entries.sort_unstable();
         entries.dedup_by_key(|entry| entry.fingerprint());
         Ok(Some(Keys { columns, entries: entries.into() }))
@@ -127,15 +127,15 @@ enum Place {
     /// The sorted entries, and the start of each bucket among them, followed by the end of the last.
     Memory { entries: Vec<Entry>, starts: Vec<u32> },
     /// A token is the upper half of entries, and its record lists their lower halves.
-    Disk(Box<SsTable>),
+    Disk(Arc<SsTable>),
 }
 
 impl Index {
     /// Indexes the `columns` of `chunks`. The index goes to the disk if they are there, or if the budget has no room for it.
-    pub fn build(chunks: &Chunks, columns: &[usize], usage: &Arc<Usage>) -> Result<Index> {
+    pub fn build(chunks: &Chunks, columns: &[usize], seed: u64, usage: &Arc<Usage>) -> Result<Index> {
         let mut entries = Vec::with_capacity(chunks.list.iter().map(|chunk| chunk.rows).sum());
         for chunk in 0..chunks.list.len() {
-            entries.extend(Entry::of_rows(&chunks.read(chunk, columns)?, chunk * CHUNK_ROWS)?);
+            entries.extend(Entry::of_rows(&chunks.read(chunk, columns)?, chunk * CHUNK_ROWS, seed)?);
         }
         entries.sort_unstable();
         let bytes = size_of_val(entries.as_slice());
@@ -159,8 +159,21 @@ impl Index {
             writer.push(of_token[0].token(), &record)?;
         }
         let table = writer.finish(usage.budget.filters.free() > 0)?.expect("no layer is empty");
+        Ok(Index::of_file(Arc::new(table), usage))
+    }
+
+    /// The index that `table` has.
+    pub fn of_file(table: Arc<SsTable>, usage: &Arc<Usage>) -> Index {
+        if usage.budget.filters.free() == 0 {
+            table.drop_filter();
+        }
         let charge = usage.charge(Sizes { state: 0, filters: table.memory(), disk: table.bytes() as usize });
-        Ok(Index { place: Place::Disk(Box::new(table)), charge })
+        Index { place: Place::Disk(table), charge }
+    }
+
+    /// Its SSTable, if it is on the disk.
+    pub fn file(&self) -> Option<Arc<SsTable>> {
+        if let Place::Disk(table) = &self.place { Some(Arc::clone(table)) } else { None }
     }
 
     /// The same index on the disk.

@@ -8,7 +8,7 @@ use super::usage::Usage;
 use arrow::array::{BooleanArray, BooleanBufferBuilder, Int64Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::SchemaRef;
+use highwater_checkpoint::sstable::SsTable;
 use highwater_core::batch::changes::consolidated;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
@@ -18,6 +18,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 /// Limit for the indexes that queries build of a layer. A further one replaces the least recently used.
 const KEY_INDEXES_MAX: usize = 4;
+
+/// An index on the disk, with its columns. The index for retractions has none.
+pub type IndexFile = (Vec<usize>, Arc<SsTable>);
 
 /// Some rows of a view, as of one epoch.
 #[derive(Clone)]
@@ -39,28 +42,69 @@ struct Shared {
     row_index: OnceLock<Arc<Index>>,
     /// The indexes of queries, each with its columns.
     key_indexes: Mutex<VecDeque<(Vec<usize>, Arc<Index>)>>,
+    /// Those of them that are on the disk, for checkpoints, which must not wait for that lock either.
+    key_files: Mutex<Vec<IndexFile>>,
+    /// The seed of the view's fingerprints.
+    seed: u64,
     usage: Arc<Usage>,
 }
 
 impl Shared {
-    fn new(chunks: Chunks, usage: &Arc<Usage>) -> Self {
+    fn new(chunks: Chunks, seed: u64, usage: &Arc<Usage>) -> Self {
         Shared {
             rows: chunks.list.iter().map(|chunk| chunk.rows).sum(),
             size: chunks.list.iter().map(|chunk| chunk.size).sum(),
             chunks,
             row_index: OnceLock::new(),
             key_indexes: Mutex::default(),
+            key_files: Mutex::default(),
+            seed,
             usage: Arc::clone(usage),
         }
     }
 }
 
 impl Layer {
-    /// A layer of at least one chunk in memory. `schema` includes the weight.
-    pub fn new(schema: &SchemaRef, chunks: Vec<Chunk>, usage: &Arc<Usage>) -> Layer {
-        let masks = Arc::new(vec![None; chunks.len()]);
-        let shared = Arc::new(Shared::new(Chunks::new(schema, chunks, usage), usage));
+    /// A layer of at least one chunk, whose indexes will have fingerprints with this `seed`.
+    pub fn new(chunks: Chunks, seed: u64, usage: &Arc<Usage>) -> Layer {
+        let masks = Arc::new(vec![None; chunks.list.len()]);
+        let shared = Arc::new(Shared::new(chunks, seed, usage));
         Layer { live_rows: shared.rows, shared, masks }
+    }
+
+    /// Gives a new layer the `masks` and the `indexes` that a checkpoint has of it.
+    pub fn restore(&mut self, masks: Vec<Option<BooleanBuffer>>, indexes: Vec<IndexFile>) {
+        self.live_rows -= masks.iter().flatten().map(|mask| mask.len() - mask.count_set_bits()).sum::<usize>();
+        self.masks = Arc::new(masks);
+        for (columns, file) in indexes {
+            let index = Arc::new(Index::of_file(Arc::clone(&file), &self.shared.usage));
+            if columns.is_empty() {
+                self.shared.row_index.get_or_init(|| index);
+            } else {
+                lock(&self.shared.key_indexes).push_back((columns.clone(), index));
+                lock(&self.shared.key_files).push((columns, file));
+            }
+        }
+    }
+
+    /// The indexes for a checkpoint. Those of a layer in memory are built again.
+    pub fn index_files(&self) -> Vec<IndexFile> {
+        if !self.chunks().is_spilled() {
+            return Vec::new();
+        }
+        let mut files = lock(&self.shared.key_files).clone();
+        files.extend(self.shared.row_index.get().and_then(|index| Some((Vec::new(), index.file()?))));
+        files
+    }
+
+    /// The seed of its fingerprints.
+    pub fn seed(&self) -> u64 {
+        self.shared.seed
+    }
+
+    /// The number of live rows, without their copies.
+    pub fn live_rows(&self) -> usize {
+        self.live_rows
     }
 
     /// One layer in memory with the live rows of `layers`, of which there must be some.
@@ -94,7 +138,8 @@ impl Layer {
         if rows > 0 {
             merged.extend(Chunk::cut(&consolidated(&parts, schema)?)?);
         }
-        Ok(Layer::new(schema, merged, &layers[0].shared.usage))
+        let usage = &layers[0].shared.usage;
+        Ok(Layer::new(Chunks::new(schema, merged, usage), layers[0].seed(), usage))
     }
 
     /// The live rows of a chunk, with weights.
@@ -146,7 +191,7 @@ impl Layer {
     /// Moves the layer to the disk. Queries have to build their indexes again.
     pub fn spill(&mut self) -> Result<()> {
         let usage = &self.shared.usage;
-        let mut spilled = Shared::new(self.chunks().spill(usage)?, usage);
+        let mut spilled = Shared::new(self.chunks().spill(usage)?, self.seed(), usage);
         if let Some(index) = self.shared.row_index.get() {
             spilled.row_index = OnceLock::from(index.spill(usage)?);
         }
@@ -160,7 +205,7 @@ impl Layer {
         if let Some(index) = row_index.get() {
             return Ok(index);
         }
-        let index = Index::build(chunks, &Vec::from_iter(chunks.all_columns()), usage)?;
+        let index = Index::build(chunks, &Vec::from_iter(chunks.all_columns()), self.seed(), usage)?;
         Ok(row_index.get_or_init(|| Arc::new(index)))
     }
 
@@ -195,10 +240,14 @@ impl Layer {
             Some((_, index)) => index,
             None => {
                 indexes.truncate(KEY_INDEXES_MAX - 1);
-                Arc::new(Index::build(self.chunks(), &keys.columns, &self.shared.usage)?)
+                Arc::new(Index::build(self.chunks(), &keys.columns, self.seed(), &self.shared.usage)?)
             }
         };
         indexes.push_front((keys.columns.clone(), Arc::clone(&index)));
+        if known.is_none() {
+            let files = indexes.iter().filter_map(|(columns, index)| Some((columns.clone(), index.file()?)));
+            *lock(&self.shared.key_files) = files.collect();
+        }
         drop(indexes);
         self.find_live_rows(&index, &keys.entries)
     }

@@ -1,27 +1,34 @@
 //! The operator that puts the rows of materialized views into the view store, where queries read them.
 //!
 //! All rows go to worker 0. An epoch counts as written when it is in the store. So views that cannot keep up hold the sources
-//! back. After a restart collections send their rows again; these belong to the epoch before the first one, which is that of
+//! back. After a restart a view is opened from its stored layers, or else collections send their rows again; these belong to the epoch before the first one, which is that of
 //! the checkpoint. The changes of [partial epochs](super::partial_epochs) are published with the next whole one.
 
 use super::view_store::ViewStore;
 use super::view_writer::ViewWriter;
+use crate::checkpointing::indexes::StoredIndex;
+use crate::checkpointing::step_checkpoint::StepDelta;
 use crate::dataflow::exchange::Router;
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
-use crate::sink::ProgressStream;
 use crate::source::Reports;
 use crate::source::commits::has_whole_commits;
 use crate::steps::epoch_buffer::EpochBuffer;
-use crate::steps::{Rows, Site, least};
+use crate::steps::stateful::StepOutputs;
+use crate::steps::{Rows, Site, epoch_of, least};
 use highwater_core::batch::Batch;
 use highwater_core::batch::changes::added;
 use highwater_core::batch::with_weight;
+use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use timely::container::CapacityContainerBuilder;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
+use timely::dataflow::operators::Capability;
+use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
 use timely::progress::frontier::MutableAntichain;
@@ -36,16 +43,26 @@ pub struct ViewInput<'scope> {
     pub site: Site,
     /// Computes the watermark from the sources that the view depends on.
     pub watermarks: Watermarks,
+    /// Set if checkpoints may have the view.
+    pub index: Option<StoredIndex>,
 }
 
-/// Builds one operator for all views of the plan, in their order. `reports` are those of all sources, sent to each worker.
+/// Builds one operator for all views of the plan, in their order. `reports` are those of all sources, sent to each worker. The output
+/// has no rows, and tells how far the views are.
 pub fn serve<'scope>(
     scope: Scope<'scope, Epoch>,
-    views: Vec<ViewInput<'scope>>,
+    mut views: Vec<ViewInput<'scope>>,
     reports: Stream<'scope, Epoch, Reports>,
     view_store: Arc<ViewStore>,
     local: &Local,
-) -> ProgressStream<'scope> {
+) -> Result<StepOutputs<'scope>> {
+    // only worker 0 has the rows of views
+    let mut writers = Vec::new();
+    for ViewInput { site, watermarks, index, .. } in views.iter_mut().filter(|_| scope.index() == 0) {
+        let opened = ViewWriter::open(site.clone(), index.take(), watermarks.current());
+        writers.push(opened.map_err(|error| error.within(format!("step \"{}\": restore", site.name())))?);
+    }
+    let mut writers = writers.into_iter();
     let mut builder = OperatorBuilder::new("serve".into(), scope);
     let mut inputs = Vec::new();
     let mut held = Vec::new();
@@ -57,17 +74,16 @@ pub fn serve<'scope>(
     if !lakes.is_empty() {
         local.partial_epochs.watch();
     }
-    for ViewInput { rows, router, site, watermarks } in views {
+    for ViewInput { rows, router, site, watermarks, .. } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
         if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
             local.partial_epochs.watch();
         }
         let sources = local.plan.sources_of(site.id).into_iter();
         awaited.push(Vec::from_iter(sources.filter(|source| local.host_of(*source).is_some())));
-        // only worker 0 has views to finish
-        if scope.index() == 0 {
+        if let Some(writer) = writers.next() {
             site.finished_until(site.local.first_epoch());
-            held.push((ViewWriter::new(site.clone()), watermarks));
+            held.push((writer, watermarks));
         }
         inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
     }
@@ -80,6 +96,10 @@ pub fn serve<'scope>(
     }
     let mut reports = builder.new_input(reports, Pipeline);
     let (_, done) = builder.new_output();
+    let (deltas, step_deltas) = builder.new_output();
+    let mut deltas: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<StepDelta>>> = OutputBuilder::from(deltas);
+    let sources: Vec<u32> = local.plan.sources().map(|(id, _)| id as u32).collect();
+    let mut of_all_sources = Watermarks::new(&sources, scope.peers(), 0);
     let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
     // the time of all rows from state
     let restored = local.backfill().state_times(first).end.saturating_sub(1);
@@ -90,6 +110,8 @@ pub fn serve<'scope>(
         let mut withheld: Option<Epoch> = None;
         let mut has_begun = false;
         let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
+        // capabilities for the second output, at the epochs that may end with a checkpoint
+        let mut for_deltas: BTreeMap<Epoch, Capability<Epoch>> = BTreeMap::new();
         move |frontiers: &[MutableAntichain<Epoch>]| {
             for (view, (batches, site, schema)) in inputs.iter_mut().enumerate() {
                 let _busy = site.busy();
@@ -106,11 +128,15 @@ pub fn serve<'scope>(
             }
             reports.for_each(|message, batch| {
                 if is_local {
+                    if batch.iter().any(|(_, report)| report.checkpoint || report.last) {
+                        for_deltas.entry(epoch_of(&message)).or_insert_with_key(|epoch| message.delayed(epoch, 1));
+                    }
                     stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
                 }
             });
             if control.failed() {
                 stash.clear();
+                for_deltas.clear();
                 return;
             }
             if !is_local {
@@ -154,6 +180,14 @@ pub fn serve<'scope>(
                     publish(epoch, &mut held);
                     has_begun = true;
                 }
+                of_all_sources.complete(gathered.reports);
+                if let Some(capability) = for_deltas.remove(&epoch).filter(|_| of_all_sources.checkpoint()) {
+                    for ((writer, _), (_, site, _)) in held.iter_mut().zip(&inputs) {
+                        let _busy = site.busy();
+                        let Some(delta) = site.attempt(|| writer.checkpoint()) else { return };
+                        deltas.activate().session_with_builder(&capability).give_container(&mut vec![delta]);
+                    }
+                }
             }
             let Some(least) = least(frontiers) else {
                 withheld.take().into_iter().for_each(|epoch| publish(epoch, &mut held));
@@ -175,5 +209,5 @@ pub fn serve<'scope>(
             add(stash.take_items(least.max(restored)), &mut held);
         }
     });
-    done
+    Ok(StepOutputs { rows: done, step_deltas })
 }

@@ -25,6 +25,11 @@ impl ViewRows {
         self.count
     }
 
+    /// The seed for the [`Keys`] of a scan.
+    pub fn seed(&self) -> u64 {
+        self.layers.first().map_or(0, Layer::seed)
+    }
+
     /// Reads `columns` lazily, in no particular order: of all rows, or of those that have one of `keys`.
     pub fn scan(&self, columns: &[usize], keys: Option<Keys>) -> Scan {
         Scan::new(&self.schema, &self.layers, columns, keys)

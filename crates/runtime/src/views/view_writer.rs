@@ -4,12 +4,15 @@
 //! a new layer. Layers of similar size are merged until they are full, and a layer is rewritten when most of its rows are masked.
 //! The size of a full layer therefore bounds the time and the memory of each merge and each index, however large the view is.
 
-use super::chunks::{Chunk, size_of_rows};
-use super::index::Entry;
+use super::chunks::{Chunk, Chunks, size_of_rows};
+use super::index::{Entry, SEED};
 use super::layer::Layer;
+use super::stored_view::{StoredView, Totals};
 use super::usage::Usage;
 use super::view_rows::ViewRows;
 use super::view_store::ViewUpdate;
+use crate::checkpointing::indexes::StoredIndex;
+use crate::checkpointing::step_checkpoint::StepDelta;
 use crate::steps::Site;
 use arrow::array::Int64Array;
 use arrow::datatypes::SchemaRef;
@@ -55,6 +58,10 @@ pub struct ViewWriter {
     mark: Watermark,
     expects_retractions: bool,
     has_spilled: bool,
+    /// The seed of its fingerprints.
+    seed: u64,
+    /// Set if checkpoints may have the view.
+    stored: Option<StoredView>,
 }
 
 #[derive(Default)]
@@ -77,8 +84,37 @@ impl Changes {
 }
 
 impl ViewWriter {
-    /// The empty view of the step at `site`.
-    pub fn new(site: Site) -> Self {
+    /// The view of the step at `site`. It is empty unless its `index` is restored, which has the watermark `mark`.
+    pub fn open(site: Site, index: Option<StoredIndex>, mark: Watermark) -> Result<Self> {
+        let mut writer = ViewWriter::new(site);
+        writer.stored = index.map(StoredView::new);
+        if let Some((stored, checkpoints)) = writer.stored.as_mut().zip(writer.site.local.checkpoints.as_ref())
+            && let Some((totals, layers)) = stored.open(&checkpoints.store, &writer.schema, &writer.usage)?
+        {
+            writer.layers = layers;
+            writer.seed = totals.seed;
+            writer.count = totals.count;
+            writer.deficits = totals.deficits.into_iter().collect();
+            writer.mark = mark;
+        }
+        Ok(writer)
+    }
+
+    /// The view's part of a checkpoint, after the end of its epoch.
+    pub fn checkpoint(&mut self) -> Result<StepDelta> {
+        let mut spilled = None;
+        if let Some(stored) = self.stored.as_mut().filter(|stored| stored.is_wanted(&self.site.local)) {
+            // otherwise the first retraction after a restart would have to read these layers
+            for layer in self.layers.iter().filter(|layer| self.expects_retractions && layer.chunks().is_spilled()) {
+                layer.row_index()?;
+            }
+            let totals = Totals { seed: self.seed, count: self.count, deficits: Vec::from_iter(self.deficits.clone()) };
+            spilled = stored.checkpoint(totals, &self.layers)?;
+        }
+        Ok(StepDelta { step: self.site.id, mark: self.mark, sections: Vec::new(), spilled })
+    }
+
+    fn new(site: Site) -> Self {
         let steps = &site.local.plan.steps;
         let changelog = &steps.properties(steps[site.id].inputs[0].from).changelog;
         let only_appends =
@@ -95,6 +131,8 @@ impl ViewWriter {
             mark: Watermark::NONE,
             expects_retractions: changelog.retracts && !only_appends,
             has_spilled: false,
+            seed: *SEED,
+            stored: None,
             site,
         }
     }
@@ -113,6 +151,9 @@ impl ViewWriter {
     /// Ends an epoch at watermark `mark`.
     pub fn end_epoch(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
+        if let Some(stored) = &mut self.stored {
+            stored.downloads.advance(&self.usage.budget.offload)?;
+        }
         self.flush()
     }
 
@@ -154,14 +195,18 @@ impl ViewWriter {
         let mut left = weights(changes).to_vec();
         let mut columns = changes.columns()[..changes.num_columns() - 1].to_vec();
         if !self.deficits.is_empty() || left.iter().any(|weight| *weight < 0) {
-            self.retract(Entry::of_rows(&columns, 0)?, &mut left)?;
+            self.retract(Entry::of_rows(&columns, 0, self.seed)?, &mut left)?;
         }
         let inserted: Vec<u32> = (0..).zip(&left).filter(|(_, weight)| **weight > 0).map(|(row, _)| row).collect();
         if !inserted.is_empty() {
             self.count += left.iter().filter(|weight| **weight > 0).sum::<i64>();
             columns.push(Arc::new(Int64Array::from(left)));
             let rows = select_rows(&batch_of(Arc::clone(&self.schema), columns, changes.num_rows())?, inserted)?;
-            self.layers.push(Layer::new(&self.schema, Chunk::cut(&rows)?, &self.usage));
+            self.layers.push(Layer::new(
+                Chunks::new(&self.schema, Chunk::cut(&rows)?, &self.usage),
+                self.seed,
+                &self.usage,
+            ));
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ pub fn read_view(
     let columns = schema.fields().iter().map(|field| view.schema.index_of(field.name()).map_err(from_arrow));
     let mut columns: Vec<usize> = columns.collect::<Result<_>>()?;
     let allowed = allowed_values(plan, id, step).into_iter().map(|(column, values)| (columns[column], values));
-    let keys = Keys::of(allowed.chain(required.clone()).collect())?;
+    let keys = Keys::of(allowed.chain(required.clone()).collect(), rows.seed())?;
     let mut conditions = Vec::new();
     for (column, value) in required {
         let place = columns.iter().position(|read| read == column).unwrap_or(columns.len());

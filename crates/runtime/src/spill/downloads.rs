@@ -1,0 +1,50 @@
+//! Copies restored SSTables from a bucket to the local disk, while the run already reads them by ranges.
+//!
+//! The sweep needs no notice of this: every checkpoint names the SSTables that are still in use, and the others are not downloaded.
+
+use crate::process::io_thread::{IoThread, Offload};
+use highwater_checkpoint::spilled::Fragment;
+use highwater_checkpoint::sstable::SsTable;
+use highwater_core::error::Result;
+use std::sync::{Arc, Weak};
+use tracing::warn;
+
+/// The downloads of one tree or view.
+#[derive(Default)]
+pub struct Downloads {
+    /// They begin after the restore, whose requests should have the network to themselves.
+    waiting: Vec<Fragment<Weak<SsTable>>>,
+    thread: Option<IoThread<Fragment<Weak<SsTable>>, ()>>,
+}
+
+impl Downloads {
+    /// Adds `fragment`, unless it is on the local disk.
+    pub fn add(&mut self, Fragment { sstable, range }: &Fragment) {
+        if sstable.is_remote() {
+            self.waiting.push(Fragment { sstable: Arc::downgrade(sstable), range: *range });
+        }
+    }
+
+    /// True if no download is left.
+    pub fn are_done(&self) -> bool {
+        self.waiting.is_empty() && self.thread.is_none()
+    }
+
+    /// Hands the next downloads to the thread.
+    pub fn advance(&mut self, offload: &Offload) -> Result<()> {
+        if self.are_done() {
+            return Ok(());
+        }
+        let mut thread = self.thread.take().map_or_else(|| IoThread::start("download", offload, download), Ok)?;
+        self.waiting.drain(..).for_each(|fragment| thread.submit(fragment));
+        while thread.poll()?.is_some() {}
+        self.thread = Some(thread).filter(|thread| thread.in_flight() > 0);
+        Ok(())
+    }
+}
+
+fn download(Fragment { sstable, range }: Fragment<Weak<SsTable>>) {
+    if let Some(Err(error)) = sstable.upgrade().map(|sstable| sstable.download(range)) {
+        warn!(%error, "a part of the state cannot be copied to the local disk now, and will be fetched when it is needed");
+    }
+}
