@@ -11,7 +11,7 @@ use highwater::connector::memory::MemorySink;
 use highwater::error::Error;
 use highwater::plan::WEIGHT;
 use highwater::runtime::control::RunControl;
-use highwater::runtime::{Environment, Running, Workers, start_with};
+use highwater::runtime::{Environment, Running, Workers, start_follower, start_with};
 use highwater::time::SystemClock;
 use std::collections::BTreeMap;
 use std::fs;
@@ -107,11 +107,25 @@ impl Run {
 
     /// The same with any clock and options.
     pub fn start_in(text: &str, connectors: Builtin, workers: usize, environment: Environment) -> Run {
+        Run::start_as(None, text, connectors, workers, environment)
+    }
+
+    /// The same, as a `follower` if that has a number.
+    pub fn start_as(
+        follower: Option<u64>,
+        text: &str,
+        connectors: Builtin,
+        workers: usize,
+        environment: Environment,
+    ) -> Run {
         let sink = MemorySink::new();
         let plan = plan(text, &connectors.with_sink("out", Arc::new(sink.clone())));
         let followed = plan.sources().filter(|(_, step)| !step.source.bounded());
         let followed = followed.map(|(id, _)| plan.steps[id].name.clone()).collect();
-        let running = start_with(plan, Workers::Threads(workers), environment).unwrap();
+        let running = match follower {
+            Some(number) => start_follower(plan, Workers::Threads(workers), environment, number).unwrap(),
+            None => start_with(plan, Workers::Threads(workers), environment).unwrap(),
+        };
         Run { _guard: EndOnPanic(running.control()), running, sink, text: text.to_owned(), followed }
     }
 

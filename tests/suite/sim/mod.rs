@@ -7,6 +7,7 @@
 mod broker;
 mod cluster;
 mod contract;
+mod handover;
 mod world;
 
 use crate::support::pipeline::{self, Shape, Table, plan, run};

@@ -1,6 +1,7 @@
 //! Queries that are added to a pipeline or changed in it, against a run that has had them from the beginning.
 
 mod edits;
+mod handover;
 mod keyed_sinks;
 mod open_windows;
 mod projections;
@@ -13,7 +14,7 @@ use highwater::checkpoint::manifest::Manifest;
 use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::connector::{Changes, Context, Shard, Sink};
+use highwater::connector::{Changes, Context, Shard, Sink, Staging};
 use highwater::error::{Error, Result};
 use highwater::runtime::{Environment, Maintenance, StartOptions};
 use highwater::time::SystemClock;
@@ -33,6 +34,7 @@ struct KeyedTable {
     rows: Arc<Mutex<BTreeMap<String, String>>>,
     /// The key of each deletion that it got.
     deletions: Arc<Mutex<Vec<String>>>,
+    is_staged: bool,
 }
 
 impl KeyedTable {
@@ -54,6 +56,10 @@ impl Sink for KeyedTable {
 
     fn changes(&self) -> Changes {
         Changes::Keyed
+    }
+
+    fn staging(&self) -> Option<&dyn Staging> {
+        self.is_staged.then_some(self as &dyn Staging)
     }
 
     fn deletes_by_key_alone(&self) -> bool {
@@ -91,6 +97,8 @@ struct World {
     settings: String,
     workers: usize,
     maintenance: Maintenance,
+    /// True if the keyed tables are written exactly once.
+    stages_tables: bool,
 }
 
 impl World {
@@ -105,6 +113,7 @@ impl World {
             settings: String::new(),
             workers: 2,
             maintenance: Maintenance::default(),
+            stages_tables: false,
         }
     }
 
@@ -151,13 +160,18 @@ impl World {
     fn connectors(&mut self, statements: &str) -> Builtin {
         let mut connectors = Builtin::default().with_sink("log", Arc::new(self.log.clone()));
         for name in keyed_tables(statements) {
-            connectors = connectors.with_sink(name, Arc::new(self.tables.entry(name.to_owned()).or_default().clone()));
+            let table = self.tables.entry(name.to_owned()).or_default().clone();
+            connectors = connectors.with_sink(name, Arc::new(KeyedTable { is_staged: self.stages_tables, ..table }));
         }
         connectors
     }
 
     /// Starts `statements`, which write the keyed `tables` that are called `t…`.
     fn start(&mut self, statements: &str, start_options: StartOptions) -> Run {
+        self.start_as(None, statements, start_options)
+    }
+
+    fn start_as(&mut self, follower: Option<u64>, statements: &str, start_options: StartOptions) -> Run {
         let connectors = self.connectors(statements);
         let store = format!(
             "SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';",
@@ -168,7 +182,13 @@ impl World {
             maintenance: self.maintenance,
             ..Environment::new(Arc::new(SystemClock::default()))
         };
-        Run::start_in(&self.text(&format!("{store}{statements}"), true), connectors, self.workers, environment)
+        Run::start_as(
+            follower,
+            &self.text(&format!("{store}{statements}"), true),
+            connectors,
+            self.workers,
+            environment,
+        )
     }
 
     /// Runs `statements` until they have read `events`, which happen meanwhile.

@@ -7,7 +7,7 @@ use crate::handover::give_up;
 use highwater_connector::{Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::{Report, Reset, Watermark};
+use highwater_core::time::{Report, Reset, SplitReport, Watermark};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A source's place in the primary's epochs.
@@ -63,15 +63,21 @@ impl Reader {
         let starts: Vec<SplitStart> = reread.iter().map(|split| split.start.clone()).collect();
         let opened = if starts.is_empty() {
             Vec::new()
-        } else if source.keeps_commits_whole() {
-            // A lake table has to skip what the primary skips.
-            source.open(&starts, &self.local.context)?
         } else {
             source.reopen(&starts, &vec![u64::MAX; starts.len()], &self.local.context)?
         };
         let placeholders = stored.into_iter().map(|split| (split, Box::new(EndedSplit(0)) as Box<dyn Split>));
         for (assigned, split) in reread.into_iter().zip(opened).chain(placeholders) {
             self.add_recorded_split(goals, assigned, split, false);
+        }
+        // A lake table skips the files that its queries filter out, and a new query may need them.
+        let is_skipped = |split: &SplitReport| {
+            split.watermark == Watermark::END
+                && split.position == 0
+                && self.splits.iter().flatten().any(|open| open.number == split.split)
+        };
+        if self.local.backfill().rereads.contains_key(&self.id) && report.splits.iter().any(is_skipped) {
+            return Err(give_up("the running version has skipped a file that the new one may need"));
         }
         let with_rows = report.splits.iter().filter(|split| split.rows > 0);
         let mut with_rows = BTreeMap::from_iter(with_rows.map(|split| (split.split, split)));
