@@ -1,6 +1,6 @@
 //! Feeds rows into collections, and keeps them as the collections' state.
 //!
-//! Checkpoints do not have what collections compute; it is computed again from their input rows. So this operator's state is the sum of all
+//! Checkpoints need not have what collections compute; it can be computed again from their input rows. So this operator's state is the sum of all
 //! rows that it has passed on. In memory it holds only the changes since the last delta and, with a time to live, the rows that have not
 //! expired. A delta has the changes since the last one. If another state has the rows, the runtime takes no deltas (ADR 52).
 

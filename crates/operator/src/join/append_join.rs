@@ -4,7 +4,7 @@
 //! paired with the rows of its key that came before it on the other input, so each pair leaves once, in the epoch of its later row.
 //!
 //! State: all rows of both inputs, those of a key chained from the newest to the oldest. It takes the place of a join of collections in
-//! the same plan, so checkpoints have none of it: after a restore its inputs replay their rows. Deltas serve to spill it. They have a table
+//! the same plan, so checkpoints need none of it: after a restore its inputs replay their rows. Deltas serve to spill it. They have a table
 //! for each input, with the keys and then the stored columns.
 
 use super::window_join::{SLICES, TABLES};

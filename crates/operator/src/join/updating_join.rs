@@ -4,7 +4,7 @@
 //! are netted and applied, and the operator emits exactly the change of that product.
 //!
 //! State: each key once, and for each input the columns of its rows that are read downstream. It takes the place of joins of collections
-//! in the same plan, so checkpoints have none of it: after a restore its inputs replay their rows. Snapshots serve to spill it.
+//! in the same plan, so checkpoints need none of it: after a restore its inputs replay their rows. Snapshots serve to spill it.
 
 mod product;
 

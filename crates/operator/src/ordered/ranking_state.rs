@@ -1,6 +1,6 @@
 //! The state of Top-N and of ranks over an input with retractions: all rows of each key, in the order of the ranking.
 //!
-//! These operators take the place of a reduction of a collection in the same plan, so checkpoints have none of this state: after a restore
+//! These operators take the place of a reduction of a collection in the same plan, so checkpoints need none of this state: after a restore
 //! their input replays the rows. Snapshots serve to spill it.
 
 use crate::changes::changelog::TABLE;

@@ -5,7 +5,7 @@
 //! many their key has. Long frames at the end of a key are kept, so that rows which come in order need not fill them again. Functions that
 //! are not incremental are evaluated over the rows around a change.
 //!
-//! State: all rows with their results. It takes the place of a reduction of a collection in the same plan, so checkpoints have none of it:
+//! State: all rows with their results. It takes the place of a reduction of a collection in the same plan, so checkpoints need none of it:
 //! after a restore its input replays the rows. Snapshots serve to spill it.
 
 mod sorted_rows;
