@@ -173,7 +173,7 @@ pub mod cluster {
     pub use highwater_server::api::{problem, tokens};
     pub use highwater_server::attempt::{admin_socket, child, restarts, supervisor};
     pub use highwater_server::cluster::{
-        contacts, decide, log, placement, record, request, scaling, state, transitions,
+        contacts, decide, handover, log, placement, record, request, scaling, state, transitions,
     };
     pub use highwater_server::definition::{inspect, preview, upgrade};
     pub use highwater_server::diagnosis::{transactions, why};

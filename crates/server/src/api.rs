@@ -26,8 +26,8 @@ use crate::api::guard::guard;
 use crate::api::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
 use crate::api::metrics::metrics;
 use crate::api::problem::Problem;
-use crate::attempt::memory;
 use crate::attempt::output::Chunk;
+use crate::attempt::{handover, memory};
 use crate::cluster::record::Name;
 use crate::cluster::request::{Change, StartOptions, StopOptions, Submission};
 use crate::cluster::state::find_pipeline;
@@ -247,7 +247,9 @@ impl OutputReader {
         loop {
             let state = self.server.state();
             let pipeline = find_pipeline(&state, &self.name).ok()?;
-            if let Some(attempt) = pipeline.attempts.iter().find(|known| known.number == self.attempt)
+            let follower = pipeline.followers.back().map(|follower| &follower.attempt);
+            let attempt = pipeline.attempts.iter().chain(follower).find(|known| known.number == self.attempt);
+            if let Some(attempt) = attempt
                 && let Some(index) = self.node.as_ref().map_or(Some(0), |node| attempt.index_of(node))
             {
                 match self.server.read_output(&self.name, attempt, index, self.from).await {
@@ -379,6 +381,7 @@ pub fn serve(
             tokio::spawn(history::recorder::record(Arc::clone(&server)));
             tokio::spawn(readiness::watch(Arc::clone(&server)));
             tokio::spawn(memory::adjust_shares(Arc::clone(&server)));
+            tokio::spawn(handover::watch(Arc::clone(&server)));
             tokio::spawn(sweep::run(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
             connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;

@@ -4,6 +4,7 @@ pub mod admin_socket;
 pub mod child;
 pub(crate) mod ending;
 pub(crate) mod errand;
+pub mod handover;
 pub(crate) mod launch;
 pub(crate) mod log_relay;
 pub mod memory;

@@ -1,6 +1,7 @@
 //! The types that the API answers with, and that the command line and the page read.
 
 pub mod audit;
+pub mod followers;
 pub mod history;
 pub mod live;
 pub mod members;

@@ -31,7 +31,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Longest path of a socket that all systems accept, and the length of the names in the folder for sockets.
 const SOCKET_PATH_MAX: usize = 100;
@@ -90,6 +90,10 @@ pub struct Server {
     broker: Mutex<Option<Broker>>,
     /// Notified when this server has appended a record that peers have to read, or when there are peers to contact.
     pub(crate) appended: Notify,
+    /// Number of the last record in the state, for tasks that wait for the next one.
+    pub(crate) last_record: watch::Sender<u64>,
+    /// The bytes that the processes of this node's attempts use, by their admin sockets.
+    pub(crate) memory_use: Mutex<BTreeMap<PathBuf, u64>>,
     pub(crate) store_errors: Mutex<StoreErrors>,
     pub(crate) start_times: Mutex<StartTimes>,
     pub(crate) outdated: Mutex<OutdatedCache>,
@@ -177,6 +181,8 @@ impl Server {
             events,
             broker: Mutex::default(),
             appended: Notify::new(),
+            last_record: watch::Sender::new(0),
+            memory_use: Mutex::default(),
             store_errors: Mutex::default(),
             start_times: Mutex::default(),
             outdated: Mutex::default(),
@@ -235,6 +241,7 @@ impl Server {
             self.contacts().observe(&state, log.last(), self.clock.monotonic());
             let before = std::mem::replace(&mut *lock(&self.state), Arc::clone(&state));
             joined = state.nodes != before.nodes;
+            self.last_record.send_if_modified(|last| std::mem::replace(last, log.last()) != log.last());
         }
         if joined || after.appended > before.appended {
             self.appended.notify_one();

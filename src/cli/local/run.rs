@@ -39,7 +39,7 @@ use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartO
 use highwater_server::attempt::child::{
     self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect,
 };
-use highwater_server::attempt::{admin_socket, memory};
+use highwater_server::attempt::{admin_socket, handover, memory};
 use highwater_server::diagnosis::transactions::TransactionMonitor;
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -220,6 +220,7 @@ fn run_version(
         _ => None,
     };
     let start_options = arguments.start_options(origin, attempt, connectors);
+    let order = start_options.order.clone();
     let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
     let monitor = (process == 0).then(|| TransactionMonitor::new(&plan, context));
     let environment = Environment { embedded_broker: address, start_options, ..Environment::new(Arc::clone(&clock)) };
@@ -232,7 +233,12 @@ fn run_version(
     let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
     let copies = plan.copies.clone();
     signals.starting();
-    let running = runtime::start_with(plan, workers, environment).map_err(|error| match &role {
+    let follower = child::follower();
+    let running = match follower {
+        Some(number) => runtime::start_follower(plan, workers, environment, number),
+        None => runtime::start_with(plan, workers, environment),
+    };
+    let running = running.map_err(|error| match &role {
         ProcessRole::Parent(children) => children.explain_start(error),
         _ => error,
     });
@@ -258,7 +264,11 @@ fn run_version(
             processes,
             views,
             monitor,
-            metrics::routes(&running).merge(memory::routes(own_limit)),
+            metrics::routes(&running).merge(memory::routes(own_limit)).merge(handover::routes(
+                running.control(),
+                follower,
+                order,
+            )),
         ) {
             tracing::warn!("{error}");
         }

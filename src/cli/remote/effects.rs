@@ -12,7 +12,7 @@ fn label(output: &OutputEffect) -> String {
     format!("{kind} \"{}\"", output.name)
 }
 
-fn print_wrapped(text: &str) {
+pub(super) fn print_wrapped(text: &str) {
     fit_to_stderr(&visible(text)).lines().for_each(print_note);
 }
 
@@ -69,6 +69,12 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
     for (verdict, subject, notes) in rows {
         text += &format!("\n  {verdict:width$} {subject}");
         text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
+    }
+    match &dry_run.restart_reason {
+        _ if dry_run.refusal.is_some() => {}
+        Some(reason) => text += &format!("\nthe output would pause for a restart: {reason}"),
+        None if dry_run.handover => text += "\nthe pipeline would keep running until this version takes over",
+        None => {}
     }
     fit_to_stdout(&text)
 }

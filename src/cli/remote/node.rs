@@ -32,8 +32,8 @@ enum Command {
         /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
-        /// Time to wait for the pipelines to stop on this node
-        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+        /// Time to wait for the pipelines to leave this node
+        #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = humantime::parse_duration)]
         timeout: Duration,
         #[command(flatten)]
         server: ServerArguments,
@@ -82,7 +82,7 @@ fn drain(name: &str, timeout: Duration, server: &ServerArguments) -> Result<()> 
         if clock.monotonic() >= timeout {
             let (waited, left) = (humantime::format_duration(timeout), node.pipelines.join(", "));
             return Err(Error::unavailable(format!("after {waited} these pipelines still run on {name}: {left}"))
-                .help("they are still stopping: `highwater node ls` shows the progress"));
+                .help("they are still being handed over: `highwater ls` shows the progress"));
         }
         clock.sleep(POLL_INTERVAL);
         let nodes: Vec<NodeView> = client.get(&["nodes"])?;

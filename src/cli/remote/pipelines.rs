@@ -176,10 +176,12 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         }
         let paths: Vec<_> = all.iter().map(|summary| ["pipelines", &summary.name, "live"]).collect();
         let mut table = table(["pipeline", "status", "for", "version", "workers", "attempt", "node", "health"]);
-        let mut tables_behind = Vec::new();
+        let mut notes = Vec::new();
         for (summary, live) in all.iter().zip(client.get_all::<Live>(&paths, HEALTH_TIMEOUT)) {
-            let causes = live.iter().flat_map(|live| &live.why).filter(|cause| table_detail(cause).is_some());
-            tables_behind.extend(causes.map(|cause| format!("\n\n{}: {}", summary.name, cause.text)));
+            let causes = live.iter().flat_map(|live| &live.why).filter(|cause| {
+                table_detail(cause).is_some() || matches!(cause.detail, Some(Detail::Handover | Detail::Standby))
+            });
+            notes.extend(causes.map(|cause| format!("\n\n{}: {}", summary.name, cause.text)));
             let mut workers = match summary.processes {
                 1 => summary.workers.to_string(),
                 processes => format!("{processes} × {}", summary.workers),
@@ -193,7 +195,7 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         let failed = all.iter().filter(|summary| summary.status == Status::Failed);
         let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
         let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
-        table.trim_fmt() + failed.chain(rolled_back).chain(tables_behind).collect::<String>().trim_end()
+        table.trim_fmt() + failed.chain(rolled_back).chain(notes).collect::<String>().trim_end()
     })?;
     warn_of_outdated(all.iter().map(|summary| (&summary.name, &summary.outdated_outputs)));
     Ok(())
@@ -231,13 +233,17 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         }
         parts.extend(summary.error.as_ref().map(|error| error_report(error, &summary.name)));
         parts.extend(rollback_text(summary));
+        parts.extend(summary.follower.as_ref().map(|follower| follower.text.clone()));
+        parts.extend(summary.restart_reason.as_ref().map(|reason| format!("restarted without a handover: {reason}")));
         parts.extend(scaling_text(&client, summary));
         let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
         for attempt in attempts.iter().take(10) {
             let run_time =
                 attempt.ended.as_ref().and_then(|ended| between(&attempt.started, ended)).unwrap_or_default();
+            let was_followed = attempts.iter().any(|next| next.took_over && next.attempt == attempt.attempt + 1);
             let how = match (&attempt.how, &attempt.error) {
                 (Some(how), Some(error)) if how == "failed" => format!("{how}: {}", error.detail),
+                (Some(how), None) if how == "stopped" && was_followed => "handed over".to_owned(),
                 (how, _) => how.clone().unwrap_or_default(),
             };
             let (number, version) = (attempt.attempt.to_string(), attempt.version.to_string());

@@ -1,7 +1,7 @@
 //! `highwater submit`: sends a definition with its files to a server, and may wait until it has a checkpoint.
 
 use super::client::{Client, ServerArguments};
-use super::effects::{dry_run_text, note_recomputed, warn_of_outdated};
+use super::effects::{dry_run_text, note_recomputed, print_wrapped, warn_of_outdated};
 use super::pipelines::{FirstStartArguments, headline};
 use super::project;
 use crate::cli::local::definition::{Definition, read};
@@ -42,6 +42,12 @@ pub struct Arguments {
     /// Number of processes, which are placed on separate nodes if possible [default: unchanged; 1 for a new pipeline]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     processes: Option<u16>,
+    /// Keep a copy of the pipeline on another node, which takes over after a failure [default: unchanged]
+    #[arg(long)]
+    standby: bool,
+    /// Remove the pipeline's standby
+    #[arg(long, conflicts_with = "standby")]
+    no_standby: bool,
     /// Submit only if this is the pipeline's current version; 0 requires that the pipeline does not exist
     #[arg(long, value_name = "VERSION")]
     replaces: Option<u64>,
@@ -81,6 +87,9 @@ pub struct Deployment {
     /// Report what would become of each view and sink, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Stop the running version first, instead of keeping it until the new one has caught up
+    #[arg(long)]
+    restart: bool,
     /// Do not take a savepoint before changing a stateful pipeline
     #[arg(long, help_heading = "Checkpoints")]
     no_savepoint: bool,
@@ -122,7 +131,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let client = arguments.server.client()?.patient();
     let (submission, local) = prepare(&client, &arguments.definition)?;
     let Arguments { replaces, processes, .. } = *arguments;
-    let submission = Submission { replaces, workers, autoscale, processes, ..submission };
+    let standby = (arguments.standby || arguments.no_standby).then_some(arguments.standby);
+    let submission = Submission { replaces, standby, workers, autoscale, processes, ..submission };
     deploy(&client, arguments.name.as_deref(), submission, &arguments.deployment, &local)
 }
 
@@ -135,8 +145,12 @@ pub fn deploy(
     local: &LocalFiles,
 ) -> Result<()> {
     let LocalFiles { project: project_files, missing } = local;
-    let submission =
-        Submission { first_start: arguments.first_start.options(), no_savepoint: arguments.no_savepoint, ..submission };
+    let submission = Submission {
+        first_start: arguments.first_start.options(),
+        no_savepoint: arguments.no_savepoint,
+        restart: arguments.restart,
+        ..submission
+    };
     // the server looks for such a file on its own disk, and its error speaks of that
     let note_missing = |_: &Error| {
         missing.iter().for_each(|name| print_note(format!("note: '{name}' cannot be read here, so it was not sent")))
@@ -163,6 +177,10 @@ pub fn deploy(
         let running = wait(client, &summary, arguments.timeout)?;
         // only the response to the submission names the results that age out
         summary = Summary { effects: summary.effects, outdated_outputs: summary.outdated_outputs, ..running };
+    } else if let Some(note) =
+        handover_note(&summary).filter(|_| summary.status == Status::Restarting && !arguments.restart)
+    {
+        print_wrapped(&note);
     }
     client.show(&Report { answer: &summary, project_files }, |_| headline(&summary))?;
     warn_of_outdated([(&summary.name, &summary.outdated_outputs)]);
@@ -247,11 +265,22 @@ fn says(error: &Error, words: &str) -> bool {
     error.message().contains(words) || error.advice().is_some_and(|advice| advice.contains(words))
 }
 
+/// The progress of a handover, or the reason why there is none.
+fn handover_note(summary: &Summary) -> Option<String> {
+    match &summary.follower {
+        Some(follower) if !follower.standby => {
+            (follower.phase.is_some() || follower.error.is_some()).then(|| format!("note: {}", follower.text))
+        }
+        _ => summary.restart_reason.as_ref().map(|reason| format!("note: the output pauses for a restart: {reason}")),
+    }
+}
+
 /// Waits until the `submitted` version has committed a checkpoint of its own, and returns the pipeline as it is then.
 fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summary> {
     let Summary { name, version, .. } = submitted;
     let clock = SystemClock::default();
     let mut reported = None;
+    let mut last_note = None;
     loop {
         let Details { summary, attempts, checkpoint, .. } = client.get(&["pipelines", name])?;
         if let Some(rollback) = summary.rollback {
@@ -260,6 +289,11 @@ fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summa
         if summary.version != *version {
             let message = format!("{name}: version {} has replaced version {version} meanwhile", summary.version);
             return Err(Error::new(ErrorKind::Fenced, message));
+        }
+        let note = handover_note(&summary).filter(|_| submitted.status != Status::Running);
+        if let Some(text) = note.as_ref().filter(|_| note != last_note) {
+            print_wrapped(text);
+            last_note.clone_from(&note);
         }
         let has_committed = attempts.first().is_some_and(|newest| checkpoint > newest.after_checkpoint);
         match (summary.status, &summary.error) {

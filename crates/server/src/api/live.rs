@@ -97,7 +97,7 @@ async fn history(State(server): Shared, Named(name): Named) -> Result<Json<Histo
     Ok(Json(server.history(&name).await))
 }
 
-/// True if the process of `attempt` answers, and has not failed.
+/// True if the process of `attempt` answers, has not failed, and is not a follower any more.
 async fn is_ready(server: &Server, name: &Name, attempt: &Attempt) -> bool {
     let request = Request::get("/healthz").body(Body::empty()).expect("the path is valid");
     let response = tokio::time::timeout(START_TIMEOUT, server.request_process(name, attempt, request)).await;
@@ -127,7 +127,7 @@ pub async fn forward(
                     .body(Body::from(body.clone()));
                 let request =
                     request.map_err(|error| Error::invalid(format!("the request cannot be passed on: {error}")))?;
-                let is_stopping = pipeline.spec.as_ref().is_some_and(|wanted| wanted.record != attempt.spec);
+                let is_stopping = !pipeline.is_current(attempt) || state.is_evicted(attempt);
                 match server.request_process(name, attempt, request).await {
                     // after any other end the request is not repeated: it may have been the cause
                     Err(_) if waits && is_stopping => {}

@@ -108,7 +108,8 @@ fn verdict(live: &Live) -> String {
 /// The expositions about pipeline `name` that this server has, each with its labels.
 async fn of_pipeline(server: &Server, state: &State, name: &Name, pipeline: &Pipeline) -> Vec<(String, String)> {
     let labels = format!("pipeline=\"{name}\"");
-    let status = format!("{{status=\"{}\"}} 1", server.summary(state, name, pipeline).status.text());
+    let summary = server.summary(state, name, pipeline);
+    let status = format!("{{status=\"{}\"}} 1", summary.status.text());
     let mut text = gauge("highwater_pipeline_status", "The status that the pipeline has.", [status]);
     text.push_str(&format!(
         "# HELP highwater_pipeline_attempts Attempts to run the pipeline.\n# TYPE highwater_pipeline_attempts counter\n\
@@ -117,6 +118,12 @@ async fn of_pipeline(server: &Server, state: &State, name: &Name, pipeline: &Pip
     ));
     let slots = format!(" {}", server.wanted_slots(name, pipeline));
     text += &gauge("highwater_pipeline_wanted_slots", "The slots that the pipeline has or waits for.", [slots]);
+    if let Some(follower) = &summary.follower {
+        let role = if follower.standby { "standby" } else { "successor" };
+        let phase = follower.phase.map_or("absent", |phase| phase.text()).replace(' ', "_");
+        let sample = format!("{{role=\"{role}\",phase=\"{phase}\"}} 1");
+        text += &gauge("highwater_pipeline_follower", "The phase of the pipeline's successor or standby.", [sample]);
+    }
     // each server has the metrics of its own processes, and the one with process 0 the verdict
     let own = pipeline.open().and_then(|open| Some((open, open.index_of(&server.me().node.name)?)));
     let judge = async {

@@ -34,7 +34,7 @@ async fn list(State(server): Shared) -> Json<Vec<NodeView>> {
 
 /// Take the pipelines of a node elsewhere, and give it no new ones until it is started again
 #[utoipa::path(post, path = "/nodes/{name}/drain", params(("name" = String, Path, description = "Its name")), request_body = Nothing, responses(
-    (status = 202, description = "Its pipelines stop, and resume on other nodes", body = NodeView),
+    (status = 202, description = "Its pipelines are handed over to other nodes", body = NodeView),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "No other node could take them", body = Problem, content_type = "application/problem+json")))]
 async fn drain(

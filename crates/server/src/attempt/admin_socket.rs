@@ -8,6 +8,7 @@
 //! GET /samples              late rows and refused records of all processes; /samples/own those of this node
 //! GET /sinks                the newest rows of the sinks of all processes; /sinks/own those of this node
 //! GET, POST /memory         the memory that this process uses, and its share of the node
+//! GET, POST /handover       the progress of a follower; its admission or promotion
 //! GET /views                the materialized views
 //! POST /query               {sql}: the rows of one epoch
 //! POST /arrow               {wanted, sql, options}: rows, or only their schema, as an Arrow IPC stream of one batch
@@ -439,6 +440,13 @@ async fn get_bytes(connection: tokio::net::UnixStream, uri: &str) -> Option<Byte
 pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
     let connection = tokio::net::UnixStream::connect(path).await.ok()?;
     timeout(FACTS_TIMEOUT, get_bytes(connection, uri)).await.ok()?
+}
+
+/// Posts `body` to `uri` of the process behind the admin socket at `path`. False if it does not confirm that in time.
+pub(super) async fn write(path: &Path, uri: &str, body: &impl Serialize) -> bool {
+    let body = Body::from(json(body).unwrap_or_default());
+    let Ok(request) = Request::post(uri).header(CONTENT_TYPE, "application/json").body(body) else { return false };
+    matches!(timeout(FACTS_TIMEOUT, send_request(path, request)).await, Ok(Ok(response)) if response.status().is_success())
 }
 
 #[cfg(test)]

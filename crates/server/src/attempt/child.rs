@@ -30,6 +30,8 @@ const REFUSED_ENV: &str = "HIGHWATER_REFUSED";
 const REPLAN_ENV: &str = "HIGHWATER_REPLAN";
 /// The server's attempt: its cluster and number.
 const ATTEMPT_ENV: &str = "HIGHWATER_ATTEMPT";
+/// The number under which the process follows the attempt before its own.
+const FOLLOWER_ENV: &str = "HIGHWATER_FOLLOWER";
 /// Base folder for the definition's relative paths, if it is not the definition's own.
 const FOLDER_ENV: &str = "HIGHWATER_FOLDER";
 /// Path of the process's [admin socket](super::admin_socket).
@@ -60,6 +62,8 @@ pub struct ChildEnvironment<'a> {
     pub broker: Option<&'a str>,
     /// The server's attempt.
     pub attempt: Option<&'a Attempt>,
+    /// Its number as a follower, if it begins as one.
+    pub follower: Option<u64>,
     /// Base folder for the definition's relative paths.
     pub folder: Option<&'a Path>,
     /// Folder with the definition's [files](highwater_core::bundle).
@@ -74,7 +78,7 @@ impl ChildEnvironment<'_> {
     /// Sets the variables for `command`.
     pub fn apply_to(&self, command: &mut Command) -> Result<()> {
         // variables that this process has from its own supervisor must not be inherited
-        for name in [ISOLATE_ENV, ATTEMPT_ENV, FOLDER_ENV, BUNDLE_ENV, ADMIN_SOCKET_ENV] {
+        for name in [ISOLATE_ENV, ATTEMPT_ENV, FOLLOWER_ENV, FOLDER_ENV, BUNDLE_ENV, ADMIN_SOCKET_ENV] {
             command.env_remove(name);
         }
         command.env(SUPERVISOR_ENV, std::process::id().to_string());
@@ -94,6 +98,9 @@ impl ChildEnvironment<'_> {
         }
         if let Some(attempt) = self.attempt {
             command.env(ATTEMPT_ENV, format!("{}/{}", attempt.cluster, attempt.number));
+        }
+        if let Some(number) = self.follower {
+            command.env(FOLLOWER_ENV, number.to_string());
         }
         if let Some(folder) = self.folder {
             command.env(FOLDER_ENV, folder);
@@ -222,6 +229,11 @@ pub fn attempt() -> Result<Option<Attempt>> {
         None => Err(Error::invalid(format!("{ATTEMPT_ENV} is '{text}', which is no CLUSTER/NUMBER"))
             .help("a server sets it for its own processes; do not set it by hand")),
     }
+}
+
+/// The number of the follower that this process belongs to, if it begins as one.
+pub fn follower() -> Option<u64> {
+    std::env::var(FOLLOWER_ENV).ok()?.parse().ok()
 }
 
 /// Base folder for the definition's relative paths, if a server has copied the definition elsewhere.

@@ -9,7 +9,7 @@ use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
 use std::time::Duration;
 
@@ -55,6 +55,12 @@ impl EndedAttempt {
         let mut ended = self.stopped(log_summary.checkpoint);
         let wanted = self.stop_requested || self.interrupted;
         let end = if notes.replan.is_some() { End::Success } else { end.clone().with_report(&notes, store.as_ref()) };
+        // A follower may have given up just before its promotion. New processes tell whether the error is the pipeline's.
+        let is_fenced = notes.error.clone().is_some_and(|error| error.into_error().kind() == ErrorKind::Fenced);
+        let has_given_up =
+            is_fenced && last.is_some_and(|last| last.follower.is_some()) && log_summary.checkpoint <= before;
+        let end =
+            if has_given_up { End::Restartable { how: "it could not take over".into(), crashed: false } } else { end };
         let (how, crashed) = match &end {
             End::Success if log_summary.finished => {
                 ended.how = Outcome::Finished;
@@ -118,7 +124,7 @@ impl EndedAttempt {
     /// The outcome of an attempt that has stopped with the last `checkpoint`.
     fn stopped(&self, checkpoint: Option<Epoch>) -> Ended {
         // if the desired state did not change, the pipeline continues with another server
-        let restart = self.interrupted && self.pipeline.is_wanted();
+        let restart = (self.interrupted || self.stop_requested) && self.pipeline.is_wanted();
         Ended { how: Outcome::Stopped, error: None, checkpoint, restart, pause_ms: 0, restarts: Restarts::default() }
     }
 

@@ -5,7 +5,7 @@ use super::ending::restarts_of;
 use super::log_relay::LogRelay;
 use super::output::Output;
 use super::process::Process;
-use crate::cluster::record::{Definition, FirstStart, Member, Name};
+use crate::cluster::record::{Definition, Deployment, FirstStart, Member, Name};
 use crate::cluster::state::{Attempt, Pipeline};
 use crate::node::{Notification, Server, program, settings};
 use highwater_checkpoint::log;
@@ -21,23 +21,25 @@ use std::sync::Arc;
 const RESOURCE_ENV: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
 impl Server {
-    /// Starts the process of the open attempt of `pipeline`. The supervising thread is notified of its exit. `project` is the
+    /// Starts the process of `open`, an attempt or follower of `pipeline`. The supervising thread is notified of its exit. `project` is the
     /// definition's folder in the copy of its Python project.
     pub(crate) fn launch(
         self: &Arc<Self>,
         name: &Name,
         pipeline: &Pipeline,
+        open: &Attempt,
         project: Option<&Path>,
     ) -> Result<Process> {
-        let (Some(open), Some(recorded)) = (pipeline.open(), &pipeline.spec) else {
+        let Some(recorded) = &pipeline.spec else {
             return Err(Error::internal("an attempt that is not in the log"));
         };
         let (attempt, spec, definition) = (open.number, &recorded.spec, definition_of(pipeline, open.version)?);
-        let (notes, output) = (self.notes(name), self.output(name));
+        let (notes, output) = (self.notes(name, open), self.output(name));
         fs::create_dir_all(&notes).map_err(cannot(&notes))?;
         let mut command = self.run_command(name, definition, open)?;
         if open.members.is_empty() {
-            command.args(["--workers", &spec.workers.to_string(), "--processes", &spec.processes.to_string()]);
+            let Deployment { workers, processes, .. } = open.deployment.unwrap_or(spec.deployment());
+            command.args(["--workers", &workers.to_string(), "--processes", &processes.to_string()]);
         } else {
             self.add_mesh(&mut command, open, &notes.join("hosts"))?;
             // another node may still be fetching the project
@@ -49,15 +51,16 @@ impl Server {
         command.args(
             pipeline
                 .pending_upgrade(open.checkpoint)
-                .is_some_and(|upgrade| upgrade.savepoint)
+                .is_some_and(|upgrade| upgrade.savepoint && pipeline.is_current(open))
                 .then_some("--save-first"),
         );
-        command.envs(self.memory_variables(pipeline).into_iter().flatten());
+        command.envs(self.memory_variables(pipeline, open.version).into_iter().flatten());
         let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
         let restarts = restarts_of(pipeline, Some(open.spec));
         let environment = ChildEnvironment {
             notes,
-            suspect: restarts.suspect(),
+            suspect: restarts.suspect().filter(|_| open.follower.is_none()),
+            follower: open.follower,
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
             folder: Some(&self.folder(name, definition, &definition.folder)?),
@@ -71,9 +74,9 @@ impl Server {
         Process::start(command, &environment, output, LogRelay { pipeline: name.clone(), attempt }, ended)
     }
 
-    /// Folder for the exit report of a pipeline's process.
-    pub(crate) fn notes(&self, name: &Name) -> PathBuf {
-        self.places.directory.join("notes").join(name.as_str())
+    /// Folder for the exit report of the process that is started for `attempt`.
+    pub(crate) fn notes(&self, name: &Name, attempt: &Attempt) -> PathBuf {
+        self.places.directory.join("notes").join(name.as_str()).join(attempt.record.to_string())
     }
 
     /// Folder for the local copies of a pipeline's versions.

@@ -2,18 +2,19 @@
 //!
 //! A process gets its first share in its environment, and later ones through its admin socket. A share is a budget and not a limit:
 //! the process spills and slows down to stay within it. Shares follow use, so small pipelines leave the rest to a large one.
+//! A follower gets a share like any process, but is given up before it squeezes a running pipeline.
 
 use super::admin_socket;
-use crate::api::http::{JSON, Json, JsonRequest};
+use super::handover::evict_follower;
+use crate::api::http::{Json, JsonRequest};
 use crate::cluster::load::{Loads, PROCESS_BYTES, memory_limit};
+use crate::cluster::record::Name;
 use crate::cluster::state::Pipeline;
 use crate::node::Server;
 use axum::Router;
-use axum::body::Body;
-use axum::http::Request;
-use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use futures_util::future::join_all;
+use highwater_core::error::poison::lock;
 use highwater_core::memory;
 use highwater_runtime::process::memory::container_limit;
 use highwater_runtime::process::usage;
@@ -33,6 +34,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The smallest share, even on a node that is full.
 const SHARE_MIN: u64 = 32 << 20;
+
+/// On a node without a limit, the memory that followers must leave available on the machine.
+const MACHINE_RESERVE: u64 = 256 << 20;
 
 /// A process's report on its memory, in bytes.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -55,6 +59,7 @@ struct Consumer {
     report: Report,
     /// The highest recent use. It falls slowly, so that a share does not shrink with each spill.
     peak: u64,
+    is_follower: bool,
 }
 
 /// The limit of this process if its pipeline sets none: that of its node or container.
@@ -90,10 +95,11 @@ impl Server {
     }
 
     /// The variables that give each process of `pipeline` its first share and this node's limit.
-    pub(super) fn memory_variables(&self, pipeline: &Pipeline) -> Option<[(&'static str, String); 2]> {
+    pub(super) fn memory_variables(&self, pipeline: &Pipeline, version: u64) -> Option<[(&'static str, String); 2]> {
         let total = self.pipeline_memory()?;
         let processes = Loads::of_cluster(&self.state()).on(&self.me().node.name).processes;
-        let share = memory_limit(pipeline).unwrap_or(total / u64::from(processes.max(1))).min(total).max(SHARE_MIN);
+        let share =
+            memory_limit(pipeline, version).unwrap_or(total / u64::from(processes.max(1))).min(total).max(SHARE_MIN);
         Some([(SHARE_ENV, share.to_string()), (NODE_ENV, self.me().node.memory?.to_string())])
     }
 
@@ -101,35 +107,86 @@ impl Server {
     fn consumers(&self, known: &BTreeMap<PathBuf, Consumer>) -> BTreeMap<PathBuf, Consumer> {
         let (state, node) = (self.state(), self.me().node.name);
         let mut consumers = BTreeMap::new();
-        for (name, pipeline) in state.on_node(&node) {
-            let Some(open) = pipeline.open() else { continue };
-            let starting = Consumer { report: Report { limit: memory_limit(pipeline), ..Report::default() }, peak: 0 };
-            for process in 0..Loads::of_pipeline(&state, pipeline).on(&node).processes {
-                let socket = admin_socket::path_of(&self.admin_socket(name, open.number), process as usize);
-                let consumer = known.get(&socket).copied().unwrap_or(starting);
-                consumers.insert(socket, consumer);
+        for (name, pipeline) in &state.pipelines {
+            let follower = state.follower(pipeline).map(|follower| (&follower.attempt, true));
+            for (attempt, is_follower) in pipeline.open().map(|open| (open, false)).into_iter().chain(follower) {
+                let report = Report { limit: memory_limit(pipeline, attempt.version), ..Report::default() };
+                for process in 0..Loads::of_attempt(&state, pipeline, attempt).on(&node).processes {
+                    let socket = admin_socket::path_of(&self.admin_socket(name, attempt.number), process as usize);
+                    let consumer = known.get(&socket).copied().unwrap_or(Consumer { report, ..Consumer::default() });
+                    consumers.insert(socket, Consumer { is_follower, ..consumer });
+                }
             }
         }
         consumers
     }
+
+    /// False if, by their present use, this node has no room for a copy of the processes of `attempt`.
+    pub(crate) fn has_memory_for_copy(&self, name: &Name, attempt: u64) -> bool {
+        let Some(total) = self.pipeline_memory() else { return true };
+        let first = self.admin_socket(name, attempt);
+        let used = lock(&self.memory_use);
+        let own: u64 = (0..).map_while(|process| used.get(&admin_socket::path_of(&first, process))).sum();
+        !is_tight(used.values().sum::<u64>() + own, total)
+    }
 }
 
-/// Keeps the shares of this node's processes up to date. Returns only if the node has no limit.
+/// Keeps the shares of this node's processes up to date. Never returns.
 pub(crate) async fn adjust_shares(server: Arc<Server>) {
     let mut consumers = BTreeMap::new();
-    while let Some(total) = server.pipeline_memory() {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
         consumers = server.consumers(&consumers);
+        let Some(total) = server.pipeline_memory() else {
+            let has_follower = consumers.values().any(|consumer| consumer.is_follower);
+            if has_follower && available_on_machine().is_some_and(|bytes| bytes < MACHINE_RESERVE) {
+                evict_follower(&server).await;
+            }
+            continue;
+        };
         let reads: Vec<_> = consumers.iter_mut().map(|(socket, consumer)| consumer.refresh(socket)).collect();
         join_all(reads).await;
-        let shares = divide(total, &consumers.values().copied().collect::<Vec<_>>());
+        *lock(&server.memory_use) = consumers
+            .iter()
+            .filter(|(_, consumer)| !consumer.is_follower)
+            .map(|(socket, consumer)| (socket.clone(), consumer.report.used))
+            .collect();
+        let all: Vec<Consumer> = consumers.values().copied().collect();
+        if followers_squeeze(total, &all) {
+            evict_follower(&server).await;
+            continue;
+        }
+        let shares = divide(total, &all);
         let sends: Vec<_> = consumers
             .iter()
             .zip(shares)
             .map(|((socket, consumer), share)| consumer.send_share(socket, share))
             .collect();
         join_all(sends).await;
-        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+fn available_on_machine() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// True if a process that has `used` so much of its `share` is close to being slowed down.
+fn is_tight(used: u64, share: u64) -> bool {
+    used > share / 4 * 3
+}
+
+/// True if a follower has outgrown its share of `total` bytes, or if the followers take memory that a running pipeline needs.
+fn followers_squeeze(total: u64, consumers: &[Consumer]) -> bool {
+    let running: Vec<Consumer> = consumers.iter().copied().filter(|consumer| !consumer.is_follower).collect();
+    let mut shares_alone = divide(total, &running).into_iter();
+    consumers.iter().zip(divide(total, consumers)).any(|(consumer, share)| {
+        if consumer.is_follower {
+            return consumer.report.used > share;
+        }
+        shares_alone.next() > Some(share) && is_tight(consumer.report.used, share)
+    })
 }
 
 impl Consumer {
@@ -144,11 +201,8 @@ impl Consumer {
         if self.report.share.is_none_or(|share| share.abs_diff(bytes) < bytes / 50) {
             return;
         }
-        let body = Body::from(serde_json::to_string(&Share { bytes }).unwrap_or_default());
-        if let Ok(request) = Request::post(ROUTE).header(CONTENT_TYPE, JSON).body(body) {
-            // after a failure the next report has the old share, and the request is repeated
-            let _ = tokio::time::timeout(INTERVAL, admin_socket::send_request(socket, request)).await;
-        }
+        // after a failure the next report has the old share, and the request is repeated
+        admin_socket::write(socket, ROUTE, &Share { bytes }).await;
     }
 }
 
@@ -207,12 +261,31 @@ mod tests {
     fn shares(processes: &[(u64, Option<u64>)]) -> Vec<u64> {
         let consumer = |&(used, limit): &(u64, Option<u64>)| {
             let report = Report { used: used << 20, limit: limit.map(|limit| limit << 20), share: None };
-            Consumer { report, peak: report.used }
+            Consumer { report, peak: report.used, is_follower: false }
         };
         divide(2000 << 20, &processes.iter().map(consumer).collect::<Vec<_>>())
             .iter()
             .map(|share| share >> 20)
             .collect()
+    }
+
+    #[test]
+    fn a_follower_is_given_up_before_it_squeezes_a_running_pipeline() {
+        let consumer = |used: u64, is_follower| Consumer {
+            report: Report { used: used << 20, ..Report::default() },
+            peak: used << 20,
+            is_follower,
+        };
+        for (running, follower, expected) in
+            [(700, 700, false), (1200, 100, false), (1200, 300, true), (400, 1500, true)]
+        {
+            assert_eq!(
+                followers_squeeze(2000 << 20, &[consumer(running, false), consumer(follower, true)]),
+                expected,
+                "{running}, {follower}"
+            );
+        }
+        assert!(!followers_squeeze(2000 << 20, &[consumer(1900, false)]));
     }
 
     #[test]

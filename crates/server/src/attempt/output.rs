@@ -41,7 +41,8 @@ impl Output {
         let mut attempts: Vec<u64> = parts.iter().map(|(attempt, _)| *attempt).collect();
         attempts.dedup();
         let expired = attempts.len().saturating_sub(ATTEMPTS_KEPT - 1);
-        for (attempt, start) in parts.iter().filter(|(attempt, _)| attempts[..expired].contains(attempt)) {
+        // A follower that did not take over has written under the same number.
+        for (attempt, start) in parts.iter().filter(|(of, _)| *of == attempt || attempts[..expired].contains(of)) {
             fs::remove_file(path(folder, *attempt, *start))?;
         }
         let file = File::create(path(folder, attempt, 0))?;

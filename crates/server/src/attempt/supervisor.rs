@@ -1,5 +1,7 @@
 //! The thread that carries out the actions of [`decide`](crate::cluster::decide): it appends to the log, and starts and stops processes.
 
+mod followers;
+
 use super::admin_socket;
 use super::child::ExitReport;
 use super::ending::{EndedAttempt, restarts_of, store_of};
@@ -9,11 +11,11 @@ use super::process::{FROZEN_TIMEOUT, Process};
 use super::restarts::{End, Restarts};
 use crate::api::problem::Problem;
 use crate::cluster::contacts::Health;
-use crate::cluster::decide::{Action, Facts, LocalState, Step, StopMode, decide};
+use crate::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, StopMode, decide};
 use crate::cluster::log::ClusterLog;
 use crate::cluster::placement::Placement;
 use crate::cluster::record::{Definition, Ended, Event, Name, Outcome};
-use crate::cluster::state::{Pipeline, State};
+use crate::cluster::state::{Attempt, Pipeline, State};
 use crate::node::{Notification, Server};
 use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
@@ -37,6 +39,9 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for pipelines to stop when the server shuts down. After it they are killed, and resume from their last checkpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time before that in which a server hands its pipelines over to other nodes. Both fit into the chart's grace period of 120 s.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// Runs the pipelines that the log assigns to `server`, until shutdown.
 ///
 /// # Errors
@@ -46,10 +51,13 @@ pub fn run(server: Arc<Server>, notifications: &Receiver<Notification>) -> Resul
         server: Arc::clone(&server),
         local: BTreeMap::new(),
         running: BTreeMap::new(),
+        followers: BTreeMap::new(),
+        following: BTreeMap::new(),
         ended: BTreeMap::new(),
         last_checkpoints: Errands::default(),
         drain_requests: Errands::default(),
         project_copies: Errands::default(),
+        handing_over: None,
         stopping: None,
         unrecorded: BTreeSet::new(),
         is_log_readable: true,
@@ -63,6 +71,9 @@ struct Supervisor {
     server: Arc<Server>,
     local: BTreeMap<Name, LocalState>,
     running: BTreeMap<Name, Running>,
+    followers: BTreeMap<Name, LocalFollower>,
+    /// The processes of those followers that have not ended.
+    following: BTreeMap<Name, Running>,
     /// Ends of attempts that are not in the log yet.
     ended: BTreeMap<Name, Errand<Ended>>,
     /// Reads of the last checkpoint, before an attempt is placed.
@@ -71,6 +82,8 @@ struct Supervisor {
     drain_requests: Errands<bool>,
     /// Fetches of Python projects, before an attempt is started.
     project_copies: Errands<PathBuf>,
+    /// If the server is to end, the time at which it stops the pipelines that it has not handed over.
+    handing_over: Option<Duration>,
     /// If the server is to end, the time at which the remaining processes are killed.
     stopping: Option<Duration>,
     /// The pipelines whose ends a stopping server has given up recording. The log still has their attempts as open.
@@ -79,10 +92,13 @@ struct Supervisor {
     is_log_readable: bool,
 }
 
-/// An attempt that runs.
+/// The process of an attempt or follower.
 struct Running {
     process: Process,
+    attempt: u64,
     since: Duration,
+    /// The folder of its exit report.
+    notes: PathBuf,
 }
 
 /// The outcome of an action.
@@ -98,7 +114,12 @@ enum Done {
 impl Supervisor {
     fn run(mut self, notifications: &Receiver<Notification>) -> Result<()> {
         loop {
-            let due = self.work()?;
+            let due = self.work()?.into_iter().chain(self.handing_over).min();
+            if self.handing_over.is_some_and(|until| self.local.is_empty() || until <= self.now()) {
+                self.handing_over = None;
+                self.stopping = Some(self.now() + STOP_TIMEOUT);
+                continue;
+            }
             let due = match self.stopping {
                 Some(_) if self.local.is_empty() => {
                     self.leave();
@@ -115,12 +136,7 @@ impl Supervisor {
             let pause = due.map_or(Duration::from_secs(3600), |due| due.saturating_sub(self.now()));
             match notifications.recv_timeout(pause) {
                 Ok(Notification::Ended { pipeline, attempt, status }) => self.process_ended(&pipeline, attempt, status),
-                Ok(Notification::Stop) if self.stopping.is_none() => {
-                    self.stopping = Some(self.now() + STOP_TIMEOUT);
-                    // stop processes first: the store may be unresponsive
-                    self.work()?;
-                    self.announce_end();
-                }
+                Ok(Notification::Stop) if self.stopping.or(self.handing_over).is_none() => self.begin_shutdown(),
                 Ok(Notification::Changed | Notification::Stop) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(Error::internal("nobody talks to the server any more"));
@@ -146,7 +162,14 @@ impl Supervisor {
                 let shutting_down = self.stopping.is_some();
                 let rebalance_after = self.server.rebalance_after;
                 decide(
-                    &Facts { state: &state, contacts: &contacts, local: &self.local, shutting_down, rebalance_after },
+                    &Facts {
+                        state: &state,
+                        contacts: &contacts,
+                        local: &self.local,
+                        followers: &self.followers,
+                        shutting_down,
+                        rebalance_after,
+                    },
                     now,
                 )
             };
@@ -257,19 +280,28 @@ impl Supervisor {
             }
             Action::RecordEnd { attempt } => self.record_end(name, attempt),
             Action::Stop(mode) => self.request_stop(name, pipeline, mode),
+            Action::Handover(update) => self.lead_handover(name, &update),
+            Action::StartFollower => Ok(self.start_follower(name, pipeline)),
+            Action::KillFollower => Ok(self.kill_follower(name)),
+            Action::RecordFollowerEnd => self.record_follower_end(name),
+            Action::Adopt { attempt } => Ok(self.adopt(name, pipeline, attempt)),
         }
     }
 
     /// Appends the next attempt: its node finds it in the log.
     fn place(&mut self, name: &Name, pipeline: &Pipeline, placement: &Placement) -> Result<Done> {
-        let definition = definition_of(pipeline, pipeline.spec.as_ref().map_or(0, |recorded| recorded.spec.version))?;
+        let definition = definition_of(pipeline, placement.deployment.version)?;
         let read = {
             let (name, definition) = (name.clone(), definition.clone());
             move || last_checkpoint(&name, &definition)
         };
-        let Some(checkpoint) = self.last_checkpoints.poll(&self.server, name, placement.attempt, read)? else {
-            return Ok(Done::Pending);
+        // The output pauses until a follower is adopted, and an attempt that has just ended has reported its checkpoint.
+        let reported = placement.follower.and_then(|_| pipeline.last()?.end.as_ref()?.2.checkpoint);
+        let checkpoint = match reported {
+            Some(_) => Some(reported),
+            None => self.last_checkpoints.poll(&self.server, name, placement.attempt, read)?,
         };
+        let Some(checkpoint) = checkpoint else { return Ok(Done::Pending) };
         let (me, now) = (self.server.me(), self.server.clock.wall());
         let appended = self
             .server
@@ -329,34 +361,53 @@ impl Supervisor {
 
     /// Starts the process of an attempt. If that fails, the attempt has ended.
     fn start(&mut self, name: &Name, pipeline: &Pipeline, attempt: u64) -> Done {
-        let mut folder = None;
-        if let Some(project) = pipeline.open().and_then(|open| pipeline.definition(open.version)?.project.clone()) {
-            let server = Arc::clone(&self.server);
-            folder = self
-                .project_copies
-                .poll(&self.server, name, attempt, move || server.copy_project(&project))
-                .transpose();
-            if folder.is_none() {
-                return Done::Pending;
-            }
-        }
-        let _span = tracing::debug_span!("start attempt", pipeline = name.as_str(), attempt).entered();
-        match folder.transpose().and_then(|folder| self.server.launch(name, pipeline, folder.as_deref())) {
-            Ok(process) => {
-                self.running.insert(name.clone(), Running { process, since: self.now() });
-                self.local.insert(name.clone(), LocalState::Running { attempt, stop_mode: None });
+        let Some(open) = pipeline.open() else { return Done::Yes };
+        match self.launch(name, pipeline, open) {
+            Ok(None) => return Done::Pending,
+            Ok(Some(running)) => {
+                self.set_running(name, running);
                 tracing::info!(pipeline = name.as_str(), attempt, "starts");
             }
-            Err(error) => {
-                tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
-                let (how, error) = (Outcome::Failed, Some(Problem::of(&error)));
-                let (pause_ms, restarts) = (RETRY_PAUSE.as_millis() as u64, Restarts::default());
-                let checkpoint = pipeline.last().and_then(|last| last.checkpoint);
-                let end = Ended { how, error, checkpoint, restart: true, pause_ms, restarts };
-                self.set_ended(name, attempt, Errand::done(end));
-            }
+            Err(error) => self.fail_start(name, pipeline, attempt, &error, RETRY_PAUSE),
         }
         Done::Yes
+    }
+
+    /// Starts this node's process of an attempt or follower. None while its Python project is being fetched.
+    fn launch(&mut self, name: &Name, pipeline: &Pipeline, attempt: &Attempt) -> Result<Option<Running>> {
+        let mut folder = None;
+        if let Some(project) = pipeline.definition(attempt.version).and_then(|known| known.project.clone()) {
+            let server = Arc::clone(&self.server);
+            folder =
+                self.project_copies.poll(&self.server, name, attempt.record, move || server.copy_project(&project))?;
+            if folder.is_none() {
+                return Ok(None);
+            }
+        }
+        let _span = tracing::debug_span!("start attempt", pipeline = name.as_str(), attempt = attempt.number).entered();
+        let notes = self.server.notes(name, attempt);
+        let launched = self.server.launch(name, pipeline, attempt, folder.as_deref());
+        let process = launched.inspect_err(|_| drop(fs::remove_dir_all(&notes)))?;
+        Ok(Some(Running { process, attempt: attempt.number, since: self.now(), notes }))
+    }
+
+    fn set_running(&mut self, name: &Name, running: Running) {
+        self.local.insert(name.clone(), LocalState::Running { attempt: running.attempt, stop_mode: None });
+        self.running.insert(name.clone(), running);
+    }
+
+    /// Ends an attempt that has no process. The next one follows after `pause`.
+    fn fail_start(&mut self, name: &Name, pipeline: &Pipeline, attempt: u64, error: &Error, pause: Duration) {
+        tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
+        let end = Ended {
+            how: Outcome::Failed,
+            error: Some(Problem::of(error)),
+            checkpoint: pipeline.last().and_then(|last| last.checkpoint),
+            restart: true,
+            pause_ms: pause.as_millis() as u64,
+            restarts: Restarts::default(),
+        };
+        self.set_ended(name, attempt, Errand::done(end));
     }
 
     /// Requests a process to stop.
@@ -385,16 +436,22 @@ impl Supervisor {
     }
 
     fn process_ended(&mut self, name: &Name, attempt: u64, status: ExitStatus) {
-        let Some(running) = self.running.remove(name) else { return };
+        let is_follower = self.following.get(name).is_some_and(|following| following.attempt == attempt);
+        let processes = if is_follower { &mut self.following } else { &mut self.running };
+        let Some(running) = processes.remove(name) else { return };
         let admin_socket = self.server.admin_socket(name, attempt);
         let sockets = (0..).map(|process| admin_socket::path_of(&admin_socket, process));
         sockets.map_while(|admin_socket| fs::remove_file(admin_socket).ok()).for_each(drop);
         let state = self.server.state();
         let pipeline = state.pipelines.get(name);
-        let mut notes = ExitReport::take(&self.server.notes(name));
+        let mut notes = ExitReport::take(&running.notes);
+        let _ = fs::remove_dir_all(&running.notes);
         if running.process.was_frozen() {
             let error = format!("it did not answer for {} s, and was killed", FROZEN_TIMEOUT.as_secs());
             notes.error = Some(Problem::of(&Error::unavailable(error)));
+        }
+        if is_follower {
+            return self.follower_ended(name, End::of(status), notes);
         }
         // an attempt that was abandoned has its end in the log
         let Some(pipeline) = pipeline.filter(|of| of.open().is_some_and(|open| open.number == attempt)) else {
@@ -458,13 +515,15 @@ impl Supervisor {
         Ok(Done::Yes)
     }
 
-    /// Marks this node as drained, so that it gets no new attempts.
-    fn announce_end(&self) {
-        let state = self.server.state();
-        if self.server.contacts().reachable(&state).next().is_none() {
-            return;
+    /// Marks this node as drained, so that it gets no new attempts. Its pipelines go on for a while if other nodes can take them over.
+    fn begin_shutdown(&mut self) {
+        let (state, now) = (self.server.state(), self.now());
+        let has_peers = self.server.contacts().reachable(&state).next().is_some();
+        if has_peers && self.notify_peers(&Event::Drain { node: self.server.me().node.name }) {
+            self.handing_over = Some(now + HANDOVER_TIMEOUT);
+        } else {
+            self.stopping = Some(now + STOP_TIMEOUT);
         }
-        self.notify_peers(&Event::Drain { node: self.server.me().node.name });
     }
 
     /// Leaves the cluster, so that the others need not wait for this server.
@@ -473,12 +532,10 @@ impl Supervisor {
         self.notify_peers(&Event::Leave { node: me.node.name, joined: me.joined });
     }
 
-    /// Appends an event about the end of this server. Shutdown continues if the append fails.
-    fn notify_peers(&self, event: &Event) {
+    /// Appends an event about the end of this server. False if that has failed, which does not stop the shutdown.
+    fn notify_peers(&self, event: &Event) -> bool {
         let appended = self.server.with_log(|log| log.append(self.server.clock.wall(), |_| Ok(Some(event.clone()))));
-        if let Err(error) = appended {
-            tracing::warn!("the other servers cannot be told of the end: {error}");
-        }
+        appended.inspect_err(|error| tracing::warn!("the other servers cannot be told of the end: {error}")).is_ok()
     }
 }
 

@@ -10,9 +10,10 @@
 //!
 //! Times are from this machine's monotonic clock. They only trigger actions: safety depends on the order of the log alone.
 
-use super::record::{Name, Node};
-use super::state::{self, State};
+use super::record::{Ended, Name, Node};
+use super::state::{self, Pipeline, State};
 use super::transitions::Transitions;
+use highwater_core::time::Micros;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -146,7 +147,7 @@ pub struct Contacts {
     latest_known: u64,
     /// Number of the last record that was read, and when the log was last read.
     read: (u64, Duration),
-    /// The end of the newest attempt of each pipeline, and the time at which the next one may begin.
+    /// The newest end of an attempt or follower of each pipeline, and the time at which the next one may begin.
     pauses: BTreeMap<Name, (u64, Duration)>,
     /// The pipelines that are on their way to running.
     pub transitions: Transitions,
@@ -156,7 +157,7 @@ impl Contacts {
     /// The initial state of server `me`, which has read the log up to record `log`.
     pub fn new(me: Identity, state: &State, log: u64, now: Duration) -> Contacts {
         // the time since these attempts ended is unknown, so the next ones have no backoff
-        let ends = state.pipelines.iter().filter_map(|(name, pipeline)| Some((name, pipeline.last()?.end.as_ref()?.0)));
+        let ends = state.pipelines.iter().filter_map(|(name, pipeline)| Some((name, newest_end(pipeline)?.0)));
         let mut contacts = Contacts {
             me,
             nodes: BTreeMap::new(),
@@ -210,7 +211,7 @@ impl Contacts {
             self.nodes.entry(name.clone()).or_insert(contact);
         }
         for (name, pipeline) in &state.pipelines {
-            let Some((record, _, end)) = pipeline.last().and_then(|last| last.end.as_ref()) else { continue };
+            let Some((record, _, end)) = newest_end(pipeline) else { continue };
             if self.pauses.get(name).is_none_or(|(known, _)| known != record) {
                 // jitter, so that pipelines that failed together do not restart together
                 let spread = 0.75 + record.wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64 / u64::MAX as f64 / 2.0;
@@ -336,7 +337,7 @@ impl Contacts {
             .all(|node| last_reply(node) || matches!(self.health(node, now), Health::Lost | Health::Expired))
     }
 
-    /// The time at which the next attempt of `pipeline` may begin.
+    /// The time at which the next attempt or follower of `pipeline` may begin.
     pub fn pause_of(&self, pipeline: &Name) -> Duration {
         self.pauses.get(pipeline).map_or(Duration::ZERO, |(_, until)| *until)
     }
@@ -364,6 +365,11 @@ impl Contacts {
             _ => ElectionStep::Challenge,
         }
     }
+}
+
+/// The end of the last attempt of `pipeline`; while that is open, the end of its last follower.
+fn newest_end(pipeline: &Pipeline) -> Option<&(u64, Micros, Ended)> {
+    pipeline.last()?.end.as_ref().or_else(|| pipeline.recent_followers().next()?.attempt.end.as_ref())
 }
 
 impl Contact {

@@ -6,11 +6,12 @@
 //! is older than its own state.
 
 use super::contacts::{Contacts, ElectionStep, HEARTBEAT_INTERVAL, Health};
+use super::handover::{FollowerEnd, Update, adoption, place_follower, reason_to_give_up, recent_ends};
 use super::load::Loads;
 use super::placement::Placement;
 use super::rebalance::next_move;
 use super::record::{DesiredStatus, Name};
-use super::state::{Attempt, Node, Pipeline, State};
+use super::state::{Attempt, Course, Node, Pipeline, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,6 +37,17 @@ pub enum LocalState {
     },
 }
 
+/// The process of a pipeline's follower on this machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalFollower {
+    /// Number of the follower.
+    pub number: u64,
+    /// True if the process was told to end.
+    pub is_killed: bool,
+    /// The end, once the process has exited.
+    pub end: Option<FollowerEnd>,
+}
+
 /// Kind of a requested stop. A later one replaces an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopMode {
@@ -54,7 +66,7 @@ pub enum Action {
     Place(Placement),
     /// As leader: append the desired state from before a change that has failed.
     RollBack,
-    /// As leader: append the desired state again, so that the attempt stops and the next one gets better nodes.
+    /// As leader: append the desired state again, so that the next attempt gets better nodes.
     Move {
         /// Number of the attempt.
         attempt: u64,
@@ -81,6 +93,19 @@ pub enum Action {
     },
     /// Ask the process to end.
     Stop(StopMode),
+    /// As leader: append a step of a handover.
+    Handover(Update),
+    /// Start the process of the follower.
+    StartFollower,
+    /// Kill the process of a follower that is not wanted any more.
+    KillFollower,
+    /// Append the end of a follower whose process has ended, if it is still wanted, and forget the process.
+    RecordFollowerEnd,
+    /// Make the follower's process that of the open attempt. If there is none, the attempt has failed.
+    Adopt {
+        /// Number of the attempt.
+        attempt: u64,
+    },
 }
 
 /// Next action for the cluster.
@@ -129,6 +154,8 @@ pub struct Facts<'a> {
     pub contacts: &'a Contacts,
     /// This server's processes.
     pub local: &'a BTreeMap<Name, LocalState>,
+    /// This server's processes of followers.
+    pub followers: &'a BTreeMap<Name, LocalFollower>,
     /// True if this server is shutting down: its pipelines move to other nodes.
     pub shutting_down: bool,
     /// Time for which the nodes must be stable before pipelines move to a new one; none if they never do.
@@ -161,12 +188,13 @@ pub fn decide(facts: &Facts, now: Duration) -> Decision {
     }
     let mut pending = Vec::new();
     for (name, pipeline) in &facts.state.pipelines {
-        let own = facts.supervised(name, pipeline).map_or(Next::Nothing, Next::Act);
+        let own = facts.supervised(name, pipeline).or_else(|| facts.supervised_follower(name, pipeline));
+        let own = own.map_or(Next::Nothing, Next::Act);
         let next =
             if own == Next::Nothing && is_leader { facts.next_as_leader(name, pipeline, &pending, now) } else { own };
         match next {
             Next::Act(action) => {
-                if let Action::Place(placement) = &action {
+                if let Action::Place(placement) | Action::Handover(Update::Follow(placement)) = &action {
                     pending.push(placement.clone());
                 }
                 decision.actions.push((name.clone(), action));
@@ -222,11 +250,10 @@ impl Facts<'_> {
     /// The next action for this server's own process of a pipeline.
     fn supervised(&self, name: &Name, pipeline: &Pipeline) -> Option<Action> {
         let me = self.contacts.me();
-        let own = |open: &&Attempt| self.state.holder(open, &me.node.name).is_some_and(|node| node.joined == me.joined);
-        let open = pipeline.open().filter(own);
+        let open = pipeline.open().filter(|open| self.is_own(open));
         let is_first = |open: &Attempt| open.index_of(&me.node.name) == Some(0);
         let wanted = pipeline.spec.as_ref();
-        let matches_spec = |open: &Attempt| wanted.is_some_and(|wanted| wanted.record == open.spec);
+        let goes_on = || self.state.course(pipeline) != Some(Course::Stop);
         let (attempt, stop_mode) = match self.local.get(name) {
             Some(LocalState::Left { attempt }) if !self.shutting_down && self.state.is_open(name, *attempt) => {
                 return None;
@@ -237,9 +264,18 @@ impl Facts<'_> {
             Some(LocalState::Running { attempt, stop_mode }) => (*attempt, *stop_mode),
             None => {
                 let attempt = open.filter(|open| !self.shutting_down || is_first(open))?.number;
+                let follower = self.followers.get(name).map(|local| local.number);
+                let adopted = open?.follower;
+                // A dismissed follower must end first, since it may have the attempt's admin socket.
+                if follower.is_some() && follower != adopted {
+                    return None;
+                }
+                if adopted.is_some() {
+                    return Some(Action::Adopt { attempt });
+                }
                 // only a process can close its windows
                 let drains = wanted.is_some_and(|wanted| wanted.spec.state == DesiredStatus::Drained);
-                let starts = !self.shutting_down && (drains || matches_spec(open?));
+                let starts = !self.shutting_down && (drains || pipeline.is_current(open?) || goes_on());
                 return Some(if starts { Action::Start { attempt } } else { Action::Skip { attempt } });
             }
         };
@@ -247,13 +283,8 @@ impl Facts<'_> {
             None => StopMode::Kill,
             // process 0 stops the others
             Some(open) if !is_first(open) && !self.shutting_down => return None,
-            // a newer desired state means another version, other numbers of workers, or a restart
-            Some(open) => match wanted.map(|wanted| wanted.spec.state) {
-                Some(DesiredStatus::Running)
-                    if matches_spec(open) && !self.shutting_down && !self.state.is_evicted(open) =>
-                {
-                    return None;
-                }
+            Some(_) => match wanted.map(|wanted| wanted.spec.state) {
+                Some(DesiredStatus::Running) if !self.shutting_down && goes_on() => return None,
                 Some(DesiredStatus::Drained) if !self.shutting_down => StopMode::Drain,
                 _ => StopMode::Stop,
             },
@@ -261,22 +292,47 @@ impl Facts<'_> {
         stop_mode.is_none_or(|known| known < mode).then_some(Action::Stop(mode))
     }
 
+    /// The next action for this server's process of a pipeline's follower.
+    fn supervised_follower(&self, name: &Name, pipeline: &Pipeline) -> Option<Action> {
+        let wanted = self.state.follower(pipeline).map(|follower| &follower.attempt);
+        let Some(local) = self.followers.get(name) else {
+            return wanted.filter(|wanted| self.is_own(wanted) && !self.shutting_down).map(|_| Action::StartFollower);
+        };
+        if local.end.is_some() {
+            return Some(Action::RecordFollowerEnd);
+        }
+        let is_needed = wanted.into_iter().chain(pipeline.open()).any(|attempt| attempt.follower == Some(local.number));
+        (!local.is_killed && (self.shutting_down || !is_needed)).then_some(Action::KillFollower)
+    }
+
+    /// True if this server has a process of `attempt`.
+    fn is_own(&self, attempt: &Attempt) -> bool {
+        let me = self.contacts.me();
+        self.state.holder(attempt, &me.node.name).is_some_and(|node| node.joined == me.joined)
+    }
+
+    /// True if no server of `attempt` is gone or lost.
+    fn is_alive(&self, attempt: &Attempt, now: Duration) -> bool {
+        self.state
+            .holders(attempt)
+            .is_some_and(|all| all.iter().all(|node| self.contacts.health(node, now) < Health::Lost))
+    }
+
     /// The leader's next action for a pipeline.
     fn next_as_leader(&self, name: &Name, pipeline: &Pipeline, pending: &[Placement], now: Duration) -> Next {
         let Some(recorded) = &pipeline.spec else { return Next::Nothing };
         let last = pipeline.last();
-        if let Some(open) = pipeline.open() {
-            let is_alive = self
-                .state
-                .holders(open)
-                .is_some_and(|all| all.iter().all(|node| self.contacts.health(node, now) < Health::Lost));
-            return if is_alive { Next::Nothing } else { Next::Act(Action::Abandon { attempt: open.number }) };
+        if let Some(open) = pipeline.open().filter(|open| !self.is_alive(open, now)) {
+            return Next::Act(Action::Abandon { attempt: open.number });
         }
         if recorded.spec.state != DesiredStatus::Running {
             return Next::Nothing;
         }
         if pipeline.rollback().is_some() {
             return Next::Act(Action::RollBack);
+        }
+        if let Some(open) = pipeline.open() {
+            return self.next_for_follower(name, pipeline, open, pending, now);
         }
         // the first attempt for a new desired state does not wait, even if earlier attempts failed
         let end = last.filter(|last| last.spec == recorded.record).and_then(|last| last.end.as_ref());
@@ -288,8 +344,55 @@ impl Facts<'_> {
         if !self.contacts.is_settled(self.state, now) {
             return Next::Nothing;
         }
-        Placement::choose(self.state, pipeline, self.ready_nodes(now), &Loads::of_cluster(self.state), pending)
-            .map_or(Next::Nothing, |placement| Next::Act(Action::Place(placement)))
+        let ready = self.ready_nodes(now);
+        let others = Loads::of_others(self.state, pipeline);
+        let choose = |pipeline: &Pipeline| Placement::choose(self.state, pipeline, ready.clone(), &others, pending);
+        let placement = match pipeline.interrupted_spec() {
+            Some(earlier) => choose(&Pipeline { spec: Some(earlier), ..pipeline.clone() }),
+            None => adoption(self.state, pipeline, &ready).or_else(|| choose(pipeline)),
+        };
+        placement.map_or(Next::Nothing, |placement| Next::Act(Action::Place(placement)))
+    }
+
+    /// The leader's next action for the successor or the standby of the attempt `open`.
+    fn next_for_follower(
+        &self,
+        name: &Name,
+        pipeline: &Pipeline,
+        open: &Attempt,
+        pending: &[Placement],
+        now: Duration,
+    ) -> Next {
+        let update = |update: Update| Next::Act(Action::Handover(update));
+        if let Some(follower) = self.state.follower(pipeline) {
+            if self.is_alive(&follower.attempt, now) {
+                return Next::Nothing;
+            }
+            let end = FollowerEnd::Interrupted("its node does not answer".to_owned());
+            return update(Update::End(follower.number(), Box::new(end)));
+        }
+        let needs_standby = pipeline.spec.as_ref().is_some_and(|recorded| recorded.spec.standby)
+            && self.contacts.transitions.is_steady(name)
+            && self.state.follower_obstacle(pipeline).is_none();
+        let is_standby = match self.state.course(pipeline) {
+            Some(Course::HandOver) => false,
+            Some(Course::Continue) if needs_standby => true,
+            _ => return Next::Nothing,
+        };
+        if let Some(reason) = reason_to_give_up(pipeline).filter(|_| !is_standby) {
+            return update(Update::Restart(open.number, reason));
+        }
+        if recent_ends(pipeline, is_standby).next().is_some() && self.contacts.pause_of(name) > now {
+            return Next::Wait(self.contacts.pause_of(name));
+        }
+        if !self.contacts.is_settled(self.state, now) {
+            return Next::Nothing;
+        }
+        match place_follower(self.state, pipeline, self.ready_nodes(now), pending) {
+            Ok(placement) => update(Update::Follow(placement)),
+            Err(_) if is_standby => Next::Nothing,
+            Err(reason) => update(Update::Restart(open.number, reason.to_owned())),
+        }
     }
 
     /// The pipeline and the attempt that the leader moves next. None moves while a node is overdue, or is lost and still has attempts.

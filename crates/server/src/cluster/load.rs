@@ -1,7 +1,7 @@
 //! The workers and the memory that attempts take on each node, as far as the log shows.
 
-use super::record::{Member, Name, Node};
-use super::state::{Pipeline, State};
+use super::record::{Deployment, Member, Name, Node};
+use super::state::{Attempt, Pipeline, State};
 use std::collections::BTreeMap;
 
 /// The memory that is set aside for a process without a `memory_limit`.
@@ -28,33 +28,52 @@ impl Load {
 pub struct Loads(BTreeMap<Name, Load>);
 
 impl Loads {
-    /// The load of all open attempts.
+    /// The load of all open attempts and their followers.
     pub fn of_cluster(state: &State) -> Loads {
-        state.pipelines.values().fold(Loads::default(), |all, pipeline| all.plus(&Loads::of_pipeline(state, pipeline)))
+        state.pipelines.values().fold(Loads::default(), |all, pipeline| {
+            all.plus(&Loads::of_pipeline(state, pipeline)).plus(&Loads::of_follower(state, pipeline))
+        })
+    }
+
+    /// The load of all pipelines but `pipeline`.
+    pub fn of_others(state: &State, pipeline: &Pipeline) -> Loads {
+        Loads::of_cluster(state).minus(&Loads::of_pipeline(state, pipeline)).minus(&Loads::of_follower(state, pipeline))
     }
 
     /// The load of the open attempt of `pipeline`.
     pub fn of_pipeline(state: &State, pipeline: &Pipeline) -> Loads {
-        let Some((open, first)) = pipeline.open().and_then(|open| Some((open, open.node.as_ref()?))) else {
-            return Loads::default();
-        };
-        let mut loads = Loads::of_attempt(pipeline, first, &open.members);
-        loads.0.retain(|node, _| state.holder(open, node).is_some());
+        pipeline.open().map(|open| Loads::of_attempt(state, pipeline, open)).unwrap_or_default()
+    }
+
+    /// The load of the follower of `pipeline`.
+    pub fn of_follower(state: &State, pipeline: &Pipeline) -> Loads {
+        state
+            .follower(pipeline)
+            .map(|follower| Loads::of_attempt(state, pipeline, &follower.attempt))
+            .unwrap_or_default()
+    }
+
+    /// The load of `attempt` on the servers that still have it.
+    pub fn of_attempt(state: &State, pipeline: &Pipeline, attempt: &Attempt) -> Loads {
+        let deployment = attempt.deployment.or(pipeline.spec.as_ref().map(|recorded| recorded.spec.deployment()));
+        let (Some(deployment), Some(first)) = (deployment, &attempt.node) else { return Loads::default() };
+        let mut loads = Loads::of_deployment(pipeline, deployment, first, &attempt.members);
+        loads.0.retain(|node, _| state.holder(attempt, node).is_some());
         loads
     }
 
-    /// The load of an attempt of `pipeline` that runs on `members`, or on `first` alone if there are none.
-    pub fn of_attempt(pipeline: &Pipeline, first: &Name, members: &[Member]) -> Loads {
+    /// The load of a `deployment` of `pipeline` that runs on `members`, or on `first` alone if there are none.
+    pub fn of_deployment(pipeline: &Pipeline, deployment: Deployment, first: &Name, members: &[Member]) -> Loads {
         let load = |processes: u32, threads: u32| Load {
             workers: processes * threads,
             processes,
-            memory: u128::from(processes) * process_memory(pipeline),
+            memory: u128::from(processes) * process_memory(pipeline, deployment.version),
         };
         if members.is_empty() {
-            let specs = pipeline.spec.iter().map(|recorded| &recorded.spec);
-            return Loads(
-                specs.map(|spec| (first.clone(), load(spec.processes.into(), spec.workers.into()))).collect(),
-            );
+            return Loads(BTreeMap::from([(
+                first.clone(),
+                load(deployment.processes.into(), deployment.workers.into()),
+            )]));
         }
         let of_member =
             |member: &Member| (member.node.clone(), load(member.addresses().count() as u32, member.workers));
@@ -91,12 +110,12 @@ impl Loads {
     }
 }
 
-/// The `memory_limit` of the desired version of `pipeline`.
-pub fn memory_limit(pipeline: &Pipeline) -> Option<u64> {
-    pipeline.definition(pipeline.spec.as_ref()?.spec.version)?.memory_limit
+/// The `memory_limit` of a version of `pipeline`.
+pub fn memory_limit(pipeline: &Pipeline, version: u64) -> Option<u64> {
+    pipeline.definition(version)?.memory_limit
 }
 
-/// The bytes that one process of `pipeline` counts for.
-pub fn process_memory(pipeline: &Pipeline) -> u128 {
-    memory_limit(pipeline).unwrap_or(PROCESS_BYTES).into()
+/// The bytes that one process of that version counts for.
+pub fn process_memory(pipeline: &Pipeline, version: u64) -> u128 {
+    memory_limit(pipeline, version).unwrap_or(PROCESS_BYTES).into()
 }

@@ -5,8 +5,8 @@
 //! before one with more free slots.
 
 use super::load::{Loads, process_memory};
-use super::record::{Event, Member, Name, Spec};
-use super::state::{Node, Pipeline, State, nodes_of};
+use super::record::{Deployment, Event, Member, Name, Spec, numbers_of};
+use super::state::{Follower, Node, Pipeline, State, nodes_of};
 use crate::attempt::ending::restarts_of;
 use highwater_core::time::Epoch;
 use std::cmp::Reverse;
@@ -27,6 +27,10 @@ pub struct Placement {
     pub attempt: u64,
     /// Number of the record with the desired state.
     pub spec: u64,
+    /// Its version and parallelism.
+    pub deployment: Deployment,
+    /// The follower whose processes it adopts.
+    pub follower: Option<u64>,
     /// The node of process 0.
     pub node: Name,
     /// The processes, if they are on several nodes.
@@ -63,7 +67,7 @@ impl Placement {
             (
                 is_older,
                 failures > 1,
-                load.memory_shortage(node, process_memory(pipeline)),
+                load.memory_shortage(node, process_memory(pipeline, recorded.spec.version)),
                 Reverse(free),
                 failures,
                 load.memory,
@@ -72,12 +76,15 @@ impl Placement {
         });
         let first = &ready.first()?.node;
         let attempt = last.map_or(0, |last| last.number) + 1;
+        let deployment = recorded.spec.deployment();
         let whole = Placement {
             attempt,
             spec: recorded.record,
+            deployment,
+            follower: None,
             node: first.name.clone(),
             members: Vec::new(),
-            loads: Loads::of_attempt(pipeline, &first.name, &[]),
+            loads: Loads::of_deployment(pipeline, deployment, &first.name, &[]),
         };
         // a poison row can be isolated only on a single node
         if first.mesh_ports.is_none() || restarts_of(pipeline, Some(recorded.record)).has_crashed() {
@@ -91,7 +98,8 @@ impl Placement {
     fn spread(&self, pipeline: &Pipeline, nodes: &[&Node], state: &State, planned: &[Placement]) -> Option<Placement> {
         let layout = Layout::choose(&pipeline.spec.as_ref()?.spec, nodes).filter(|layout| layout.nodes > 1)?;
         let others = state.pipelines.values().filter(|other| !std::ptr::eq(*other, pipeline));
-        let running = others.filter_map(Pipeline::open).flat_map(|open| &open.members);
+        let followers = others.clone().filter_map(|other| state.follower(other)).map(|follower| &follower.attempt);
+        let running = others.filter_map(Pipeline::open).chain(followers).flat_map(|open| &open.members);
         let existing: Vec<&Member> = running.chain(planned.iter().flat_map(|other| &other.members)).collect();
         let mut members = Vec::<Member>::new();
         for (Node { node, .. }, processes) in nodes.iter().zip(layout.processes_by_node()) {
@@ -107,17 +115,30 @@ impl Placement {
             let more_addresses = (1..processes).map(|_| free.next()).collect::<Option<_>>()?;
             members.push(Member { node: node.name.clone(), address, more_addresses, workers: layout.threads });
         }
-        Some(Placement { loads: Loads::of_attempt(pipeline, &self.node, &members), members, ..self.clone() })
+        Some(Placement {
+            loads: Loads::of_deployment(pipeline, self.deployment, &self.node, &members),
+            members,
+            ..self.clone()
+        })
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &Name> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Name> {
         nodes_of(Some(&self.node), &self.members)
     }
 
     /// The event that schedules the attempt, unless `state` has changed meanwhile. `checkpoint` is the pipeline's newest one.
     pub fn event(&self, state: &State, name: &Name, checkpoint: Option<Epoch>) -> Option<Event> {
         let pipeline = state.pipelines.get(name).filter(|pipeline| pipeline.open().is_none())?;
-        let spec = &pipeline.spec.as_ref().filter(|recorded| recorded.record == self.spec)?.spec;
+        let recorded = pipeline.interrupted_spec().or_else(|| pipeline.spec.clone());
+        let spec = recorded.filter(|recorded| recorded.record == self.spec)?.spec;
+        if self.follower.is_some() && self.follower != state.follower(pipeline).map(Follower::number) {
+            return None;
+        }
+        // An interrupted version has used up its options, and those of the new version stay pending.
+        let (first_start, first) = match pipeline.interrupted_spec() {
+            Some(_) => (pipeline.last()?.first_start.clone(), false),
+            None => (spec.first_start.map(|options| options.key), pipeline.is_first_start(checkpoint)),
+        };
         let program = &state.nodes.get(&self.node)?.node.version;
         let is_ready =
             |name| state.nodes.get(name).is_some_and(|node| node.drained.is_none() && node.node.version == *program);
@@ -126,13 +147,15 @@ impl Placement {
             pipeline: name.clone(),
             attempt: self.attempt,
             spec: self.spec,
-            version: spec.version,
+            version: self.deployment.version,
             node: Some(self.node.clone()),
             members: self.members.clone(),
             program: program.clone(),
             checkpoint,
-            first_start: spec.first_start.as_ref().map(|options| options.key.clone()),
-            first: pipeline.is_first_start(checkpoint),
+            first_start,
+            first,
+            deployment: Some(self.deployment),
+            follower: self.follower,
         })
     }
 }
@@ -176,16 +199,11 @@ fn failures_on(pipeline: &Pipeline, node: &Name) -> usize {
     ends.take_while(|(_, _, end)| end.error.is_some() && !end.is_refusal()).count()
 }
 
-/// Major, minor and patch of a version of the program.
-pub(crate) fn numbers_of(version: &str) -> Vec<u64> {
-    version.split(['.', '-', '+']).map_while(|number| number.parse().ok()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::problem::Problem;
-    use crate::cluster::record::{self, Deployment, Ended, Outcome, Record};
+    use crate::cluster::record::{self, Ended, Outcome, Record};
     use highwater_core::error::Error;
 
     /// The nodes `a`, `b` … with four slots and these versions of the program, and a pipeline `p`.

@@ -23,17 +23,18 @@ impl Server {
     }
 }
 
-/// Records the phases of the attempts that this server waits for or may move. Never returns.
+/// Records the phases of the attempts that this server waits for, may move, or has to give a standby. Never returns.
 pub async fn watch(server: Arc<Server>) {
     let server = &server;
     loop {
         let state = server.state();
         let awaited = server.awaited_pipelines();
-        let rebalances =
-            server.rebalance_after.is_some() && state.nodes.len() > 1 && server.contacts().is_leader(&state);
+        let places = state.nodes.len() > 1 && server.contacts().is_leader(&state);
         let mut polls = Vec::new();
         for (name, pipeline) in &state.pipelines {
-            if awaited.contains(name) || rebalances && !server.contacts().transitions.is_steady(name) {
+            let has_standby = pipeline.spec.as_ref().is_some_and(|recorded| recorded.spec.standby);
+            let is_watched = places && (has_standby || server.rebalance_after.is_some());
+            if awaited.contains(name) || is_watched && !server.contacts().transitions.is_steady(name) {
                 polls.push(poll(server, name, pipeline));
             }
         }

@@ -1,6 +1,6 @@
 //! Rebalancing: the pipeline to move after a node has joined or returned. Like [`decide`](super::decide), it is pure.
 //!
-//! A move stops the pipeline with a checkpoint and places it again. Only an attempt from before the node's arrival is moved, so a pipeline
+//! A move hands the pipeline over to a new placement. Only an attempt from before the node's arrival is moved, so a pipeline
 //! moves at most once for each arrival, even if it fails on the new node.
 
 use super::load::Loads;
@@ -42,7 +42,7 @@ pub fn next_move<'a>(
                 return None;
             }
             let own = Loads::of_pipeline(state, pipeline);
-            let others = loads.clone().minus(&own);
+            let others = loads.clone().minus(&own).minus(&Loads::of_follower(state, pipeline));
             let placement = Placement::choose(state, pipeline, ready.to_vec(), &others, &[])?;
             let [before, after] = [&own, &placement.loads].map(|own| Cost::of(state, pipeline, own, &others));
             (after < before).then_some((before, name, open.number))

@@ -86,15 +86,42 @@ impl fmt::Display for Name {
 
 /// A record of the cluster's log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredRecord", into = "StoredRecord")]
 pub struct Record {
     /// Time at which it was written, by the writer's clock.
     pub at: Micros,
     /// Name of the token with which a user asked for the event.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The event.
-    #[serde(flatten)]
     pub event: Event,
+}
+
+/// Releases before 0.4.0 cannot read a log with an unknown kind of event. So a newer event is stored as a field of one that they
+/// ignore: a challenge to term 0, which no leader has.
+#[derive(Serialize, Deserialize)]
+struct StoredRecord {
+    at: Micros,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+    #[serde(flatten)]
+    event: Event,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    newer: Option<Event>,
+}
+
+impl From<Record> for StoredRecord {
+    fn from(Record { at, by, event }: Record) -> Self {
+        match event {
+            Event::Handover { .. } => StoredRecord { at, by, event: Event::Challenge { term: 0 }, newer: Some(event) },
+            _ => StoredRecord { at, by, event, newer: None },
+        }
+    }
+}
+
+impl From<StoredRecord> for Record {
+    fn from(StoredRecord { at, by, event, newer }: StoredRecord) -> Self {
+        Record { at, by, event: newer.unwrap_or(event) }
+    }
 }
 
 /// An event in the life of the cluster.
@@ -170,6 +197,12 @@ pub enum Event {
         first_start: Option<String>,
         /// True if those options apply, because no attempt with them has committed anything before.
         first: bool,
+        /// Its version and parallelism. Releases before 0.4.0 do not record them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        deployment: Option<Deployment>,
+        /// The follower whose processes it adopts.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        follower: Option<u64>,
     },
     /// An attempt has ended.
     Ended {
@@ -180,6 +213,86 @@ pub enum Event {
         /// Outcome of the attempt, and whether another one follows.
         end: Ended,
     },
+    /// A step of a handover, or in the life of a standby.
+    Handover {
+        /// The pipeline.
+        pipeline: Name,
+        /// The step.
+        step: HandoverStep,
+    },
+}
+
+/// An event that concerns the follower of an attempt.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HandoverStep {
+    /// A follower is placed beside the open attempt. Its number is that of this record.
+    Follow {
+        /// Number of the attempt that it would become.
+        attempt: u64,
+        /// Number of the record with its desired state.
+        spec: u64,
+        /// Its version and parallelism.
+        deployment: Deployment,
+        /// The node of process 0.
+        node: Name,
+        /// As in [`Event::Place`].
+        members: Vec<Member>,
+        /// True if it gets the [`FirstStart`] options of the desired state.
+        first: bool,
+        /// True if the open attempt is not meant to stop for it.
+        standby: bool,
+    },
+    /// A follower has reached a later phase.
+    Reached {
+        /// Number of the follower.
+        follower: u64,
+        /// The phase.
+        phase: FollowerPhase,
+    },
+    /// A follower has ended without taking over.
+    Ended {
+        /// Number of the follower.
+        follower: u64,
+        /// The outcome. An error of the kind `Fenced` says that the pipeline cannot be handed over.
+        end: Ended,
+    },
+    /// An attempt stops without waiting for a follower.
+    Restart {
+        /// Number of the attempt.
+        attempt: u64,
+        /// The reason, as a clause.
+        reason: String,
+    },
+}
+
+/// The furthest phase that a follower has reached
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FollowerPhase {
+    /// It waits for its processes, or for a checkpoint of the running attempt
+    Starting,
+    /// It loads that checkpoint
+    Restoring,
+    /// It fills new steps
+    Backfilling,
+    /// It replays the input since that checkpoint
+    CatchingUp,
+    /// It can take over
+    Ready,
+}
+
+impl FollowerPhase {
+    /// The phase for messages: `it is …`.
+    pub fn text(self) -> &'static str {
+        match self {
+            FollowerPhase::Starting => "starting",
+            FollowerPhase::Restoring => "restoring",
+            FollowerPhase::Backfilling => "backfilling",
+            FollowerPhase::CatchingUp => "catching up",
+            FollowerPhase::Ready => "ready",
+        }
+    }
 }
 
 /// One node's part of an attempt on several nodes. Timely needs equally many workers in each process, so a node with more workers than
@@ -241,6 +354,11 @@ impl Node {
     pub fn can_reach(&self, other: &Node) -> bool {
         is_reachable((&self.host, &self.address), (&other.host, &other.address))
     }
+}
+
+/// Major, minor and patch of a version of the program.
+pub(crate) fn numbers_of(version: &str) -> Vec<u64> {
+    version.split(['.', '-', '+']).map_while(|number| number.parse().ok()).collect()
 }
 
 /// True if two servers, each with its host and address, can reach each other.
@@ -382,6 +500,15 @@ pub struct Spec {
     /// True if the leader has repeated the desired state in order to move the pipeline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rebalanced: bool,
+    /// True if a follower on another node is kept ready to take over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
+    /// The reason, if the attempt of an earlier desired state stops at once instead of handing over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<String>,
+    /// The open attempt, if it already runs this deployment. It counts as an attempt of this desired state from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeps: Option<u64>,
 }
 
 /// The bounds within which the workers of each process follow the load
@@ -463,6 +590,9 @@ impl Spec {
             upgrade: None,
             rollback: None,
             rebalanced: false,
+            standby: false,
+            restart: None,
+            keeps: None,
         }
     }
 
@@ -471,9 +601,18 @@ impl Spec {
         Deployment { version: self.version, workers: self.workers, processes: self.processes }
     }
 
-    /// Clears the fields that apply to one request only: `scaled`, `savepoint`, `upgrade`, `rollback` and `rebalanced`.
+    /// Clears the fields that apply to one request only.
     pub fn persistent(&self) -> Spec {
-        Spec { scaled: None, savepoint: None, upgrade: None, rollback: None, rebalanced: false, ..self.clone() }
+        Spec {
+            scaled: None,
+            savepoint: None,
+            upgrade: None,
+            rollback: None,
+            rebalanced: false,
+            restart: None,
+            keeps: None,
+            ..self.clone()
+        }
     }
 
     /// Number of workers in all processes.
@@ -558,6 +697,12 @@ pub struct Ended {
 }
 
 impl Ended {
+    /// The reason, if this is the end of a follower to which the pipeline cannot be handed over.
+    pub fn obstacle(&self) -> Option<&str> {
+        let error = self.error.as_ref()?;
+        (error.clone().into_error().kind() == ErrorKind::Fenced).then_some(error.detail.as_str())
+    }
+
     /// True if the attempt is repeated because an external system has refused it, for example its login.
     pub fn is_refusal(&self) -> bool {
         let kind = self.error.clone().map(|error| error.into_error().kind());
@@ -594,6 +739,15 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn earlier_releases_read_a_handover_as_an_obsolete_challenge() {
+        let step = HandoverStep::Reached { follower: 7, phase: FollowerPhase::Ready };
+        let record = Record { at: 1, by: None, event: Event::Handover { pipeline: Name::new("p").unwrap(), step } };
+        let text = serde_json::to_string(&record).unwrap();
+        assert_eq!(serde_json::from_str::<Event>(&text).unwrap(), Event::Challenge { term: 0 });
+        assert_eq!(serde_json::from_str::<Record>(&text).unwrap(), record);
+    }
 
     #[test]
     fn names_are_path_safe_and_not_reserved() {

@@ -1,12 +1,14 @@
 //! Requests to the server: each is checked, and appended to the log as a new desired state.
 
-use super::record::{Autoscale, Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
+mod replacement;
+
+use super::record::{Autoscale, Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use super::state::{State, find_pipeline};
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
 use crate::definition::files::{SentFile, checksums};
 use crate::definition::inspect::{Draft, expect_argument};
-use crate::definition::upgrade::{DryRun, upgrade_options};
+use crate::definition::upgrade::DryRun;
 use crate::model::audit::Caller;
 use crate::model::view::Summary;
 use crate::node::{Places, Server, local_path};
@@ -74,6 +76,12 @@ pub struct Submission {
     /// Take no savepoint before a pipeline with state is changed
     #[serde(default)]
     pub no_savepoint: bool,
+    /// Stop the running deployment first, instead of handing over
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart: bool,
+    /// Keep a follower on another node ready to take over; as before if it is left out, at first false
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<bool>,
     /// If `directory` does not exist on the server's machine, use the server's own for it and for `folder`
     #[serde(default)]
     pub directory_optional: bool,
@@ -249,10 +257,11 @@ impl Server {
             return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
         }
         let accepted = self.accept(name, &submission)?;
-        let Accepted { name, definition, draft, first_start } = &accepted;
+        let Accepted { name, definition, draft, .. } = &accepted;
         // if the pipeline's store is unavailable or damaged, its attempts report that
         let checkpoint = newest_checkpoint(name, definition).unwrap_or_default();
-        let DryRun { refusal, effects, outdated_outputs, .. } = self.effect(&accepted, checkpoint).unwrap_or_default();
+        let DryRun { refusal, effects, outdated_outputs, restart_reason, .. } =
+            self.effect(&accepted, checkpoint).unwrap_or_default();
         if let Some(refusal) = refusal {
             return Err(refusal.into_error());
         }
@@ -260,22 +269,8 @@ impl Server {
         let version = self.version(name, &draft.text, definition)?;
         let set_spec = |state: &State| {
             expect_version(state, name, submission.replaces)?;
-            let known = state.pipelines.get(name).filter(|known| known.is_listed());
-            let before = known.and_then(|known| known.spec.as_ref()).map(|recorded| &recorded.spec);
-            let workers = submission.workers.or(before.map(|spec| spec.workers)).unwrap_or(1);
-            let autoscale = submission.autoscale.or_else(|| before?.autoscale.filter(|_| submission.workers.is_none()));
-            let workers = autoscale.map_or(workers, |bounds| workers.max(bounds.min).min(bounds.max));
-            let processes = submission.processes.or(before.map(|spec| spec.processes)).unwrap_or(1);
-            // options of a first start that has not committed anything still apply
-            let first_start = first_start.clone().or_else(|| before?.first_start.clone());
-            let mut spec = Spec { first_start, autoscale, ..Spec::running(Deployment { version, workers, processes }) };
-            if known.is_some_and(|known| known.open().is_some())
-                && before.is_some_and(|before| before.persistent() == spec)
-            {
-                return Ok(None);
-            }
-            spec.upgrade = known.and_then(|known| upgrade_options(known, &spec, checkpoint, !submission.no_savepoint));
-            Ok(Some(Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
+            let spec = self.replacement(state, &accepted, &submission, version, checkpoint, restart_reason.clone());
+            Ok(spec.map(|spec| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
         let state = self.append_change(caller, set_spec)?;
         Ok(Summary { effects, outdated_outputs, ..self.summary(&state, name, find_pipeline(&state, name)?) })
@@ -284,7 +279,8 @@ impl Server {
     /// The effect that [`Server::submit`] would have on the pipeline's state.
     pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
         let accepted = self.accept(name, submission)?;
-        self.effect(&accepted, newest_checkpoint(&accepted.name, &accepted.definition)?)
+        let checkpoint = newest_checkpoint(&accepted.name, &accepted.definition)?;
+        Ok(self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint))
     }
 
     /// Checks the definition, the start options and the expected version of `submission`.
@@ -356,6 +352,11 @@ impl Server {
                 Change::Delete => Spec { state: DesiredStatus::Deleted, first_start: None, ..before.clone() },
             };
             let changes = spec != before || matches!(change, Change::Restart) || known.open().is_none();
+            let restarts = spec.state == DesiredStatus::Running && known.open().is_some();
+            // A stop or restart that cuts a handover short keeps the savepoint and the rollback of its change.
+            let is_pending = known.last().is_some_and(|last| !known.is_current(last));
+            let upgrade = known.spec.as_ref().and_then(|recorded| recorded.spec.upgrade).filter(|_| is_pending);
+            let spec = Spec { restart: restarts.then(|| replacement::REQUESTED.to_owned()), upgrade, ..spec };
             Ok(changes.then(|| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
         self.append_change(caller, set_spec).map(drop)

@@ -1,8 +1,12 @@
 //! State of the cluster, folded from its log: the nodes, the leader, and each pipeline with its desired state, definitions and attempts.
 
+mod followers;
+
+pub use followers::{Course, Follower};
+
 use super::record::{
-    self, Definition, DesiredStatus, Ended, Event, Leader, Member, Name, Outcome, Record, Request, Rollback, Spec,
-    Upgrade,
+    self, Definition, Deployment, DesiredStatus, Ended, Event, Leader, Member, Name, Outcome, Record, Request,
+    Rollback, Spec, Upgrade,
 };
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::time::{Epoch, Micros};
@@ -61,6 +65,8 @@ pub struct Pipeline {
     pub spec: Option<SpecRecord>,
     /// The newest attempts, in order.
     pub attempts: VecDeque<Attempt>,
+    /// The newest followers, in order.
+    pub followers: VecDeque<Follower>,
     /// The newest requests that may be repeated, each with the number of its record.
     pub requests: VecDeque<(u64, Request)>,
 }
@@ -112,6 +118,12 @@ pub struct Attempt {
     pub first_start: Option<String>,
     /// True if the attempt was started with these options.
     pub first: bool,
+    /// Its version and parallelism, if the log still tells them.
+    pub deployment: Option<Deployment>,
+    /// The follower whose processes it has adopted.
+    pub follower: Option<u64>,
+    /// The reason why the leader has given up handing it over, with the number of that record.
+    pub restart: Option<(u64, String)>,
     /// The end of the attempt, with the number and time of its record. None while it runs.
     pub end: Option<(u64, Micros, Ended)>,
 }
@@ -162,6 +174,9 @@ impl State {
             Event::SetSpec { pipeline, spec, request } => {
                 let known = self.pipelines.entry(pipeline.clone()).or_default();
                 known.spec = Some(SpecRecord { record: number, at, spec: spec.clone() });
+                if let Some(kept) = known.attempts.iter_mut().find(|attempt| Some(attempt.number) == spec.keeps) {
+                    kept.spec = number;
+                }
                 known.requests.extend(request.iter().map(|request| (number, request.clone())));
                 if known.requests.len() > REQUESTS_MAX {
                     known.requests.pop_front();
@@ -185,8 +200,12 @@ impl State {
                 checkpoint,
                 first_start,
                 first,
+                deployment,
+                follower,
             } => {
                 let known = self.pipelines.entry(pipeline.clone()).or_default();
+                let desired = known.spec.as_ref().filter(|recorded| recorded.record == *spec);
+                let deployment = deployment.or(desired.map(|recorded| recorded.spec.deployment()));
                 known.attempts.push_back(Attempt {
                     number: *attempt,
                     record: number,
@@ -199,6 +218,9 @@ impl State {
                     checkpoint: *checkpoint,
                     first_start: first_start.clone(),
                     first: *first,
+                    deployment,
+                    follower: *follower,
+                    restart: None,
                     end: None,
                 });
                 if known.attempts.len() > ATTEMPTS_MAX {
@@ -209,6 +231,9 @@ impl State {
                 let known = self.pipelines.entry(pipeline.clone()).or_default();
                 let ended = known.attempts.iter_mut().find(|known| known.number == *attempt);
                 ended.into_iter().for_each(|ended| ended.end = Some((number, at, end.clone())));
+            }
+            Event::Handover { pipeline, step } => {
+                self.pipelines.entry(pipeline.clone()).or_default().apply_handover(number, at, step);
             }
         }
     }
@@ -224,6 +249,7 @@ impl State {
             records.extend(pipeline.requests.iter().map(|(number, _)| *number));
             records.extend(pipeline.attempts.iter().map(|attempt| attempt.record));
             records.extend(pipeline.attempts.iter().filter_map(|attempt| Some(attempt.end.as_ref()?.0)));
+            records.extend(pipeline.handover_records());
         }
         records
     }
@@ -251,7 +277,10 @@ impl State {
 
     /// The event that rolls back the failed change of pipeline `name`, if that is due.
     pub fn rollback(&self, name: &Name) -> Option<Event> {
-        Some(Event::SetSpec { pipeline: name.clone(), spec: self.pipelines.get(name)?.rollback()?, request: None })
+        let pipeline = self.pipelines.get(name)?;
+        let spec = pipeline.rollback()?;
+        let keeps = self.attempt_to_keep(pipeline, &spec).map(|open| open.number);
+        Some(Event::SetSpec { pipeline: name.clone(), spec: Spec { keeps, ..spec }, request: None })
     }
 
     /// The event that moves `attempt` of pipeline `name`, unless it has ended or is stopping. The desired state is repeated, as for a
@@ -260,7 +289,7 @@ impl State {
         let pipeline = self.pipelines.get(name)?;
         let recorded = pipeline.spec.as_ref()?;
         pipeline.open().filter(|open| open.number == attempt && open.spec == recorded.record)?;
-        let spec = Spec { upgrade: None, rebalanced: true, ..recorded.spec.clone() };
+        let spec = Spec { upgrade: None, rebalanced: true, restart: None, keeps: None, ..recorded.spec.clone() };
         Some(Event::SetSpec { pipeline: name.clone(), spec, request: None })
     }
 
@@ -358,12 +387,18 @@ impl Pipeline {
             let (_, _, end) = attempt.end.as_ref().filter(|_| attempt.spec == recorded.record)?;
             (end.how == Outcome::Failed).then(|| end.clone())
         };
-        let last = failure(self.last()?)?;
+        // Until the change has an attempt, its followers are the ones that try it.
+        let tries: Vec<&Attempt> = if self.last()?.spec == recorded.record {
+            self.attempts.iter().collect()
+        } else {
+            self.followers.iter().map(|follower| &follower.attempt).collect()
+        };
+        let last = failure(tries.last().copied()?)?;
         let previous = self.pending_upgrade(last.checkpoint)?.previous?;
-        let is_given_up = !last.restart || self.attempts.iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
+        let is_given_up = !last.restart || tries.into_iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
         let rollback = Rollback { failed: recorded.spec.deployment(), error: last.error? };
-        let autoscale = recorded.spec.autoscale;
-        is_given_up.then(|| Spec { autoscale, rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
+        let Spec { autoscale, standby, .. } = recorded.spec;
+        is_given_up.then(|| Spec { autoscale, standby, rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
     }
 
     /// True if the next attempt gets the first-start options of the desired state, because no attempt with them has committed a checkpoint.

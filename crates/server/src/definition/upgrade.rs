@@ -1,8 +1,8 @@
 //! Changes of a pipeline that has state.
 //!
 //! ```text
-//! dry run ─▶ stop with a checkpoint ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: the change is final
-//!    └▶ refused: the pipeline runs on                               └▶ fails before it: the previous deployment goes on
+//! dry run ─▶ handover or restart ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: the change is final
+//!    └▶ refused: the pipeline runs on                            └▶ fails before it: the previous deployment goes on
 //! ```
 //! A rollback has nothing to undo in tables that are written exactly once: nothing is published before a checkpoint.
 
@@ -18,6 +18,7 @@ use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Caption, Plan, StepId, upstream};
 use highwater_runtime::backfill::{BackfillOptions, Decision};
+use highwater_runtime::handover::obstacle;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -50,6 +51,12 @@ pub struct DryRun {
     /// For each step above that the new definition has: its clause, and the views and tables that it is for
     #[serde(default)]
     pub captions: BTreeMap<String, String>,
+    /// True if the pipeline would keep running until the new deployment takes over
+    #[serde(default)]
+    pub handover: bool,
+    /// The reason, if a running pipeline would be restarted instead
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_reason: Option<String>,
     /// The error that the submission would get; null if it would be taken
     pub refusal: Option<Problem>,
 }
@@ -94,6 +101,8 @@ impl DryRun {
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
+            handover: false,
+            restart_reason: obstacle(plan, manifest, &decision),
             refusal: of_past.err().as_ref().map(Problem::of),
             dropped: decision.dropped,
         })

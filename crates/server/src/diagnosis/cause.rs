@@ -56,6 +56,10 @@ pub enum Detail {
     Snapshotting,
     /// The copy of a table is being compared with it and repaired
     Repairing,
+    /// A follower catches up while the pipeline keeps running
+    Handover,
+    /// The pipeline runs, but its standby is not ready
+    Standby,
     /// A kind that a later version has added
     #[serde(other)]
     Other,

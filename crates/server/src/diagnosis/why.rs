@@ -18,7 +18,7 @@ mod startup;
 mod tables;
 
 pub use super::cause::{Cause, Detail, Health, Reason};
-pub(crate) use startup::previous_error;
+pub(crate) use startup::{pending_follower, previous_error};
 
 use crate::attempt::admin_socket::NoFacts;
 use crate::model::view::{Status, Summary};
@@ -59,6 +59,7 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
     let detail = || summary.error.as_ref().map_or("it is not known why".to_owned(), |error| error.detail.clone());
     let status_cause = match summary.status {
         Status::Running => None,
+        Status::Starting if summary.follower.is_some() => None,
         Status::Failed => {
             let hint = summary.error.as_ref().and_then(|error| error.help.clone());
             let hint = hint.unwrap_or_else(|| "fix the cause".to_owned());

@@ -3,10 +3,10 @@
 use super::view::{Status, Summary};
 use super::watermark;
 use crate::attempt::admin_socket::NoFacts;
-use crate::cluster::record::Name;
+use crate::cluster::record::{FollowerPhase, Name};
 use crate::cluster::state::find_pipeline;
 use crate::diagnosis::cause::Health;
-use crate::diagnosis::why::{Cause, previous_error, why};
+use crate::diagnosis::why::{Cause, pending_follower, previous_error, why};
 use crate::node::Server;
 use axum::body::Body;
 use axum::http::Request;
@@ -22,6 +22,9 @@ use utoipa::ToSchema;
 
 /// Time for which `why` waits for the search for open transactions.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Time for a follower to tell its progress. A silent one must not delay the verdict on the running attempt.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The present state of a pipeline. What is not known is null
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -234,6 +237,16 @@ impl Server {
         if summary.status == Status::Running {
             causes.splice(0..0, previous_error(pipeline, facts.as_ref().ok()));
         }
+        let follower_facts = match state.follower(pipeline) {
+            Some(follower) if follower.phase < FollowerPhase::CatchingUp => {
+                tokio::time::timeout(FOLLOWER_TIMEOUT, self.facts(name, &follower.attempt))
+                    .await
+                    .ok()
+                    .and_then(|facts| facts.ok())
+            }
+            _ => None,
+        };
+        causes.extend(pending_follower(&summary, follower_facts.as_ref()));
         lock(&self.start_times).date(name.as_str(), &mut causes, now);
         Ok(Live::of(&summary, attempt.map(|attempt| attempt.number), now, facts.as_ref().ok(), causes))
     }

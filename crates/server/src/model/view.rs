@@ -1,11 +1,12 @@
 //! Pipelines as the API shows them.
 
+use super::followers::{FollowerView, restart_reason};
 use super::outputs::{OutdatedOutput, OutputEffect};
 use super::time;
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
 use crate::cluster::record::{Autoscale, Name, Outcome, Rollback};
-use crate::cluster::state::{Pipeline, State, find_pipeline};
+use crate::cluster::state::{Course, Pipeline, State, find_pipeline};
 use crate::node::Server;
 use highwater_checkpoint::log::Log;
 use highwater_core::error::Result;
@@ -19,7 +20,7 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
-    /// The first process is about to start
+    /// The first process is about to start, or the deployment has not taken over from the one before it yet
     Starting,
     /// A process runs it
     Running,
@@ -52,9 +53,15 @@ impl Status {
     fn of(state: &State, pipeline: &Pipeline) -> Status {
         let last = pipeline.last();
         let matches_spec = last.map(|last| last.spec) == pipeline.spec.as_ref().map(|recorded| recorded.record);
+        let hands_over = last.is_some_and(|last| state.holders(last).is_some())
+            && (state.course(pipeline) == Some(Course::HandOver) || state.follower(pipeline).is_some());
+        let is_move = pipeline.spec.as_ref().is_some_and(|recorded| recorded.spec.rebalanced);
         match last.map(|last| last.end.as_ref()) {
             Some(None) if !pipeline.is_wanted() => Status::Stopping,
             Some(None) if matches_spec && last.is_some_and(|last| state.holders(last).is_some()) => Status::Running,
+            Some(None) if hands_over && is_move => Status::Running,
+            // Clients take `running` to mean that the desired deployment runs.
+            Some(None) if hands_over => Status::Starting,
             Some(None) => Status::Restarting,
             Some(Some(_)) if pipeline.is_due() && matches_spec => Status::Restarting,
             _ if pipeline.is_due() => Status::Starting,
@@ -96,6 +103,15 @@ pub struct Summary {
     /// All nodes with a process of it, that of process 0 first
     #[serde(default)]
     pub nodes: Vec<String>,
+    /// True if it is to have a standby
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
+    /// The handover that is under way, or else the standby
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follower: Option<FollowerView>,
+    /// The reason, if the last change or move was a restart instead of a handover
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_reason: Option<String>,
     /// The last change, if it has failed and was rolled back
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<Rollback>,
@@ -181,6 +197,9 @@ pub struct Attempt {
     /// The pipeline's newest checkpoint at that time
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_checkpoint: Option<Epoch>,
+    /// True if it has begun as a follower of the attempt before it
+    #[serde(default)]
+    pub took_over: bool,
     /// Time of its end
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
@@ -223,6 +242,7 @@ impl Server {
             node: attempt.node.as_ref().map(Name::to_string),
             started: time(attempt.at),
             after_checkpoint: attempt.checkpoint,
+            took_over: attempt.follower.is_some(),
             ended: attempt.end.as_ref().map(|(_, at, _)| time(*at)),
             how: attempt.end.as_ref().map(|(_, _, end)| end.how.text().to_owned()),
             error: attempt.end.as_ref().and_then(|(_, _, end)| end.error.clone()),
@@ -276,6 +296,9 @@ impl Server {
             attempt: last.map(|last| last.number),
             node: last.and_then(|last| last.node.as_ref()).map(Name::to_string),
             nodes: last.iter().flat_map(|last| last.nodes()).map(Name::to_string).collect(),
+            standby: recorded.spec.standby,
+            follower: FollowerView::of(state, pipeline),
+            restart_reason: restart_reason(pipeline),
             rollback: recorded.spec.rollback.as_deref().cloned(),
             error,
             outdated_outputs: lock(&self.outdated).get(name).map(|known| known.outdated.clone()).unwrap_or_default(),

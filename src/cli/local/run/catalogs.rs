@@ -20,7 +20,9 @@ pub(super) fn watch(mirrors: Vec<Mirror>, control: Arc<RunControl>, clock: Arc<d
         clock.sleep(PAUSE_MIN);
         while !control.stopping() && !control.is_ending() {
             let start = clock.monotonic();
-            if let Some(change) = find_change(&mirrors) {
+            if !control.handover().is_following()
+                && let Some(change) = find_change(&mirrors)
+            {
                 return control.stop_to_replan(change);
             }
             clock.sleep((clock.monotonic().saturating_sub(start) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));

@@ -99,6 +99,10 @@ fn exposition(metrics: &Arc<Metrics>) -> Response {
 fn health(run_control: &RunControl) -> Response {
     match run_control.error() {
         Some(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {error}\n")).into_response(),
+        // A server holds queries back until this check passes.
+        None if run_control.handover().is_following() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "following\n").into_response()
+        }
         None if run_control.stopping() => "stopping\n".into_response(),
         None => "running\n".into_response(),
     }

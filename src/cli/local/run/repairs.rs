@@ -72,7 +72,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
 impl Repairs {
     /// Shows the open requests, and begins a `comparison` for them unless one is running.
     fn poll(self: &Arc<Self>, comparison: &mut Option<JoinHandle<()>>) -> Result<()> {
-        if self.control.generation() == 0 {
+        if self.control.generation() == 0 || self.control.handover().is_following() {
             return Ok(());
         }
         let is_idle = comparison.as_ref().is_none_or(JoinHandle::is_finished);

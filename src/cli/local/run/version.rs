@@ -96,7 +96,7 @@ impl Recorder {
             let mut is_running = true;
             while is_running {
                 is_running = ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
-                if control.has_worked() {
+                if control.has_worked() && !control.handover().is_following() {
                     let Err(error) = version.record_worked(&store) else { return };
                     tracing::warn!(%error, "cannot record that this definition has worked");
                     pause = BACKOFF.after(pause);

@@ -65,7 +65,9 @@ impl Server {
         let state = self.state();
         let mut running = BTreeSet::new();
         for pipeline in state.pipelines.values() {
-            running.extend(pipeline.open().and_then(|open| pipeline.definition(open.version)?.project.as_deref()));
+            let attempts =
+                pipeline.open().into_iter().chain(state.follower(pipeline).map(|follower| &follower.attempt));
+            running.extend(attempts.filter_map(|open| pipeline.definition(open.version)?.project.as_deref()));
         }
         for copy in fs::read_dir(self.places.directory.join(COPIES)).into_iter().flatten() {
             let copy = copy?;

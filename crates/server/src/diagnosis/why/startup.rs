@@ -1,7 +1,9 @@
 //! The causes of a process that has just started: a restore, a backfill, or the error that has ended the process before it.
 
 use super::{Analyzer, Cause, Detail, Reason, sum};
+use crate::cluster::record::FollowerPhase;
 use crate::cluster::state::Pipeline;
+use crate::model::view::Summary;
 use highwater_core::batch::format_bytes;
 use highwater_core::time::Micros;
 use highwater_runtime::metrics::facts::Facts;
@@ -24,6 +26,25 @@ pub(crate) fn previous_error(pipeline: &Pipeline, facts: Option<&Facts>) -> Opti
     let text = format!("it has just started again after an error: {}", error.detail);
     let help = error.help.as_deref().unwrap_or("it retries by itself");
     Some(Cause::new(Reason::Restarting, text).detail(Detail::Retrying).since(*ended_at).help(help))
+}
+
+/// The handover of the pipeline of `summary`, or its standby until that is ready. `facts` are those of the follower.
+pub(crate) fn pending_follower(summary: &Summary, facts: Option<&Facts>) -> Option<Cause> {
+    let follower = summary.follower.as_ref().filter(|it| !it.standby || it.phase != Some(FollowerPhase::Ready))?;
+    let progress = facts.map(|facts| Analyzer(facts, 0.0)).and_then(|analyzer| match follower.phase? {
+        FollowerPhase::Restoring => analyzer.restore_progress(),
+        FollowerPhase::Backfilling => analyzer.backfill_progress(),
+        _ => None,
+    });
+    let text = progress.map_or(follower.text.clone(), |progress| format!("{}: {progress}", follower.text));
+    let cause = Cause::new(Reason::Opening, text).harmless_if(true);
+    Some(if follower.standby {
+        cause.detail(Detail::Standby).help("until a standby is ready on another node, a failure needs a restore")
+    } else {
+        cause
+            .detail(Detail::Handover)
+            .help(format!("wait; `highwater restart {}` switches now, with a pause", summary.name))
+    })
 }
 
 impl Analyzer<'_> {
@@ -66,9 +87,13 @@ impl Analyzer<'_> {
         })
     }
 
-    pub(super) fn backfill(&self) -> Cause {
+    fn backfill_progress(&self) -> Option<String> {
         let rows: u64 = self.0.steps.iter().map(|step| sum(step, |worker| worker.reread_rows)).sum();
-        let progress = if rows > 0 { format!(": {rows} rows were read again so far") } else { String::new() };
+        (rows > 0).then(|| format!("{rows} rows were read again so far"))
+    }
+
+    pub(super) fn backfill(&self) -> Cause {
+        let progress = self.backfill_progress().map(|progress| format!(": {progress}")).unwrap_or_default();
         Cause::new(
             Reason::Backfill,
             format!("new steps are being backfilled, and no new rows are read meanwhile{progress}"),

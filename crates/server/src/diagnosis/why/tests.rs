@@ -13,6 +13,9 @@ const SECOND: Micros = 1_000_000;
 fn summary(status: Status) -> Summary {
     Summary {
         nodes: Vec::new(),
+        standby: false,
+        follower: None,
+        restart_reason: None,
         rollback: None,
         outdated_outputs: Vec::new(),
         effects: Vec::new(),
