@@ -4,18 +4,21 @@
 //! While it does, machines are killed, frozen and stopped, nodes lie in their heartbeats, links break in one direction or both, stores are slow or out of reach, processes
 //! begin up to a minute late, and clocks run up to 40 % apart. People change their minds all along. Once nothing goes wrong any more there
 //! must be one leader that stays, and each pipeline must run once or not at all, as was asked for last. Pipelines move one at a time, and
-//! at most once after the last node has returned.
+//! at most once after the last node has returned. Changes are handed over, and some pipelines have a standby.
 
+mod followers;
+mod handovers;
 mod rebalancing;
 mod scaling;
 
+use followers::FollowerProcess;
 use highwater::checkpoint::store::Store;
 use highwater::cluster::contacts::{Contacts, HEARTBEAT_INTERVAL, HeartbeatOutcome, Identity};
-use highwater::cluster::decide::{Action, Facts, LocalState, Step, StopMode, decide};
+use highwater::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, StopMode, decide};
 use highwater::cluster::log::ClusterLog;
-use highwater::cluster::record::{Deployment, DesiredStatus, Ended, Event, Name, Node, Outcome, Spec};
+use highwater::cluster::record::{Deployment, DesiredStatus, Ended, Event, Name, Node, Outcome, Spec, Upgrade};
 use highwater::cluster::restarts::Restarts;
-use highwater::cluster::state::{Pipeline, State};
+use highwater::cluster::state::{Attempt, Pipeline, State};
 use highwater::cluster::transitions::Phase;
 use highwater_testkit::depth;
 use rand::rngs::StdRng;
@@ -35,14 +38,15 @@ const TICK: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const REBALANCE_AFTER: Duration = Duration::from_secs(10);
 const RESTORE: Duration = Duration::from_secs(2);
+const BACKFILL: Duration = Duration::from_secs(30);
 
 /// The longest time that a move takes while nothing goes wrong.
-const MOVE: Duration = Duration::from_secs(10);
+const MOVE: Duration = Duration::from_secs(15);
 
 /// How long things go wrong, and how long the cluster then has to settle and to stay as it is.
 const FAULTS: Duration = Duration::from_secs(400);
-const SETTLED: Duration = Duration::from_secs(500);
-const END: Duration = Duration::from_secs(600);
+const SETTLED: Duration = Duration::from_secs(560);
+const END: Duration = Duration::from_secs(620);
 
 struct Machine {
     name: Name,
@@ -63,6 +67,8 @@ struct Server {
     contacts: Contacts,
     local: BTreeMap<Name, LocalState>,
     processes: BTreeMap<Name, Process>,
+    followers: BTreeMap<Name, LocalFollower>,
+    following: BTreeMap<Name, FollowerProcess>,
     ended: BTreeMap<Name, Ended>,
     /// Its thread waits for the store until then, while others are still answered.
     busy: Duration,
@@ -81,6 +87,12 @@ struct Process {
     begins: Duration,
     begun: bool,
     stop: Option<StopMode>,
+    /// The time from its beginning until its first result.
+    startup: Duration,
+    deployment: Deployment,
+    /// The follower that it feeds, and the highest one that it has fed.
+    admitted: Option<u64>,
+    last_admitted: u64,
 }
 
 struct World {
@@ -95,6 +107,7 @@ struct World {
     /// The attempts that have begun, by pipeline: what the pipelines' own logs say.
     begun: BTreeMap<Name, u64>,
     started: BTreeSet<(Name, u64, usize)>,
+    started_followers: BTreeSet<(u64, usize)>,
     runs: u32,
     /// True if servers come back with another version of the program now and then.
     upgrades: bool,
@@ -108,6 +121,28 @@ struct World {
 
 fn pipeline(number: usize) -> Name {
     Name::new(&format!("p{number}")).unwrap()
+}
+
+impl Process {
+    fn new(pipeline: &Pipeline, attempt: &Attempt, index: usize, begins: Duration) -> Process {
+        let is_new = pipeline
+            .attempts
+            .iter()
+            .any(|before| before.number + 1 == attempt.number && before.version != attempt.version);
+        Process {
+            attempt: attempt.number,
+            index,
+            processes: attempt.nodes().count(),
+            met: begins,
+            begins,
+            begun: false,
+            stop: None,
+            startup: if is_new { RESTORE + BACKFILL } else { RESTORE },
+            deployment: attempt.deployment.unwrap(),
+            admitted: None,
+            last_admitted: 0,
+        }
+    }
 }
 
 impl Server {
@@ -165,6 +200,7 @@ impl World {
             cut: None,
             begun,
             started,
+            started_followers: BTreeSet::new(),
             runs: 0,
             upgrades: seed % 2 == 1,
             off: BTreeSet::new(),
@@ -254,10 +290,25 @@ impl World {
         let state = [Running, Running, Running, Stopped, Drained, Deleted][self.rng.random_range(0..6)];
         let workers = self.rng.random_range(1..4);
         let processes = self.rng.random_range(1..4);
-        let spec = Spec { state, ..Spec::running(Deployment { version: 1, workers, processes }) };
+        let deployment = Deployment { version: self.rng.random_range(1..=followers::BROKEN), workers, processes };
+        let restart = self.rng.random_bool(0.2).then(String::new);
+        let spec = Spec { state, standby: self.rng.random_bool(0.4), restart, ..Spec::running(deployment) };
+        self.submit(machine, &pipeline, &spec);
+    }
+
+    fn submit(&mut self, machine: usize, name: &Name, spec: &Spec) {
         let Machine { server: Some(server), has_store: true, clock, .. } = &mut self.machines[machine] else { return };
-        server
-            .append(*clock, |_| Some(Event::SetSpec { pipeline: pipeline.clone(), spec: spec.clone(), request: None }));
+        server.append(*clock, |state| {
+            let known = state.pipelines.get(name).filter(|_| spec.state == DesiredStatus::Running);
+            let keeps = known.and_then(|known| state.attempt_to_keep(known, spec)).map(|open| open.number);
+            let upgrade =
+                known.and_then(Pipeline::open).map(|open| Upgrade { savepoint: false, previous: open.deployment });
+            Some(Event::SetSpec {
+                pipeline: name.clone(),
+                spec: Spec { keeps, upgrade, ..spec.clone() },
+                request: None,
+            })
+        });
     }
 
     fn start_server(&mut self, machine: usize) {
@@ -282,6 +333,8 @@ impl World {
             contacts,
             local: BTreeMap::new(),
             processes: BTreeMap::new(),
+            followers: BTreeMap::new(),
+            following: BTreeMap::new(),
             ended: BTreeMap::new(),
             busy: Duration::ZERO,
             next_call: *clock,
@@ -351,6 +404,7 @@ impl World {
                 state: &state,
                 contacts: &server.contacts,
                 local: &server.local,
+                followers: &server.followers,
                 shutting_down: server.shutting_down,
                 rebalance_after: Some(REBALANCE_AFTER),
             };
@@ -419,7 +473,12 @@ impl World {
             Action::Place(placement) if has_store => {
                 server.append_leading(now, |state| placement.event(state, name, None))
             }
-            Action::RollBack => unreachable!("no desired state is an upgrade"),
+            Action::RollBack if has_store => server.append_leading(now, |state| state.rollback(name)),
+            Action::Handover(update) if has_store => server.append_leading(now, |state| update.event(state, name)),
+            Action::StartFollower => self.start_follower(machine, name, pipeline, now + late.unwrap_or_default()),
+            Action::KillFollower => server.followers.get_mut(name).unwrap().is_killed = true,
+            Action::RecordFollowerEnd => server.record_follower_end(name, has_store, now),
+            Action::Adopt { attempt } => server.adopt(name, pipeline, attempt, now),
             Action::Abandon { attempt } if has_store => server.append_leading(now, |state| {
                 let (pipeline, end) = (name.clone(), ended(Outcome::Abandoned, true, 0));
                 state.is_open(name, attempt).then_some(Event::Ended { pipeline, attempt, end })
@@ -436,15 +495,19 @@ impl World {
                     self.moves.push((name.clone(), self.now));
                 }
             }
-            Action::Place { .. } | Action::Abandon { .. } | Action::Move { .. } => {}
+            Action::Place { .. }
+            | Action::Abandon { .. }
+            | Action::Move { .. }
+            | Action::RollBack
+            | Action::Handover(_) => {}
             Action::Start { attempt } => {
-                let (index, processes) = (index.unwrap(), pipeline.last().unwrap().nodes().count());
+                let index = index.unwrap();
                 assert!(
                     self.started.insert((name.clone(), attempt, index)),
                     "attempt {attempt} of {name} starts twice"
                 );
                 let begins = now + late.unwrap_or_default();
-                let process = Process { attempt, index, processes, met: begins, begins, begun: false, stop: None };
+                let process = Process::new(pipeline, pipeline.last().unwrap(), index, begins);
                 assert!(server.processes.insert(name.clone(), process).is_none(), "{name} runs twice on a machine");
                 server.local.insert(name.clone(), LocalState::Running { attempt, stop_mode: None });
             }
@@ -514,12 +577,10 @@ impl World {
                 end = Some(ended(Outcome::Failed, false, 0));
             }
             let state = server.log.state();
-            let drained =
-                server.shutting_down || state.pipelines[&name].last().is_some_and(|last| state.is_evicted(last));
             let wanted = state.pipelines.get(&name).is_some_and(Pipeline::is_wanted);
             match process.stop {
                 Some(StopMode::Kill) => end = Some(ended(Outcome::Failed, true, 0)),
-                Some(_) if stops => end = Some(ended(Outcome::Stopped, drained && wanted, 0)),
+                Some(_) if stops => end = Some(ended(Outcome::Stopped, wanted, 0)),
                 _ => {}
             }
             let (Some(end), attempt, index) = (end, process.attempt, process.index) else { continue };
@@ -548,7 +609,8 @@ impl World {
             let Some(open) = pipeline.open() else { continue };
             let has_restored = |machine: &&Machine| {
                 let process = machine.server.as_ref().and_then(|server| server.processes.get(name));
-                process.is_some_and(|it| it.attempt == open.number && it.begun && machine.clock > it.begins + RESTORE)
+                process
+                    .is_some_and(|it| it.attempt == open.number && it.begun && machine.clock > it.begins + it.startup)
             };
             if self.machines.iter().filter(has_restored).count() == open.nodes().count() {
                 let Machine { server, clock, .. } = &mut self.machines[machine];
@@ -574,6 +636,7 @@ impl World {
                 self.start_server(machine);
             }
             self.run_processes(machine);
+            self.run_followers(machine);
             if self.now.subsec_millis() == 0 {
                 self.watch_restores(machine);
             }
@@ -607,6 +670,9 @@ impl World {
                 true => known.open().iter().flat_map(|open| open.nodes().map(|_| open.number)).collect(),
                 false => Vec::new(),
             };
+            if let Some(trouble) = self.follower_trouble(state, &name) {
+                return Some(trouble);
+            }
             let right = running == expected && expected.is_empty() != known.is_wanted();
             (!right).then(|| format!("of {name} run attempts {running:?}: {:?}", known.last()))
         })
@@ -638,6 +704,12 @@ fn check(seed: u64) -> Duration {
             assert_eq!(term, newest(), "the leader changes though nothing is wrong");
         }
     }
+    observer.refresh().unwrap();
+    assert_eq!(
+        ClusterLog::in_store(world.store.clone()).unwrap().state(),
+        observer.state(),
+        "a sweep has changed the state"
+    );
     // by then every server has finished its last slow request
     world.assert_single_moves(FAULTS + Duration::from_secs(60));
     settled.expect("it has settled")

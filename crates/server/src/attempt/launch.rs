@@ -36,7 +36,19 @@ impl Server {
         let (attempt, spec, definition) = (open.number, &recorded.spec, definition_of(pipeline, open.version)?);
         let (notes, output) = (self.notes(name, open), self.output(name));
         fs::create_dir_all(&notes).map_err(cannot(&notes))?;
-        let mut command = self.run_command(name, definition, open)?;
+        let file = self.local_definitions(name).join(open.version.to_string()).join(&definition.file);
+        let bundle = self.local_definitions(name).join(format!("{}.files", open.version));
+        // A primary of the same version may be reading its copy.
+        let primary = pipeline.open().filter(|primary| primary.number < attempt && primary.version == open.version);
+        if primary.is_none_or(|primary| primary.index_of(&self.me().node.name).is_none()) {
+            let text = self.with_log(|log| log.definition(name, open.version))?;
+            file.parent()
+                .map_or(Ok(()), fs::create_dir_all)
+                .and_then(|()| fs::write(&file, text))
+                .map_err(cannot(&file))?;
+            self.kept_files(&definition.named_files())?.write_to(&bundle, project).map_err(cannot(&bundle))?;
+        }
+        let mut command = self.run_command(name, definition, open, &file)?;
         if open.members.is_empty() {
             let Deployment { workers, processes, .. } = open.deployment.unwrap_or(spec.deployment());
             command.args(["--workers", &workers.to_string(), "--processes", &processes.to_string()]);
@@ -64,7 +76,7 @@ impl Server {
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
             folder: Some(&self.folder(name, definition, &definition.folder)?),
-            bundle: Some(&self.local_bundle(name, definition, open.version, project)?),
+            bundle: Some(&bundle),
             admin_socket: Some(&self.admin_socket(name, attempt)),
             policy: Some(&self.places.policy),
         };
@@ -84,27 +96,10 @@ impl Server {
         self.places.directory.join("definitions").join(name.as_str())
     }
 
-    /// Copies the files of a version to this machine, and returns their folder.
-    fn local_bundle(
-        &self,
-        name: &Name,
-        definition: &Definition,
-        version: u64,
-        project: Option<&Path>,
-    ) -> Result<PathBuf> {
-        let folder = self.local_definitions(name).join(format!("{version}.files"));
-        self.kept_files(&definition.named_files())?.write_to(&folder, project).map_err(cannot(&folder))?;
-        Ok(folder)
-    }
-
-    /// `highwater run` with a local copy of the definition.
-    fn run_command(&self, name: &Name, definition: &Definition, open: &Attempt) -> Result<Command> {
-        let text = self.with_log(|log| log.definition(name, open.version))?;
-        let folder = self.local_definitions(name).join(open.version.to_string());
-        let file = folder.join(&definition.file);
-        fs::create_dir_all(&folder).and_then(|()| fs::write(&file, text)).map_err(cannot(&file))?;
+    /// `highwater run` with `file`, the local copy of the definition.
+    fn run_command(&self, name: &Name, definition: &Definition, open: &Attempt, file: &Path) -> Result<Command> {
         let mut command = program()?;
-        command.arg("run").arg(&file).arg("--no-progress").args(settings(&definition.settings));
+        command.arg("run").arg(file).arg("--no-progress").args(settings(&definition.settings));
         command.current_dir(self.folder(name, definition, &definition.directory)?);
         // the last value wins: checkpoints go to the store that the server has validated and reads
         command.arg("--set").arg(format!("pipeline.name={}", definition.running_name(name)));

@@ -11,7 +11,7 @@ pub(crate) mod sweep;
 pub use listing::VersionFile;
 
 use super::files::{self, CONTENTS};
-use crate::cluster::placement::numbers_of;
+use crate::cluster::record::numbers_of;
 use crate::node::Server;
 use bytes::Bytes;
 use highwater_checkpoint::seal::checksum;

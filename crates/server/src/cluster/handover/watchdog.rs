@@ -15,8 +15,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 const STALLED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time within which a follower that is behind must come closer than it has been.
-const GAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time within which a follower that is behind must come closer than it has been. One that is only slow reports itself ready long before.
+const GAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The condition of a primary that has not admitted its follower yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ mod tests {
     fn only_a_follower_that_gets_no_closer_is_given_up() {
         let behind = |seconds| Progress::CatchingUp { behind: Duration::from_secs(seconds) };
         assert_eq!(given_up_at(Primary::Working, |at| behind(4000 - at + at % 7 * 3)), None);
-        assert_eq!(given_up_at(Primary::Working, |at| behind(50 + at.abs_diff(100))), Some(220));
+        assert_eq!(given_up_at(Primary::Working, |at| behind(50 + at.abs_diff(100))), Some(1000));
         assert_eq!(given_up_at(Primary::Working, |at| if at % 60 == 5 { Progress::Ready } else { behind(9) }), None);
         assert_eq!(given_up_at(Primary::Stalled, |_| Progress::Backfilling), None);
         let primaries = [Primary::Stalled, Primary::Working, Primary::Resuming];
