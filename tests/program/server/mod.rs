@@ -4,6 +4,7 @@ mod commands;
 mod container;
 mod diff;
 mod guards;
+mod handovers;
 mod insight;
 mod kills;
 mod live;

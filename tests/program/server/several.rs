@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Three servers of one cluster, and definitions in the folder that they share.
-fn cluster(files: &[(&str, &str)]) -> [Machine; 3] {
+pub(super) fn cluster(files: &[(&str, &str)]) -> [Machine; 3] {
     cluster_that_rebalances("off", files)
 }
 
@@ -37,13 +37,13 @@ fn ready(machine: &Machine) -> usize {
 }
 
 /// Index of the server that runs `pipeline`.
-fn runner(asked: &Machine, pipeline: &str) -> usize {
+pub(super) fn runner(asked: &Machine, pipeline: &str) -> usize {
     let running = asked.wait_for_status(pipeline, "running");
     ["a", "b", "c"].iter().position(|name| running["node"] == *name).unwrap()
 }
 
 /// A server other than `machines[number]`.
-fn other(machines: &[Machine; 3], number: usize) -> &Machine {
+pub(super) fn other(machines: &[Machine; 3], number: usize) -> &Machine {
     &machines[(number + 1) % 3]
 }
 
@@ -145,6 +145,8 @@ fn pipelines_of_a_drained_or_stopped_server_go_on_elsewhere() {
     machines[third].append(20..30);
     machines[third].wait_for_copies(30);
     assert_eq!(runner(&machines[third], "copy"), third);
+    let attempts = machines[third].describe("copy")["attempts"].clone();
+    assert!(attempts[0]["took_over"] == true && attempts[1]["took_over"] == true, "{attempts}");
     let (code, _, said) = machines[third].run(&["node", "drain", names[third]]);
     assert!(code == 2 && said.contains("no other node could take the pipelines"), "{said}");
 

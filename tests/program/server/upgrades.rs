@@ -14,7 +14,7 @@ fn a_version_that_fails_before_its_first_checkpoint_is_rolled_back_and_a_later_f
     machine.wait_for_copies(10);
     let failing = COPY.replace("SELECT n", "SELECT n % 10 AS n").replacen("100 ms", "1 h", 1)
         + "CREATE TABLE bad (n BIGINT) WITH ('connector' = 'file', 'path' = 'bad.jsonl', 'format' = 'json'); SELECT n FROM bad;";
-    machine.submit("copy", &failing, &["--workers", "2"]);
+    machine.submit("copy", &failing, &["--workers", "2", "--restart"]);
     machine.append(10..20);
     let details = wait_for("rollback", || Some(machine.describe("copy")).filter(|found| found["version"] == 1));
     assert_eq!((&details["workers"], &details["rollback"]["failed"]["version"]), (&json!(1), &json!(2)));
