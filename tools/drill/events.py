@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 
 import acls
 from brokers import NODES
@@ -39,10 +40,11 @@ def broker_rollout(rig: Rig, _: OnCall) -> None:
 def server_rollout(rig: Rig, on_call: OnCall) -> None:
     """The servers restart one at a time."""
     for server in rig.random.sample(rig.servers, len(rig.servers)):
-        server.terminate()
-        server.start()
-        if not on_call.watch(server.is_ready):
-            on_call.record(f"continued the rollout, although server {server.name} was not ready")
+        with on_call.expecting_handovers():
+            server.terminate()
+            server.start()
+            if not on_call.watch(server.is_ready):
+                on_call.record(f"continued the rollout, although server {server.name} was not ready")
     on_call.wait_for_spread()
 
 
@@ -129,7 +131,10 @@ def edits(rig: Rig, on_call: OnCall) -> None:
     """Queries over a topic and a database are edited."""
     for version in rig.random.sample(EDITS, len(EDITS)):
         try:
-            rig.submit(version, "--wait")
+            # Only the running version can read the replication slot that a snapshot needs.
+            needs_restart = "takes a new snapshot" in rig.dry_run(version).get("restart_reason", "")
+            with nullcontext() if needs_restart else on_call.expecting_handovers():
+                rig.submit(version, "--wait")
         except DrillError as error:
             on_call.record(f"gave up an edit of {version.name}: {error}")
         on_call.wait_for_output()

@@ -2,7 +2,8 @@
 
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from rig import Rig
 from system import becomes_true
@@ -57,6 +58,18 @@ class OnCall:
                 self.record(f"restarted {name}, which {complaint}")
                 self.rig.command("restart", name)
             self.watch(lambda: not remaining())
+
+    @contextmanager
+    def expecting_handovers(self) -> Iterator[None]:
+        """Complains of each attempt that begins in the block with a restore, instead of taking over."""
+        before = self.rig.statuses()
+        yield
+        for name, status in before.items():
+            details = self.rig.get(f"pipelines/{name}")
+            for attempt in details["attempts"]:
+                if attempt["attempt"] > status["attempt"] and not attempt["took_over"]:
+                    reason = details.get("restart_reason", "see the servers' logs")
+                    self.record(f"explained a pause of {name}, whose attempt {attempt['attempt']} was no handover: {reason}")
 
     def wait_for_output(self) -> None:
         """Waits until each pipeline has written the result of an order that is sent from now on."""

@@ -1,5 +1,6 @@
 """Starts everything that the drill runs on, and registers its cleanup."""
 
+import json
 import os
 import random
 from contextlib import ExitStack, suppress
@@ -89,9 +90,15 @@ class Rig:
     def statuses(self) -> dict[str, Any]:
         return {status["name"]: status for status in self.get("pipelines") or []}
 
-    def submit(self, pipeline: Pipeline, *flags: str) -> None:
+    def write_definition(self, pipeline: Pipeline) -> Path:
         properties = {"bootstrap.servers": ",".join(self.brokers.tls_addresses), **self.credentials.properties(as_references=True)}
         file = self.folder / f"{pipeline.name}.sql"
         file.write_text(pipeline.definition(properties, self.database.url))
-        self.command("submit", file, "--processes", pipeline.processes, *flags)
+        return file
+
+    def dry_run(self, pipeline: Pipeline) -> Any:
+        return json.loads(self.command("submit", self.write_definition(pipeline), "--dry-run", "--output", "json"))
+
+    def submit(self, pipeline: Pipeline, *flags: str) -> None:
+        self.command("submit", self.write_definition(pipeline), "--processes", pipeline.processes, *flags)
         self.outputs[pipeline.name].pipeline = pipeline

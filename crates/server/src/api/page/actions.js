@@ -3,7 +3,7 @@
 import { Controls } from "./advice.js";
 import { pipelinePath, problemOf, send } from "./api.js";
 import { Component, createRef, html } from "./dom.js";
-import { isActive, Problem } from "./parts.js";
+import { isActive, isRunning, Problem } from "./parts.js";
 import { focusOption, OptionFields, withOption } from "./start.js";
 
 const ACTIONS = [
@@ -17,7 +17,7 @@ const ACTIONS = [
     isRare: true,
   },
   { label: "Stop", method: "POST", path: "/stop", fits: (status) => isActive(status) && status !== "stopping" },
-  { label: "Restart", method: "POST", path: "/restart", fits: (status) => status === "running" },
+  { label: "Restart", method: "POST", path: "/restart", fits: (_, pipeline) => isRunning(pipeline) },
   { label: "Savepoint…", method: "PUT", path: "/savepoints", fits: () => true, asks: true, isRare: true },
   { label: "Drain…", method: "POST", path: "/stop", fits: (status) => status === "running", asks: true, isRare: true },
   { label: "Remove", method: "DELETE", path: "", fits: () => true, asks: true },
@@ -125,7 +125,7 @@ export class Actions extends Component {
     const { name, status } = pipeline;
     return html`
       <span class="actions">
-        ${ACTIONS.filter((action) => action.fits(status) && !(inList && action.isRare)).map(
+        ${ACTIONS.filter((action) => action.fits(status, pipeline) && !(inList && action.isRare)).map(
           (action) => html`
             <button
               key=${action.label}

@@ -17,6 +17,9 @@ export const Waiting = ({ silent }) =>
 /** True if a process runs, or is about to. */
 export const isActive = (status) => ["starting", "running", "restarting", "stopping"].includes(status);
 
+/** True if a process runs the pipeline. During a handover that is the earlier version, and the status is that of the new one. */
+export const isRunning = ({ status, follower }) => status === "running" || (status === "starting" && Boolean(follower));
+
 /** Text with its `code` set as such. */
 export const Prose = ({ text }) => text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
 

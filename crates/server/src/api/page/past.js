@@ -72,7 +72,7 @@ export function Attempts({ attempts, active, shown, show }) {
       <td>${node ?? UNKNOWN}</td>
       <td><${Time} at=${started} /></td>
       <td class="number">${ended && duration(secondsBetween(started, ended))}</td>
-      <td>${how ?? (active && at === 0 ? "runs" : UNKNOWN)}</td>
+      <td>${how === "stopped" && attempts[at - 1]?.took_over ? "handed over" : (how ?? (active && at === 0 ? "runs" : UNKNOWN))}</td>
       <td class="error">${error && html`<details><summary>${error.detail}</summary><${Problem} problem=${error} /></details>`}</td>
       <td class="last">
         <button aria-pressed=${shown === attempt} aria-label=${`Output of attempt ${attempt}`} onClick=${() => show(attempt)}>Output</button>

@@ -12,7 +12,7 @@ import { Files, hasFiles } from "./files.js";
 import { amount, counted, duration, secondsBetween, UNKNOWN } from "./format.js";
 import { History } from "./history.js";
 import { Output } from "./output.js";
-import { isActive, NOTES, Problem, Status, Table, Time, Waiting } from "./parts.js";
+import { isActive, isRunning, NOTES, Problem, Status, Table, Time, Waiting } from "./parts.js";
 import { address } from "./route.js";
 import { Samples } from "./samples.js";
 import { Sinks } from "./sinks.js";
@@ -127,14 +127,16 @@ export class PipelinePage extends Component {
     }
     const { status, since_ms, version, workers, processes, nodes, rollback, error, attempts, checkpoint, savepoints } =
       details;
+    const { follower, restart_reason } = details;
     const live = silent || !isActive(status) ? null : this.samples.live;
     const isExplained = error && explains(live) && live.why[0].text.endsWith(error.detail);
     const numbers = [
-      !silent && status === "running" && `on ${nodes.join(", ")}`,
+      !silent && isRunning(details) && `on ${nodes.join(", ")}`,
       !silent && `for ${duration(since_ms / 1000)}`,
       `version ${version}`,
       counted(workers, "worker") + (processes > 1 ? ` in each of ${processes} processes` : ""),
       details.autoscale && `scales from ${details.autoscale.min} to ${details.autoscale.max}`,
+      !silent && follower?.standby && follower.phase === "ready" && `standby on ${follower.nodes.join(", ")}`,
     ];
     return html`
       <div class="title">
@@ -151,10 +153,11 @@ export class PipelinePage extends Component {
       }
       ${!silent && error && !isExplained && html`<section class="why" aria-label="Last error"><${Problem} problem=${error} /></section>`}
       ${explains(live) && html`<${Why} live=${live} />`}
+      ${restart_reason && html`<p class="soft">Restarted without a handover: ${restart_reason}.</p>`}
       <${Outdated} outputs=${details.outdated_outputs} />
       ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
-      <${History} name=${name} isCurrent=${status === "running" && !silent} />
-      ${status === "running" && !silent && [Views, Sinks].map((view) => html`<${view} key=${view.name} name=${name} />`)}
+      <${History} name=${name} isCurrent=${isRunning(details) && !silent} />
+      ${isRunning(details) && !silent && [Views, Sinks].map((view) => html`<${view} key=${view.name} name=${name} />`)}
       <div class="columns">
         ${isActive(status) && html`<${Splits} live=${live} />`}
         <${Checkpoints} live=${live} silent=${silent} last=${checkpoint} savepoints=${savepoints} />

@@ -4,7 +4,7 @@ import { Actions } from "./actions.js";
 import { get, pipelinePath, repeat } from "./api.js";
 import { Component, html } from "./dom.js";
 import { amount, duration, secondsBetween, UNKNOWN } from "./format.js";
-import { isActive, Problem, Status, Table, Waiting } from "./parts.js";
+import { isActive, isRunning, Problem, Status, Table, Waiting } from "./parts.js";
 import { address } from "./route.js";
 import { Samples } from "./samples.js";
 import { passes, Search } from "./search.js";
@@ -67,7 +67,7 @@ export class PipelineList extends Component {
     const error = silent ? null : pipeline.error;
     const samples = this.samples.get(name);
     const live = silent ? null : samples?.live;
-    const cause = status === "running" ? trouble(live) : null;
+    const cause = isRunning(pipeline) ? trouble(live) : null;
     const behind = live && secondsBetween(live.watermark, live.at);
     return html`
       <tr key=${name}>

@@ -17,7 +17,7 @@ export const explains = (live) =>
 /** The nearest cause if something should be done about it. */
 export function trouble(live) {
   const nearest = live?.why?.[0];
-  return nearest && !EXPECTED.includes(nearest.cause) ? nearest : null;
+  return nearest && !EXPECTED.includes(nearest.cause) && nearest.detail !== "handover" ? nearest : null;
 }
 
 /** The most specific name of a cause. "Some rows" would not say what happens to them. */
@@ -26,7 +26,8 @@ const label = ({ cause, detail }) => (detail && detail !== "some_rows" ? detail 
 /** The verdict on a pipeline, with the nearest cause that leads to it. */
 export function Health({ live }) {
   const health = live?.health ?? "unknown";
-  const cause = live?.why?.find((cause) => cause.health === health);
+  const follower = health !== "unhealthy" && live?.why?.find(({ detail }) => detail === "handover");
+  const cause = follower || live?.why?.find((cause) => cause.health === health && cause.detail !== "standby");
   const detail = (health === "unhealthy" || cause?.detail) && html` <span class="soft">${label(cause)}</span>`;
   return html`<span class=${`health ${health}`} title=${cause?.text}>${health}${detail}</span>`;
 }
