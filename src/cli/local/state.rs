@@ -442,6 +442,20 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
             ]);
         }
     }
+    for ((name, table), sum) in
+        state.iter().filter(|((name, _), _)| manifest.indexes().any(|index| index.step == *name))
+    {
+        // the records of an index need not be rows
+        steps.add_row([
+            name.as_str(),
+            "",
+            table,
+            "",
+            &format_bytes(sum.bytes),
+            &sum.objects.to_string(),
+            &ranges(&sum.groups),
+        ]);
+    }
     let mut layouts = table(["step", "operator", "columns"]);
     for step in manifest.steps.iter().filter(|step| !step.descriptor.columns.is_empty()) {
         let operator = format!("{} v{}", step.descriptor.kind, step.descriptor.version);
