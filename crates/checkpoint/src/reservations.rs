@@ -6,17 +6,13 @@
 use crate::seal::{checksum, seal, unseal};
 use crate::store::Store;
 use highwater_connector::Reservation;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use tracing::warn;
 
 const FOLDER: &str = "reservations";
 const BYTES_MAX: u64 = 1 << 20;
-
-/// The number of requests that run at once, and the fewest for which a thread is started.
-const REQUESTS_MAX: usize = 32;
-const SHARE_MIN: usize = 8;
 
 /// A reservation of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,16 +61,16 @@ impl Reserved {
                 None => unknown.push(entry.path),
             }
         }
-        all.extend(request_all(&unknown, |path| read(store, path))?.into_iter().flatten());
+        all.extend(store.concurrently(&unknown, |path| read(store, path))?.into_iter().flatten());
         Ok(all)
     }
 
     /// Changes the records in `store` from `recorded` to `current`.
     pub fn replace_all(store: &Store, recorded: &[Reserved], current: &[Reserved]) -> Result<()> {
         let added = Vec::from_iter(current.iter().filter(|reserved| !recorded.contains(reserved)));
-        request_all(&added, |reserved| reserved.write(store))?;
+        store.concurrently(&added, |reserved| reserved.write(store))?;
         let removed = Vec::from_iter(recorded.iter().filter(|reserved| !current.contains(reserved)));
-        request_all(&removed, |reserved| reserved.delete(store)).map(drop)
+        store.concurrently(&removed, |reserved| reserved.delete(store)).map(drop)
     }
 }
 
@@ -87,27 +83,6 @@ fn read(store: &Store, path: &str) -> Result<Option<Reserved>> {
         }
         other => other,
     }
-}
-
-/// The results of `request` for all `items`, in their order. Each request waits for a disk or a network, so many run at once.
-fn request_all<I: Sync, T: Send>(items: &[I], request: impl Fn(&I) -> Result<T> + Sync) -> Result<Vec<T>> {
-    let run = &|share: &[I]| share.iter().map(&request).collect::<Result<Vec<T>>>();
-    if items.len() <= SHARE_MIN {
-        return run(items);
-    }
-    std::thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for share in items.chunks(items.len().div_ceil(REQUESTS_MAX).max(SHARE_MIN)) {
-            let thread =
-                std::thread::Builder::new().name("reservations".into()).spawn_scoped(scope, move || run(share));
-            threads.push(thread.map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?);
-        }
-        let mut results = Vec::new();
-        for thread in threads {
-            results.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
-        }
-        Ok(results)
-    })
 }
 
 #[cfg(test)]
