@@ -117,7 +117,11 @@ fn json_operators_agree_with_postgresql() {
 }
 
 /// Queries of the table `t`, whose `v` has an array of objects under `items`.
-const QUERIES: [&str; 12] = [
+const QUERIES: [&str; 16] = [
+    "SELECT id, (jsonb_each(v)).key AS k, (jsonb_each(v)).value AS member FROM t",
+    "SELECT jsonb_object_keys(v) IS NULL AS missing FROM t",
+    "SELECT coalesce(v -> 'tags', 'false') AS a, nullif(v #> '{items}', 'null') AS b, CASE WHEN id = 1 THEN v -> 'tags' ELSE '0' END AS c FROM t",
+    r#"SELECT (v -> 'tags') || '"z"' AS tags FROM t"#,
     "SELECT id, item ->> 'sku' AS sku FROM (SELECT id, jsonb_array_elements(v -> 'items') AS item FROM t) AS items",
     "SELECT upper(jsonb_array_elements(v -> 'items') ->> 'sku') AS sku FROM t",
     "SELECT jsonb_object_keys(v) AS k, count(*) AS n FROM t GROUP BY k",

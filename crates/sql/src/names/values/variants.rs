@@ -134,6 +134,7 @@ impl VariantOperators {
         let is_json = |side: &Expr| {
             gives_variant(side, schema)
                 || is_json_literal(side, &['{', '['])
+                || is_json_literal(side, &['"']) && sides.into_iter().any(is_extracted)
                 || self.is_postgres && string_of(side).is_some()
         };
         let is_list = |side: &Expr| matches!(side.get_type(schema), Ok(DataType::List(_)));
@@ -173,8 +174,17 @@ pub(crate) fn as_array(value: Expr, schema: &DFSchema) -> Expr {
 
 /// True for a string literal with JSON that begins with one of `starts`.
 fn is_json_literal(value: &Expr, starts: &[char]) -> bool {
-    string_of(value)
-        .is_some_and(|text| text.starts_with(starts) && serde_json::from_str::<serde_json::Value>(text).is_ok())
+    string_of(value).is_some_and(|text| text.starts_with(starts) && is_json(text))
+}
+
+fn is_json(text: &str) -> bool {
+    serde_json::from_str::<serde_json::Value>(text).is_ok()
+}
+
+/// True for the result of `->` or `#>`, beside which a literal such as `'null'` is JSON, as in PostgreSQL. Beside a column it stays a text,
+/// because an inferred VARIANT may have been a STRING in an earlier release.
+fn is_extracted(value: &Expr) -> bool {
+    matches!(value, Expr::ScalarFunction(call) if matches!(call.name(), "json_get" | "json_get_path"))
 }
 
 /// True for names with dots between them, also under the operator [`SPELLED`], which must be planned together with them.
@@ -271,7 +281,9 @@ fn coerce_operands(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
 
 /// Makes variants of the literals such as `'[]'` among alternative `results`, if the others are variants.
 fn parse_defaults(results: &mut [&mut Expr], schema: &DFSchema) {
-    let is_default = |result: &Expr| is_json_literal(result, &['{', '[']);
+    let takes_scalars = results.iter().any(|result| is_extracted(result));
+    let is_default =
+        |result: &Expr| is_json_literal(result, &['{', '[']) || takes_scalars && string_of(result).is_some_and(is_json);
     let is_text = |result: &Expr| !is_default(result) && result.get_type(schema).is_ok_and(|given| given.is_string());
     if results.iter().any(|result| gives_variant(result, schema)) && !results.iter().any(|result| is_text(result)) {
         for default in results.iter_mut().filter(|result| is_default(result)) {

@@ -7,8 +7,8 @@ use crate::text::lambdas::operation_of;
 use crate::text::settings::Dialect;
 use crate::text::walk::{has_expr, walk_mut};
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select, SelectItem, Spanned, TableAlias,
-    TableAliasColumnDef, VisitorMut,
+    AccessExpr, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select, SelectItem, Spanned,
+    TableAlias, TableAliasColumnDef, VisitorMut,
 };
 use std::ops::ControlFlow;
 
@@ -36,10 +36,25 @@ pub(super) fn unnest_selected(select: &mut Select, catalog: &Catalog) {
             *value = named("unnest", vec![value.clone()], value.span());
             // its argument may be another such call
             open.extend(operands(value).into_iter().flat_map(operands));
+        } else if let Some(members) = members_with_column(value, catalog) {
+            let span = members.span();
+            *members = named("unnest", vec![named("map_entries", vec![members.clone()], span)], span);
         } else if !is_call(value, &takes_array) {
             open.extend(operands(value));
         }
     }
+}
+
+/// The call in `(json_each(…)).key` or `(json_each(…)).value`. These name a column of its rows, and not a key of the MAP that it returns.
+fn members_with_column<'a>(value: &'a mut Expr, catalog: &Catalog) -> Option<&'a mut Expr> {
+    let Expr::CompoundFieldAccess { root, access_chain } = value else { return None };
+    let Expr::Nested(call) = root.as_mut() else { return None };
+    let AccessExpr::Dot(Expr::Identifier(column)) = access_chain.first()? else { return None };
+    let lists_members = |function: &str| {
+        matches!(function, "json_each" | "json_each_text" | "jsonb_each" | "jsonb_each_text")
+            && !catalog.is_user_defined(function)
+    };
+    (matches!(normal(column).as_str(), "key" | VALUE) && is_call(call, &lists_members)).then_some(call.as_mut())
 }
 
 fn takes_array(function: &str) -> bool {
@@ -50,7 +65,16 @@ fn takes_array(function: &str) -> bool {
 
 fn operands(value: &mut Expr) -> Vec<&mut Expr> {
     match value {
-        Expr::Cast { expr, .. } | Expr::Nested(expr) | Expr::UnaryOp { expr, .. } => vec![expr.as_mut()],
+        Expr::Cast { expr, .. }
+        | Expr::ILike { expr, .. }
+        | Expr::InList { expr, .. }
+        | Expr::IsNotNull(expr)
+        | Expr::IsNull(expr)
+        | Expr::Like { expr, .. }
+        | Expr::Nested(expr)
+        | Expr::Substring { expr, .. }
+        | Expr::Trim { expr, .. }
+        | Expr::UnaryOp { expr, .. } => vec![expr.as_mut()],
         Expr::BinaryOp { left, right, .. } => vec![left.as_mut(), right.as_mut()],
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
             let values = list.args.iter_mut().filter_map(|argument| match argument {
