@@ -9,7 +9,7 @@ runner := python3 -B tools/runner/run.py
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-handover bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -127,6 +127,11 @@ bench-views: ## Queries of a materialized view beside PostgreSQL; needs Python a
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/views/run.sh $(release) $(WITH)
+
+bench-handover: ## Pauses of the output during changes and kills, for six kinds of state; needs Python and micromamba
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/handover/run.sh $(release) $(WITH)
 
 bench-mirror: ## A mirror of 1,000 tables on distant servers, and one of pgbench; needs Python and PostgreSQL
 	@tools/need.sh build

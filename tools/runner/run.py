@@ -29,6 +29,7 @@ SCRIPTS = [
     ("benches/topics/check.sh", "slow, needs Kafka"),
     ("benches/tpch/check.sh", "slow, needs Python"),
     ("benches/mirror/check.sh", "slow, needs PostgreSQL"),
+    ("benches/handover/check.sh", "slow, needs Python and S3"),
     ("benches/views/check.sh", "slow, needs PostgreSQL"),
     ("tools/feeds/check.sh", "slow, needs Python and Mosquitto and OpenSearch"),
     ("tools/docs/build.sh", "needs Python"),
