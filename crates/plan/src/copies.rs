@@ -79,7 +79,7 @@ fn over_table_key(plan: &Plan, id: StepId, values: Vec<Expr>) -> Option<(StepId,
 }
 
 pub(crate) fn readers(plan: &Plan, id: StepId) -> impl Iterator<Item = (StepId, &Step)> {
-    plan.steps.iter().enumerate().filter(move |(_, step)| step.inputs.iter().any(|input| input.from == id))
+    plan.steps.iter().enumerate().skip(id + 1).filter(move |(_, step)| step.inputs.iter().any(|input| input.from == id))
 }
 
 /// True if step `id` keeps the keys of the newest rows, and not their values.

@@ -32,6 +32,9 @@ impl Plan {
             sources.retain(|source| !is_untimed(source));
         }
         let probing: BTreeSet<StepId> = upstream(&self.steps, id, |step| self.inputs_with_time(step)).collect();
+        if sources.iter().all(|source| probing.contains(source)) {
+            return sources;
+        }
         let looked_up: BTreeSet<StepId> = self.processing_time_joins().flat_map(|[_, tables]| tables).collect();
         sources.retain(|source| !is_untimed(source) || probing.contains(source) || !looked_up.contains(source));
         sources

@@ -131,7 +131,9 @@ impl Plan {
     /// The later join whose operator does the work of step `id`, if there is one.
     pub fn fused_into(&self, id: StepId) -> Option<StepId> {
         let may_be_fused = |id: &StepId| matches!(self.steps[*id].action, Action::Transform(_) | Action::Join(_));
-        let path = std::iter::successors(Some(id), |step| self.only_reader_of(*step)).take_while(may_be_fused);
+        let path = std::iter::successors(Some(id).filter(may_be_fused), |step| {
+            self.only_reader_of(*step).filter(may_be_fused)
+        });
         let joins = path.skip(1).filter(|step| matches!(self.steps[*step].action, Action::Join(_)));
         joins
             .take_while(|join| self.chain_with_all_columns(*join).is_some_and(|chain| chain.fused.contains(&id)))

@@ -25,7 +25,13 @@ pub fn is_exchanged(plan: &Plan, id: StepId, route: &Route) -> bool {
 /// The sink that routes the input of step `id`: by [partition](Sink::partitioner) if it is only appended to, or else by its
 /// [equivalent keys](Sink::equivalent_keys). Those are brought together where their changes are netted.
 pub fn partitioned_sink(plan: &Plan, id: StepId) -> Option<&Arc<dyn Sink>> {
-    let (sink_id, step) = plan.sinks().find(|(sink, _)| *sink == id || plan.steps[*sink].inputs[0].from == id)?;
+    if !matches!(plan.steps[id].action, Action::NetChanges(_) | Action::Sink(_)) {
+        return None;
+    }
+    let (sink_id, step) = (id..plan.steps.len()).find_map(|later| match &plan.steps[later].action {
+        Action::Sink(step) if later == id || plan.steps[later].inputs[0].from == id => Some((later, step)),
+        _ => None,
+    })?;
     let input = plan.steps[sink_id].inputs[0].from;
     let routed = if matches!(plan.steps[input].action, Action::NetChanges(_)) { input } else { sink_id };
     let has_routes = match step.sink.changes() {

@@ -142,8 +142,9 @@ const TICKS_MAX: u32 = 30;
 /// Interval at which a tick that waits for a commit looks for a stall. The sources wake it when they are there.
 const CUT_POLL: Duration = Duration::from_millis(10);
 
-/// Least length of an epoch for each table that reads a log. Idle tables take part in every epoch, and this bounds their share of the CPU.
-const TICK_PER_TABLE: Duration = Duration::from_micros(250);
+/// The length of an epoch for each table that reads a log. Idle tables take part in every epoch, and this bounds their share of the CPU.
+/// A checkpoint that is due shortens the epoch, at most to 1/[`EARLY`].
+const TICK_PER_TABLE: Duration = Duration::from_millis(1);
 
 /// The number of workers that read the snapshots of more tables than that. Each needs a connection.
 const SNAPSHOT_WORKERS: usize = 4;
@@ -260,11 +261,16 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
             }
             let mut until_tick = Duration::MAX;
             if let Tick::Every(every) = local.plan.settings.tick {
-                let every = every.max(TICK_PER_TABLE * local.logs.tables() as u32);
+                let of_tables = TICK_PER_TABLE * local.logs.tables() as u32;
+                let has_many_tables = of_tables > every;
+                let every = every.max(of_tables / EARLY);
+                let tick = of_tables.min(checkpoint_schedule.due_at(&local).saturating_sub(last)).max(every);
                 let elapsed = local.context.clock.monotonic().saturating_sub(last);
                 let full = local.early_tick.take() && elapsed >= every / EARLY;
-                // each epoch is a pass over the state on disk, so a backlog is best worked off in few, large ones
-                let open_max = if local.budget.has_spilled() { 1 } else { local.plan.settings.inflight_epochs };
+                // each epoch is a pass over the state on disk, so a backlog is best worked off in few, large ones;
+                // with many tables even empty epochs take long, and a change must not queue behind several
+                let open_max =
+                    if local.budget.has_spilled() || has_many_tables { 1 } else { local.plan.settings.inflight_epochs };
                 let grown = match open.front() {
                     _ if local.behind.borrow().is_empty() => Duration::ZERO,
                     Some((_, since)) => GROWTH * latency.max(local.context.clock.monotonic().saturating_sub(*since)),
@@ -273,7 +279,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 let epoch = *now.time();
                 // while earlier epochs are open, it is their end that frees memory
                 let frees_memory = open.is_empty() && local.budget.is_full(epoch);
-                let is_due = elapsed >= grown.clamp(every, every.saturating_mul(TICKS_MAX)) || full || frees_memory;
+                let is_due = elapsed >= grown.clamp(tick, every.saturating_mul(TICKS_MAX)) || full || frees_memory;
                 let cut = ((is_due || local.logs.is_cutting(epoch)) && open.len() < open_max)
                     .then(|| local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic()));
                 if let Some(cut @ (Cut::AtCommit | Cut::InTransaction)) = cut {
@@ -308,7 +314,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 until_tick = match cut {
                     Some(Cut::NotYet) => CUT_POLL,
                     _ if open.len() >= open_max => Duration::MAX,
-                    _ => (last + every).saturating_sub(local.context.clock.monotonic()),
+                    _ => (last + tick).saturating_sub(local.context.clock.monotonic()),
                 };
             }
             // the sources of other workers cannot wake it when they run out of memory
@@ -399,11 +405,23 @@ impl CheckpointSchedule {
         CheckpointSchedule { every: local.checkpoint_interval(), last, requested: None, admitted: 0 }
     }
 
+    fn is_under_way(&self, local: &Local) -> bool {
+        self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested))
+    }
+
+    /// The monotonic time at which the interval ends; [`Duration::MAX`] while that would not cause a checkpoint.
+    fn due_at(&self, local: &Local) -> Duration {
+        match self.every {
+            Some(Interval::Every(every)) if !self.is_under_way(local) => {
+                self.last.map_or(Duration::ZERO, |last| last.saturating_add(every))
+            }
+            _ => Duration::MAX,
+        }
+    }
+
     /// True if `epoch` ends with a checkpoint. A checkpoint that is due by time waits while another one is under way.
     fn ends_with_checkpoint(&mut self, epoch: Epoch, local: &Local) -> bool {
         let now = local.context.clock.monotonic();
-        let under_way =
-            self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested));
         // deltas and staged records are held until a checkpoint, and grow with the rows since the last one
         let admitted = local.budget.admitted();
         let frees_memory = local.recorder.wants_checkpoint()
@@ -418,7 +436,7 @@ impl CheckpointSchedule {
             },
             Some(Interval::Epochs(epochs)) => (epoch + 1).is_multiple_of(epochs),
         };
-        if !due || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
+        if !due || (self.is_under_way(local) && matches!(self.every, Some(Interval::Every(_)))) {
             return false;
         }
         (self.last, self.requested) = (Some(now), Some(epoch));
