@@ -126,11 +126,12 @@ impl Table {
     /// The metadata of a table that has to exist.
     pub fn existing(&self, metadata: Option<Arc<Metadata>>) -> Result<Arc<Metadata>> {
         metadata.ok_or_else(|| {
-            self.locate(
-                Error::invalid("there is no such table")
-                    .external()
-                    .help("check 'catalog-database' and 'catalog-table'; or was it dropped?"),
-            )
+            let help = if self.address.name.name.contains('$') {
+                "metadata tables such as t$snapshots are not supported: query them with Spark, Trino or PyIceberg"
+            } else {
+                "check 'catalog-database' and 'catalog-table'; or was it dropped?"
+            };
+            self.locate(Error::invalid("there is no such table").external().help(help))
         })
     }
 
