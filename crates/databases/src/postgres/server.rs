@@ -392,9 +392,14 @@ impl Client {
     }
 
     fn run_on_threads(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        if threads > 1 && self.prepared.set(Mutex::default()).is_ok() {
+            // Planning a query of the catalog takes longer than running it. If the connection is broken, `work` reports that.
+            let _ = self.run(
+                "SELECT set_config(name, 'force_generic_plan', false) FROM pg_settings WHERE name = 'plan_cache_mode'",
+            );
+        }
         std::thread::scope(|scope| {
             for _ in 1..threads {
-                self.prepared.get_or_init(Mutex::default);
                 // with fewer threads the work only takes longer
                 let _ = std::thread::Builder::new().name("catalog".into()).spawn_scoped(scope, work);
             }
