@@ -1,6 +1,7 @@
 """The checks of python/tests/test_connectors.py that take too long for every run."""
 
 import time
+from collections import Counter
 
 import pytest
 from test_connectors import CHECKPOINTS, FILES, RUN, source
@@ -76,11 +77,11 @@ def test_nothing_is_acknowledged_or_written_before_a_checkpoint(project):
                 finally:
                     note("finally")
             def acknowledge(self, receipts):
-                note(f"acknowledged={len(receipts)}")
+                note("acknowledged " * len(receipts))
             def close(self):
                 note("closed")
         def late(batch):
-            note(f"written={len(batch.rows)}")
+            note("written " * len(batch.rows))
         def early(batch):
             print(*batch.row_ids, file=open("seen", "a"))
         """,
@@ -95,7 +96,7 @@ def test_nothing_is_acknowledged_or_written_before_a_checkpoint(project):
     job.terminate()
     assert job.wait(120) == 0
     rows = len(set(project.lines("seen")))
-    assert sorted(project.lines("calls")) == [f"acknowledged={rows}", "closed", "finally", f"written={rows}"]
+    assert Counter(project.lines("calls")) == {"acknowledged": rows, "written": rows, "finally": 1, "closed": 1}
 
 
 def test_a_sink_that_hangs_or_dies_gets_the_batch_again(project):

@@ -189,7 +189,7 @@ def test_mqtt_loses_no_message(project):
         project.wait_for(lambda: "n/#" in project.lines("server.log"))
         project.write("own.py", NUMBERS)
         sink = f"CREATE TABLE o {options('sink', 'mqtt', url=url, topic='n/{n}')} AS SELECT * FROM t;"
-        project.write("send.sql", CHECKPOINTS + NUMBERS_TABLE + sink)
+        project.write("send.sql", "SET 'pipeline.name' = 'send';" + CHECKPOINTS + NUMBERS_TABLE + sink)
         sender = project.start("run", "send.sql", "--no-restart")
         time.sleep(5)
         kill(subscriber)
@@ -224,7 +224,7 @@ def write_through_kills(project, server, plain, keyed, count_rows):
     project.wait_for(lambda: count_rows() >= ROWS // 2)
     kill(server.process)
     project.write("second-half", "")
-    project.wait_for(lambda: "cannot publish now" in (project.folder / "log").read_text())
+    project.wait_for(lambda: "cannot publish" in (project.folder / "log").read_text())
     server.start()
     assert job.wait(300) == 0, (project.folder / "log").read_text()
 
@@ -262,7 +262,7 @@ def test_opensearch_has_each_document_once(project):
         assert httpx.get(f"{server.url}/plain/_mapping").json()["plain"]["mappings"]["properties"]["at"] == {"type": "date"}
 
         table = project.table("n STRING", [{"n": "many"}, {"n": "-1"}, {"n": "-2"}])
-        project.write("refused.sql", f"{CHECKPOINTS} {table} CREATE TABLE o {plain} AS SELECT * FROM t;")
+        project.write("refused.sql", f"SET 'checkpoint_store' = 'other'; {table} CREATE TABLE o {plain} AS SELECT * FROM t;")
         refused = project.run("run", "refused.sql")
         assert refused.returncode == 3 and "mapper_parsing_exception" in refused.stderr
         assert project.run("run", "refused.sql", "--skip-refused").returncode == 0

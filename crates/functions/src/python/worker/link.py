@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import struct
 import sys
@@ -22,7 +23,8 @@ ALL = 0
 SOCKET_BYTES = 1 << 20
 FRAMES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 1000
-OWN_FILE = "<highwater>"
+# This program, and the parts of Python through which it imports and calls the user's code.
+HIDDEN_FILES = re.compile(r"<highwater>|<frozen importlib|/importlib/__init__\.py$|/concurrent/futures/")
 
 
 class Failure(Exception):
@@ -66,8 +68,8 @@ class Link:
 
 
 def described(error: BaseException) -> str:
-    """`error` with its traceback, on one line as all of Highwater's messages are. The frames of this program are left out."""
-    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename != OWN_FILE]
+    """`error` with its traceback, on one line as all of Highwater's messages are."""
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not HIDDEN_FILES.search(frame.filename)]
     places = [f"{os.path.basename(frame.filename)}:{frame.lineno} in {frame.name}" for frame in frames]
     if len(places) > FRAMES_MAX:
         places[FRAMES_MAX // 2 : -FRAMES_MAX // 2] = ["…"]
