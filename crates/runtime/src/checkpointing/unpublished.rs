@@ -15,7 +15,7 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, Delivery, Publisher, ShardName};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
+use highwater_core::time::{Backoff, Epoch};
 use highwater_plan::{Plan, SinkStep, StepId};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
@@ -26,7 +26,7 @@ use tracing::warn;
 const RECOVERY_WAIT: Duration = Duration::from_secs(120);
 
 /// Backoff between attempts to publish the records of an earlier generation.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
 
 /// Maximum number of shards that are published at the same time. Opening a publisher mostly waits for its target.
 const PARALLEL_MAX: usize = 16;
@@ -143,6 +143,7 @@ fn retry_publishing(
 ) -> Result<()> {
     let clock = &context.clock;
     let start = clock.monotonic();
+    let mut pause = BACKOFF.first;
     loop {
         match attempt(&mut refusals) {
             Err(error)
@@ -153,7 +154,8 @@ fn retry_publishing(
                 refusals.newer_generation().map_or(Ok(()), Err)?;
                 let ShardName { table, shard, .. } = refusals.name();
                 warn!(table, shard, %error, "cannot publish the records that the previous run left; trying again");
-                clock.sleep(RETRY_PAUSE);
+                clock.sleep(pause);
+                pause = BACKOFF.after(pause);
             }
             outcome => return outcome,
         }
