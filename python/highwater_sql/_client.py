@@ -42,7 +42,7 @@ class Client:
         return self._json("submit", *arguments, "-", text=str(definition))
 
     def rollback(self, name: str, **options: Any) -> Any:
-        """Returns to the version before the current one, or to the version `to`, with the files that it had."""
+        """Returns to the earlier version that ran last, or to the version `to`, with the files that it had."""
         return self._json("rollback", *flags(**options), "--", name)
 
     def pipelines(self) -> Any:

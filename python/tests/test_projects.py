@@ -115,6 +115,14 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     assert model_of(3) == "first"
 
 
+def test_a_rollback_skips_a_version_that_was_rolled_back(project, monkeypatch):
+    client = serve(project, monkeypatch)
+    for model in ["good", "bad", "worse"]:
+        write(project.folder, {"p.sql": IDLE, "f.py": "", "model.txt": model})
+        client.submit("p.sql", wait=True)
+        assert model == "good" or client.rollback("p", wait=True)["version"] == 1
+
+
 def test_files_that_are_not_sent_are_found_on_the_node_unless_the_project_is_listed(project, monkeypatch, capsys):
     client = serve(project, monkeypatch)
     code = """

@@ -13,7 +13,7 @@ use highwater_server::model::view::{Details, Version};
 pub struct Arguments {
     /// Name of the pipeline
     name: String,
-    /// The version to return to [default: the one before the current one]
+    /// The version to return to [default: the earlier version that ran last]
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     #[command(flatten)]
@@ -30,7 +30,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let details: Details = serde_json::from_str(&client.text(&["pipelines", name], &[])?)
         .map_err(|error| client.invalid_response(&error.to_string()))?;
     let current = details.summary.version;
-    let is_wanted = |known: &Version| arguments.to.map_or(known.version < current, |to| known.version == to);
+    // The version with the next lower number may be one that was itself rolled back.
+    let mut earlier = details.attempts.iter().map(|attempt| attempt.version).filter(|version| *version < current);
+    let ran_last = earlier.find(|version| details.versions.iter().any(|known| known.version == *version));
+    let is_wanted =
+        |known: &Version| arguments.to.or(ran_last).map_or(known.version < current, |to| known.version == to);
     let version = details.versions.into_iter().find(is_wanted).ok_or_else(|| {
         let wanted = arguments.to.map_or_else(|| format!("before {current}"), |to| to.to_string());
         Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {wanted}"))
