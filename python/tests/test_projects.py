@@ -115,6 +115,16 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     assert model_of(3) == "first"
 
 
+def test_diff_does_not_call_a_new_model_the_same_without_a_row_to_compare(project, monkeypatch):
+    client = serve(project, monkeypatch)
+    query = project.table("n BIGINT", []) + FUNCTION.format("f", "f.py") + "SELECT f(n) FROM t;"
+    write(project.folder, {"job/p.sql": query, "job/f.py": "def f(n): return str(n)", "job/model.txt": "first"})
+    client.submit("job/p.sql", wait=True)
+    assert project.run("diff", "p", "job/p.sql").returncode == 0
+    project.write("job/model.txt", "second")
+    assert project.run("diff", "p", "job/p.sql").returncode == 1
+
+
 def test_a_rollback_skips_a_version_that_was_rolled_back(project, monkeypatch):
     client = serve(project, monkeypatch)
     for model in ["good", "bad", "worse"]:

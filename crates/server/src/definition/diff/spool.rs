@@ -13,15 +13,17 @@ use highwater_connector::Context;
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::variant::variants_as_json;
 use highwater_core::batch::{Batch, from_arrow};
+use highwater_core::bundle::project_folder;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{Action, Plan};
+use highwater_plan::{Action, Plan, StepId};
 use highwater_runtime::backfill::{BackfillOptions, describe_step};
 use highwater_runtime::replay::changed::{Change, ChangedReplay};
 use highwater_runtime::replay::scans::{ReadColumns, ScanReason, Scans};
 use highwater_runtime::replay::{EpochResults, RunningReplay, Written};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
@@ -247,7 +249,10 @@ fn sink_notes(header: &Header, new_tables: &[Shape], diffs: &[TableDiff]) -> Vec
 
 fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
     let lineages = plan.lineages(|_| String::new());
+    // A new model is in no plan, but changes the queries that call Python. The folder of a project is named by its content.
+    let project = project_folder(Path::new("")).unwrap_or_default().display().to_string();
     let shape = |table: &Written| {
+        let code = if calls_python(plan, table.step) { project.as_str() } else { "" };
         let step = &plan.steps[table.step];
         let sink = if let Action::Sink(sink) = &step.action { Some(sink) } else { None };
         let primary_key = sink.map(|sink| sink.key.clone()).unwrap_or_default();
@@ -260,13 +265,25 @@ fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
                 .or_else(|| plan.steps.properties(step.inputs[0].from).keys.first_unique()),
             primary_key,
             options: sink.map(|sink| sink.options.clone()).unwrap_or_default(),
-            lineage: lineages[&table.step].rows.clone(),
+            lineage: format!("{}{code}", lineages[&table.step].rows),
             replaces: sink.is_some_and(|sink| sink.replaces_by_key()),
             has_past: replaying.with_past.contains(&table.step),
             is_view: sink.is_none(),
         }
     };
     replaying.tables.iter().map(shape).collect()
+}
+
+/// True if step `id`, or one upstream of it, calls a Python function.
+fn calls_python(plan: &Plan, id: StepId) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![id];
+    while let Some(id) = pending.pop() {
+        if seen.insert(id) {
+            pending.extend(plan.steps[id].inputs.iter().map(|input| input.from));
+        }
+    }
+    seen.into_iter().any(|id| !plan.steps[id].action.external_functions().is_empty())
 }
 
 /// Gives `take` the results of each epoch, and ends the replay.
