@@ -144,6 +144,8 @@ def test_a_web_feed_is_read_exactly_once(project, name, path, arguments):
         copy_to_files(project, "n INT", options("source", name, url=f"http://{address}/{path}", **arguments, **{"header.X-Key": "k"}))
         for _ in range(3):
             kill(run_until(project, len(project.written()) + 150))
+        project.write("p.sql", (project.folder / "p.sql").read_text().replace(f"/{path}", f"/other/{path}"))
+        assert "has read the " + name in project.run(*RUN, "--no-restart").stderr
     assert numbers_written(project) == list(range(len(project.written())))
 
 

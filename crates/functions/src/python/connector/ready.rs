@@ -56,6 +56,19 @@ pub fn source(table: &Table) -> Option<ReadySource> {
     Some(ReadySource { entry, recovery, guarantee })
 }
 
+/// Names the web feed in which the position of `table` is valid. The host may move and the query may have a rotated key, so only the
+/// path counts. That may have a key, too, and is not shown.
+pub fn feed(table: &Table) -> Option<String> {
+    let options = &table.options;
+    let source = options.text(&SOURCE)?;
+    if source != "sse" && !(source == "http-poll" && options.is_given(ARGUMENT.of("cursor"))) {
+        return None;
+    }
+    let (_, url) = options.each(&ARGUMENT).find(|(name, _)| *name == "url")?;
+    let path = url.text.split('?').next()?.splitn(4, '/').nth(3).unwrap_or_default();
+    Some(format!("the {source} feed whose path has the digest {}", &blake3::hash(path.as_bytes()).to_hex()[..8]))
+}
+
 /// The ready sink that `table` names.
 pub fn sink(table: &Table) -> Option<ReadySink> {
     let documents = |entry| ReadySink {

@@ -22,6 +22,7 @@ pub struct PythonSource {
     code: Arc<TableCode>,
     reading: Reading,
     guarantee: &'static str,
+    input: Option<String>,
     /// The process that has listed the splits, until a worker takes it to read some.
     spare: Mutex<Option<TableProcess>>,
 }
@@ -52,6 +53,7 @@ impl PythonSource {
         Ok(PythonSource {
             code: TableCode::new(options, Side::Read, entry, Arc::clone(&reading.schema), call)?,
             guarantee: ready.map_or(recovery.guarantee(), |ready| ready.guarantee),
+            input: ready::feed(table),
             reading,
             spare: Mutex::default(),
         })
@@ -88,6 +90,10 @@ impl Source for PythonSource {
             _ => self.guarantee,
         };
         Some(guarantee.to_owned())
+    }
+
+    fn input(&self) -> Option<String> {
+        self.input.clone()
     }
 
     fn splits(&self, _: &Context) -> Result<Vec<String>> {
