@@ -10,7 +10,7 @@ use crate::support::pipeline::{Shape, run};
 use crate::support::queries::{QUERIES, text};
 use arrow::datatypes::SchemaRef;
 use highwater::checkpoint::log::{Log, Order};
-use highwater::connector::{Context, Source, Split, SplitStart};
+use highwater::connector::{Context, Polled, Source, Split, SplitStart};
 use highwater::error::{Error, ErrorKind};
 use highwater::plan::Action;
 use highwater::runtime::handover::Progress;
@@ -19,31 +19,62 @@ use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A source whose rows a follower has to get from its primary.
-struct ReadOnce(Arc<dyn Source>);
+/// A source whose rows arrive slowly while there are faults, so that its short input lasts for several handovers.
+struct Paced {
+    source: Arc<dyn Source>,
+    world: Arc<World>,
+    /// False if a follower has to get the rows from its primary.
+    can_reread: bool,
+}
 
-impl Source for ReadOnce {
+impl Source for Paced {
     fn wrapped(&self) -> Option<&dyn Source> {
-        Some(self.0.as_ref())
+        Some(self.source.as_ref())
     }
 
     fn schema(&self) -> SchemaRef {
-        self.0.schema()
+        self.source.schema()
     }
 
     fn bounded(&self) -> bool {
-        self.0.bounded()
+        self.source.bounded()
     }
 
     fn splits(&self, context: &Context) -> Result<Vec<String>, Error> {
-        self.0.splits(context)
+        self.source.splits(context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>, Error> {
-        self.0.open(splits, context)
+        let pace = |split| Box::new(PacedSplit { split, world: Arc::clone(&self.world), polls: 0 }) as Box<dyn Split>;
+        Ok(self.source.open(splits, context)?.into_iter().map(pace).collect())
     }
 
     fn can_reread(&self, _: &str) -> bool {
+        self.can_reread
+    }
+}
+
+struct PacedSplit {
+    split: Box<dyn Split>,
+    world: Arc<World>,
+    polls: u64,
+}
+
+impl Split for PacedSplit {
+    fn poll(&mut self, rows_max: usize) -> Result<Polled, Error> {
+        self.polls += 1;
+        if self.world.calm() || self.polls.is_multiple_of(5) { self.split.poll(rows_max) } else { Ok(Polled::Pending) }
+    }
+
+    fn position(&self) -> u64 {
+        self.split.position()
+    }
+
+    fn place(&self, row: usize) -> String {
+        self.split.place(row)
+    }
+
+    fn caught_up(&self) -> bool {
         false
     }
 }
@@ -176,10 +207,9 @@ fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
     // Otherwise the primary reads most of the input before its first commit.
     definition.plan.settings.inflight_epochs = 1;
     for step in &mut definition.plan.steps {
-        if let Action::Source(step) = &mut step.action
-            && rng.random_bool(0.3)
-        {
-            step.source = Arc::new(ReadOnce(Arc::clone(&step.source)));
+        if let Action::Source(step) = &mut step.action {
+            let source = Arc::clone(&step.source);
+            step.source = Arc::new(Paced { source, world: Arc::clone(world), can_reread: rng.random_bool(0.7) });
         }
     }
     let (expected, _) = run(&text(&definition.table, definition.query), &definition.table, Shape::Threads(1));
@@ -232,11 +262,16 @@ fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
 #[test]
 fn no_row_is_lost_or_doubled_wherever_a_handover_is_interrupted() {
     let (mut seeds, mut takeovers) = (0, 0);
-    for seed in highwater_testkit::seeds(20) {
+    for seed in highwater_testkit::seeds(40) {
         let mut rng = StdRng::seed_from_u64(seed);
         let swarm = Swarm::random(&mut rng);
         // A follower makes many requests before it takes over, and any failed one ends it.
-        let world = World::new(Swarm { store: swarm.store / 10.0, hangs: swarm.hangs / 4.0, ..swarm });
+        let world = World::new(Swarm {
+            store: swarm.store / 10.0,
+            hangs: swarm.hangs / 4.0,
+            passes: swarm.passes / 3.0,
+            ..swarm
+        });
         seeds += 1;
         takeovers += simulate(&world, rng).unwrap_or_else(|failure| {
             let events = world.trace(|trace| trace.text());
@@ -244,5 +279,5 @@ fn no_row_is_lost_or_doubled_wherever_a_handover_is_interrupted() {
         });
     }
     println!("{seeds} seeds, {takeovers} takeovers");
-    assert!(seeds < 20 || takeovers > 0, "no follower has taken over");
+    assert!(seeds == 1 || takeovers > 0, "no follower has taken over");
 }

@@ -174,7 +174,10 @@ fn a_corrected_table_loses_the_keys_that_the_primary_writes_during_the_handover(
 
 #[test]
 fn a_follower_whose_results_differ_gives_up() {
-    let lottery = keyed("t", "SELECT user_id, sum(CAST(random() * 1e15 AS BIGINT)) FROM events GROUP BY user_id");
+    let lottery = keyed(
+        "t",
+        "SELECT user_id, sum(n) FROM (SELECT user_id, CAST(random() * 1e15 AS BIGINT) AS n FROM events) GROUP BY user_id",
+    );
     let mut world = staged_world();
     let primary = world.run(&lottery, StartOptions::default(), &[(1, 1)]);
     let follower = follow(&mut world, &primary, 1, &lottery, StartOptions::default());
