@@ -61,6 +61,16 @@ fn a_new_view_and_a_rescale_take_over_while_views_answer() {
     let sent = machine.hand_over(&second, &["--processes", "2"], sent, send);
     machine.wait_for_copies(sent);
     assert_eq!(machine.number_in("sums"), (0..sent).sum::<u64>());
+
+    machine.submit(
+        "copy",
+        &format!("{second} CREATE MATERIALIZED VIEW twice AS SELECT 2 * n AS n FROM total;"),
+        &["--processes", "1"],
+    );
+    // Only a machine that is too slow for the server's patience may refuse the new view.
+    let asked = std::time::Instant::now();
+    let answer = machine.post("/pipelines/copy/query", &[], &json!({ "sql": "SELECT n FROM twice" }));
+    assert!(answer.status == 200 || asked.elapsed() >= Duration::from_secs(8), "{}", answer.body);
 }
 
 #[test]

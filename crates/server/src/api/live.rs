@@ -36,6 +36,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Time for which a query that the running version refuses waits for a handover. A follower of an idle pipeline takes up to 10 s.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The routes, and their description.
 pub fn routes() -> OpenApiRouter<Arc<Server>> {
     OpenApiRouter::new()
@@ -104,6 +107,23 @@ async fn is_ready(server: &Server, name: &Name, attempt: &Attempt) -> bool {
     matches!(response, Ok(Ok(response)) if response.status().is_success())
 }
 
+/// Waits for the end of `attempt` if another version is to replace it. False if none is, or if that takes too long.
+async fn wait_for_new_version(server: &Server, name: &Name, attempt: &Attempt) -> bool {
+    let deadline = server.clock.monotonic() + HANDOVER_TIMEOUT;
+    while server.clock.monotonic() < deadline {
+        let state = server.state();
+        let desired = state.pipelines.get(name).and_then(|pipeline| pipeline.spec.as_ref());
+        if desired.is_none_or(|desired| desired.spec.version == attempt.version) {
+            return false;
+        }
+        if !state.is_open(name, attempt.number) {
+            return true;
+        }
+        tokio::time::sleep(START_POLL_INTERVAL).await;
+    }
+    false
+}
+
 /// Forwards a request to the pipeline's process 0. If that is about to start, the request waits for it.
 pub async fn forward(
     server: &Server,
@@ -112,7 +132,7 @@ pub async fn forward(
     path: &str,
     body: String,
 ) -> Result<Response, Failure> {
-    let deadline = server.clock.monotonic() + START_TIMEOUT;
+    let mut deadline = server.clock.monotonic() + START_TIMEOUT;
     let (response, body) = loop {
         let state = server.state();
         let pipeline = find_pipeline(&state, name)?;
@@ -131,6 +151,13 @@ pub async fn forward(
                 match server.request_process(name, attempt, request).await {
                     // after any other end the request is not repeated: it may have been the cause
                     Err(_) if waits && is_stopping => {}
+                    // A client that has just submitted a version may ask for a view or column that only this version has.
+                    Ok(response) if response.status().is_client_error() => {
+                        if !wait_for_new_version(server, name, attempt).await {
+                            break response.into_parts();
+                        }
+                        deadline = server.clock.monotonic() + START_TIMEOUT;
+                    }
                     response => break response?.into_parts(),
                 }
             }
