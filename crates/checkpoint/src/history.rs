@@ -137,7 +137,7 @@ impl RecordedEpochs {
 }
 
 fn records_of(bindings: &[Binding]) -> u64 {
-    bindings.iter().flat_map(|binding| &binding.sources).flat_map(|source| &source.splits).map(|split| split.rows).sum()
+    bindings.iter().map(Binding::records).sum()
 }
 
 /// The index in `chain` of the first checkpoint whose epochs [`ReplayStart::Newest`] has. `last` is the manifest of the chain's end.

@@ -164,6 +164,13 @@ pub struct Binding {
     pub sources: Vec<SourceBinding>,
 }
 
+impl Binding {
+    /// The number of records that were read in the epoch.
+    pub fn records(&self) -> u64 {
+        self.sources.iter().flat_map(|source| &source.splits).map(|split| split.rows).sum()
+    }
+}
+
 /// End positions of a source's splits in an epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceBinding {

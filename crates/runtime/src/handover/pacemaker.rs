@@ -23,6 +23,11 @@ use std::time::Duration;
 /// Limit for the feeds in memory, the epochs in the dataflow, and the shadow checkpoints in progress.
 const IN_FLIGHT_MAX: usize = 2;
 
+/// More epochs may be in the dataflow while they have few rows together. Such epochs take little but their latency, so a follower gains
+/// only if it overlaps more of them than its primary.
+const SMALL_EPOCHS_MAX: usize = 32;
+const SMALL_ROWS_MAX: u64 = 16_384;
+
 /// What the metronome does next.
 pub(crate) enum Beat {
     /// It sends the orders for the open epoch, and opens this one.
@@ -49,6 +54,8 @@ pub(crate) struct Pacemaker {
     /// The feeds that have epochs left to order, and the number of ordered epochs of the first.
     feeds: VecDeque<Fetched>,
     ordered: usize,
+    /// The epochs in the dataflow, each with its number of rows.
+    open: VecDeque<(Epoch, u64)>,
     /// The primary's checkpoint up to which feeds were fetched.
     fetched_until: Epoch,
     /// For each ordered feed that is not verified yet, the follower's epoch at its end.
@@ -82,6 +89,7 @@ impl Pacemaker {
             next_poll: Duration::ZERO,
             feeds: VecDeque::new(),
             ordered: 0,
+            open: VecDeque::new(),
             fetched_until: base.epoch,
             unverified: VecDeque::new(),
             verified: 0,
@@ -105,9 +113,9 @@ impl Pacemaker {
         }
         self.fetch(local)?;
         let pending = local.following.expected.borrow().len();
-        let open_max = if local.budget.has_spilled() { 1 } else { IN_FLIGHT_MAX as Epoch };
+
         if pending < IN_FLIGHT_MAX
-            && !local.probe.less_equal(&epoch.saturating_sub(open_max))
+            && self.has_room(local)
             && let Some(orders) = self.replay(epoch, local)?
         {
             return Ok(Beat::Epoch(orders, epoch + 1));
@@ -120,6 +128,14 @@ impl Pacemaker {
             _ => {}
         }
         Ok(Beat::Wait)
+    }
+
+    /// True if the dataflow can take another epoch.
+    fn has_room(&mut self, local: &Local) -> bool {
+        self.open.retain(|(epoch, _)| local.probe.less_equal(epoch));
+        let are_small = self.open.iter().map(|(_, rows)| rows).sum::<u64>() < SMALL_ROWS_MAX;
+        let large_max = if local.budget.has_spilled() { 1 } else { IN_FLIGHT_MAX };
+        self.open.len() < if are_small { SMALL_EPOCHS_MAX } else { large_max }
     }
 
     /// Takes a shadow checkpoint as soon as state is restored and backfilled, so that the takeover need not store that state.
@@ -167,6 +183,7 @@ impl Pacemaker {
         let binding = feed.bindings.get(self.ordered).ok_or_else(|| Error::corrupt("a feed has no epochs"))?;
         self.ordered += 1;
         self.wall = binding.wall;
+        self.open.push_back((epoch, binding.records()));
         let mut stored = local.following.inputs.borrow_mut();
         for (origin, rows) in inputs.remove(&binding.epoch).into_iter().flatten() {
             stored.entry((epoch, origin.table.clone())).or_default().push_back((origin, rows));
