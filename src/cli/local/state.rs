@@ -322,7 +322,11 @@ fn rm_all(RmArguments { place, attempts_ended, .. }: &RmArguments, connectors: &
     }
     // sources first: only the state records what the pipeline has reserved
     let mut removed = release_all(&planned.plan, &store, &connectors.releasers())?;
-    store.list("")?.iter().filter(|entry| is_state(&entry.path)).try_for_each(|entry| store.delete(&entry.path))?;
+    let paths = store.list("")?.into_iter().map(|entry| entry.path).filter(|path| is_state(path));
+    let (records, objects): (Vec<String>, Vec<String>) = paths.partition(|path| path.starts_with("log/"));
+    store.concurrently(&objects, |path| store.delete(path))?;
+    // The log goes last and in order, so that an interrupted removal leaves no hole in it.
+    records.iter().try_for_each(|path| store.delete(path))?;
     removed.push(format!("the state in {}", store.location()));
     match place.wants_json() {
         true => print_data(json!({"removed": removed})),

@@ -25,7 +25,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The response timeout for requests that upload or load Python, which may have large models.
+/// The response timeout for requests that upload or load Python, which may have large models, and for those that remove state.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The number of chunks that are uploaded at once.

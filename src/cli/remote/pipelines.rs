@@ -315,7 +315,7 @@ pub fn restart(arguments: &PipelineArguments) -> Result<()> {
 /// Stops a pipeline and removes it from the server.
 pub fn remove(arguments: &RemoveArguments) -> Result<()> {
     let PipelineArguments { name, server } = &arguments.pipeline;
-    let client = server.client()?;
+    let client = server.client()?.patient();
     let details: Details = client.get(&["pipelines", name])?;
     let mut what_became_of_state = format!(
         "; its checkpoints stay in {}\nso does any replication slot: to drop both, submit it again and use `rm --drop-state`",

@@ -13,7 +13,11 @@ use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
+
+/// A removal takes a request for each object in the store, and several for each table of a mirror.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(840);
 
 /// A savepoint that was taken
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -93,7 +97,11 @@ impl Server {
                 .help(format!("stop it with `highwater stop {pipeline}`")));
         }
         let (definition, draft) = self.submitted(pipeline, None)?;
-        let job = Job { read_only: false, ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--json"]) };
+        let job = Job {
+            read_only: false,
+            timeout: REMOVAL_TIMEOUT,
+            ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--json"])
+        };
         let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
         lock(&self.outdated).remove(pipeline);
         log_audit(caller, pipeline, "remove state");
