@@ -15,6 +15,7 @@ mod projections;
 pub(crate) mod restore;
 pub(crate) mod restore_point;
 mod savepoint_copier;
+pub(crate) mod start_options;
 pub(crate) mod startup;
 pub(crate) mod step_checkpoint;
 pub(crate) mod stored_state;

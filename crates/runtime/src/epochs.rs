@@ -2,5 +2,6 @@
 
 pub(crate) mod assignment;
 pub(crate) mod metronome;
+pub(crate) mod orders;
 pub(crate) mod reports;
 pub(crate) mod watermarks;

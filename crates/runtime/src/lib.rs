@@ -29,7 +29,8 @@ mod steps;
 pub mod views;
 
 pub use checkpointing::restore_point::Maintenance;
-pub use checkpointing::startup::{StartFrom, StartOptions, checkpoint_to_restore};
+pub use checkpointing::start_options::{StartFrom, StartOptions};
+pub use checkpointing::startup::checkpoint_to_restore;
 use highwater_plan::views::ViewPlanner;
 use process::worker;
 pub use source::reservations::{release_all, release_sources};
@@ -161,7 +162,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
 /// As [`start_with`], and if the plan has no checkpoints.
 pub fn start_follower(plan: Plan, workers: Workers, environment: Environment, number: u64) -> Result<Running> {
     if plan.settings.checkpoint_store.is_none() && environment.store.is_none() {
-        return Err(handover::give_up("the pipeline has no checkpoints"));
+        return Err(handover::control::give_up("the pipeline has no checkpoints"));
     }
     let control = RunControl::default();
     control.handover().follow(number);

@@ -39,7 +39,7 @@ mod waking;
 
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
-use crate::epochs::metronome::{AssignedSplit, Order};
+use crate::epochs::orders::{AssignedSplit, Order};
 use crate::metrics::StepCounters;
 use crate::steps::async_lookup::pacing::lookups_of;
 use crate::steps::poller::Poller;

@@ -1,7 +1,7 @@
 //! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::checkpointing::key_log).
 
 use crate::checkpointing::stored_state::StoredState;
-use crate::epochs::metronome::Orders;
+use crate::epochs::orders::Orders;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};
 use arrow::array::{ArrayRef, AsArray, Int64Array, make_comparator, new_null_array};

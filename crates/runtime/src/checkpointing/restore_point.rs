@@ -1,20 +1,19 @@
 //! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
 
 use crate::backfill::roles::Backfill;
-use crate::handover::following::FollowerRole;
 use crate::process::io_thread::Offload;
 use crate::sink::threads::SinkThreads;
 use crate::source::leftovers::Leftovers;
 use crate::source::start_positions::StartPositions;
 use crate::source::suspect::{Skip, Suspect};
 use highwater_checkpoint::decide::{Match, Verdict};
-use highwater_checkpoint::feed::FollowerId;
+use highwater_checkpoint::feed::{ComparedStates, FollowerId};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SplitState, StepState, Targets};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
-use highwater_core::time::{Epoch, Rewind, Watermark};
+use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::state::Migration;
 use highwater_plan::{SourceStep, StepId};
 use serde::{Deserialize, Serialize};
@@ -61,6 +60,17 @@ pub struct Beginning {
     /// Set if the run begins as a follower. It is not a generation yet.
     #[serde(default)]
     pub(crate) follower: Option<FollowerRole>,
+}
+
+/// The part of a [`Beginning`] that only a follower has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct FollowerRole {
+    pub number: u64,
+    /// The processing time at its checkpoint.
+    pub wall: Micros,
+    /// The sinks that get the rows from before the takeover, too, because the primary does not write these rows.
+    pub filled_sinks: BTreeSet<StepId>,
+    pub compared: ComparedStates,
 }
 
 impl Beginning {

@@ -9,6 +9,7 @@
 use super::changed_schemas::ChangedSchemas;
 use super::changed_sinks::{SinkChanges, drop_outputs, targets_of};
 use super::restore_point::{self, Beginning, Checkpoints, skips};
+use super::start_options::{StartFrom, StartOptions};
 use super::sweeper::make_room;
 use super::unpublished::{Reason, publish_all, shard_name};
 use crate::backfill::captions::{describe_output, describe_step};
@@ -17,23 +18,22 @@ use crate::backfill::{BackfillOptions, Decision, Resyncs};
 use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
+use crate::source::reservations::record_reservations;
 use crate::source::resumption::{Resumption, resume_sources};
-use crate::source::suspect::Suspect;
+use crate::source::start_positions::StartPositions;
 use highwater_checkpoint::legacy::translate;
-use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
+use highwater_checkpoint::log::{Committed, Log, Record, Starter};
 use highwater_checkpoint::manifest::{Manifest, Targets};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_connector::Releaser;
 use highwater_connector::pins::{Pins, SinkRun};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
-use highwater_core::time::{Epoch, Micros, Rewind};
+use highwater_core::time::{Epoch, Micros};
 use highwater_plan::{Plan, SinkStep};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
@@ -53,47 +53,6 @@ const TAKEOVERS_WITHIN: Duration = Duration::from_secs(5 * 60);
 /// continues trying.
 const TAKEOVER_COOLDOWN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The checkpoint that a run begins from.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum StartFrom {
-    /// The newest checkpoint of its store, or the beginning of the input if there is none.
-    #[default]
-    Latest,
-    /// A savepoint: its name in the store, or a directory or URL.
-    Savepoint(String),
-    /// An earlier checkpoint, chosen by a user.
-    Checkpoint(Epoch),
-    /// No checkpoint: the input is read again, with empty state, into the same tables.
-    Input(Rewind),
-}
-
-/// User options for the start of a run.
-#[derive(Debug, Clone, Default)]
-pub struct StartOptions {
-    /// The checkpoint to begin from.
-    pub from: StartFrom,
-    /// Keeps the newest checkpoint as a savepoint before anything is read, because the definition has changed.
-    pub save_first: bool,
-    /// Allows dropping state that neither other state nor a snapshot can give again.
-    pub drop_state: bool,
-    /// Allows continuing although input that was not read yet is gone.
-    pub accept_gap: bool,
-    /// No source is read again for new steps, and no changed query is recomputed.
-    pub from_now: bool,
-    /// Recomputes all steps that hold rows of a former query, also over append-only input, and corrects their sinks.
-    pub recompute: bool,
-    /// Allows leaving out committed records that the sink's target refuses permanently.
-    pub skip_refused: bool,
-    /// The rows after which earlier generations died. If set, sources read row by row.
-    pub isolate: Option<Suspect>,
-    /// The process that starts the run, for the pipeline's log.
-    pub starter: Option<Starter>,
-    /// The initiator of the start: a server, with the number of its attempt, or a user.
-    pub order: Order,
-    /// Release the reservations of removed tables where no source of the plan can.
-    pub releasers: Vec<Arc<dyn Releaser>>,
-}
-
 impl StartOptions {
     pub(crate) fn backfill(&self) -> BackfillOptions {
         let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
@@ -101,12 +60,13 @@ impl StartOptions {
     }
 }
 
-/// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
+/// Lets `begin` decide on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
 pub fn agree(
     worker: &mut Worker,
     local: &Local,
     store: &Store,
     start_options: &StartOptions,
+    begin: fn(&Local, &Store, &StartOptions) -> Result<Beginning>,
     step: &impl Fn(&mut Worker),
 ) -> Option<Beginning> {
     let received: Rc<RefCell<Option<String>>> = Rc::default();
@@ -122,7 +82,7 @@ pub fn agree(
             let mut capability = capabilities.pop().filter(|_| index == 0);
             move |_| {
                 let Some(now) = capability.take() else { return };
-                let result = crate::handover::start::begin(&leader_local, &store, &start_options);
+                let result = begin(&leader_local, &store, &start_options);
                 let text = result.and_then(|beginning| {
                     serde_json::to_string(&beginning).map_err(|error| Error::internal(error.to_string()))
                 });
@@ -559,6 +519,17 @@ pub(crate) fn update_pins(local: &Local, log: &Log, previous: Option<&Manifest>,
         };
         pinning.pin(&run, pins, &local.context).map_err(|error| error.within(format!("table \"{}\"", step.table)))?;
     }
+    Ok(())
+}
+
+/// Loads the stored start positions of the sources, and records their reservations.
+pub(crate) fn prepare_sources(local: &Local, checkpoints: &mut Checkpoints, options: &StartOptions) -> Result<()> {
+    let beginning = &checkpoints.beginning;
+    let new = local.plan.sources().map(|(_, step)| step).filter(|step| beginning.splits(&step.table).is_none());
+    checkpoints.starts =
+        StartPositions::load(new, &checkpoints.store, beginning.rewind, options.accept_gap, &local.context)?;
+    let from_latest = options.from == StartFrom::Latest;
+    checkpoints.leftovers = record_reservations(local, checkpoints, from_latest, &options.releasers)?;
     Ok(())
 }
 

@@ -1,9 +1,11 @@
 //! The context that the operators of one worker share.
 
 use crate::backfill::roles::Backfill;
-use crate::checkpointing::restore_point::Checkpoints;
+use crate::checkpointing::restore_point::{Checkpoints, FollowerRole};
+use crate::epochs::orders::Order;
+use crate::handover::control::Progress;
 use crate::handover::following::Following;
-use crate::handover::recorder::Recorder;
+use crate::handover::recorder::{Recorder, compared_states};
 use crate::metrics::{Metrics, StepCounters};
 use crate::process::control::RunControl;
 use crate::replay::Replay;
@@ -187,5 +189,47 @@ impl Local {
     pub fn checkpoint_interval(&self) -> Option<Interval> {
         let checkpoints = self.checkpoints.as_ref()?;
         Some(self.plan.settings.checkpoint_interval_for(checkpoints.store.is_local()))
+    }
+
+    /// Set if the run has begun as a follower.
+    pub(crate) fn follower_role(&self) -> Option<&FollowerRole> {
+        self.checkpoints.as_ref()?.beginning.follower.as_ref()
+    }
+
+    /// True until the takeover. Nothing may be written or acknowledged meanwhile.
+    pub(crate) fn is_following(&self) -> bool {
+        self.is_before_takeover(Epoch::MAX)
+    }
+
+    /// True if the run is a follower in `epoch`.
+    pub(crate) fn is_before_takeover(&self, epoch: Epoch) -> bool {
+        self.follower_role().is_some() && self.following.live_from.get().is_none_or(|live| epoch < live)
+    }
+
+    /// The time at which a follower corrects sinks. It has no other rows.
+    pub(crate) fn correction_time(&self) -> Option<Epoch> {
+        self.following.live_from.get().map(|live| live - 1)
+    }
+
+    /// Carries out the part of `order` that concerns the whole worker.
+    pub(crate) fn on_order(&self, order: &Order) {
+        match order {
+            Order::Record { follower } => match follower.zip(self.checkpoints.as_ref()) {
+                Some((follower, own)) => self.recorder.begin(follower, compared_states(&self.plan, &own.beginning)),
+                None => self.recorder.end(),
+            },
+            Order::GoLive { first, former, .. } => {
+                self.following.live_from.set(Some(*first));
+                self.recorder.end();
+                match former.as_deref().map(serde_json::from_str) {
+                    Some(Ok(manifest)) => _ = self.following.former.set(manifest),
+                    Some(Err(error)) => self.control.fail(Error::internal(error.to_string())),
+                    None => {}
+                }
+                self.checkpoints.iter().for_each(|own| self.control.set_generation(own.beginning.generation));
+                self.control.handover().set_progress(Progress::Live);
+            }
+            _ => {}
+        }
     }
 }

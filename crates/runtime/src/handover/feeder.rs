@@ -3,7 +3,7 @@
 use super::recorder::{Recorded, add_digests, compared_states};
 use crate::checkpointing::restore_point::Beginning;
 use crate::dataflow::local::Local;
-use crate::epochs::metronome::Order;
+use crate::epochs::orders::Order;
 use highwater_checkpoint::feed::{Base, Digests, Feed, FollowerId};
 use highwater_checkpoint::log::Binding;
 use highwater_checkpoint::manifest::{Manifest, SourceState};

@@ -7,7 +7,7 @@ use super::start::expect_wanted;
 use super::{Progress, takeover};
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
-use crate::epochs::metronome::{Order, Orders};
+use crate::epochs::orders::{Order, Orders};
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::feed::Digests;
 use highwater_checkpoint::manifest::Manifest;

@@ -1,7 +1,6 @@
 //! Collects, on one worker, what a follower cannot get from the bindings: digests of results, and rows that cannot be read again.
 
 use crate::checkpointing::restore_point::Beginning;
-use crate::dataflow::local::Local;
 use highwater_checkpoint::feed::{BatchOrigin, ComparedStates, Digests, FollowerId, StoredInput};
 use highwater_checkpoint::object::{self, Section};
 use highwater_checkpoint::store::Store;
@@ -50,18 +49,15 @@ pub struct Recorded<Input = Option<StoredInput>> {
 pub type Unstored = Recorded<Vec<(BatchOrigin, Batch)>>;
 
 impl Recorder {
-    /// Begins to record for `follower`, or ends the recording.
-    pub(crate) fn record_for(&self, follower: Option<u64>, local: &Local) {
-        self.recording.take();
-        if let Some((follower, checkpoints)) = follower.zip(local.checkpoints.as_ref()) {
-            self.begin(follower, compared_states(&local.plan, &checkpoints.beginning));
-        }
-    }
-
+    /// Replaces any earlier recording.
     pub(crate) fn begin(&self, follower: u64, compared: ComparedStates) {
         let (digests, inputs, input_bytes) = Default::default();
         let after = self.latest.get();
         self.recording.replace(Some(Recording { follower, after, compared, digests, inputs, input_bytes }));
+    }
+
+    pub(crate) fn end(&self) {
+        self.recording.take();
     }
 
     /// Notes that `epoch` has rows. True if they are to be recorded.
@@ -144,7 +140,7 @@ pub(super) fn last_states(plan: &Plan, sink: StepId) -> impl Iterator<Item = Ste
 }
 
 /// The states of which a primary records digests.
-pub(super) fn compared_states(plan: &Plan, beginning: &Beginning) -> ComparedStates {
+pub(crate) fn compared_states(plan: &Plan, beginning: &Beginning) -> ComparedStates {
     let mut compared = ComparedStates::new();
     for (id, sink) in plan.sinks() {
         let retracts_by_value = plan.steps[id].emit == Emit::Updating && !sink.replaces_by_key();

@@ -2,7 +2,7 @@
 
 use crate::checkpointing::restore_point::Beginning;
 use crate::epochs::assignment::Assignment;
-use crate::epochs::metronome::{AssignedSplit, Order, Orders};
+use crate::epochs::orders::{AssignedSplit, Order, Orders};
 use crate::source::recorded::recorded_report;
 use highwater_checkpoint::feed::Feed;
 use highwater_checkpoint::log::Binding;

@@ -1,15 +1,15 @@
 //! The start of a follower: it waits to be admitted, and decides as any start would, but appends nothing to the log.
 
 use super::feeder::columns_digest;
-use super::following::FollowerRole;
 use super::obstacles::{is_filled, obstacle};
 use super::recorder::last_states;
 use super::{feed_reader, give_up};
 use crate::backfill::Decision;
 use crate::checkpointing::changed_schemas::ChangedSchemas;
 use crate::checkpointing::custom_state;
-use crate::checkpointing::restore_point::{Beginning, migrations, skips};
-use crate::checkpointing::startup::{self, StartFrom, StartOptions, check_targets, fingerprint_of, incarnation};
+use crate::checkpointing::restore_point::{Beginning, FollowerRole, migrations, skips};
+use crate::checkpointing::start_options::{StartFrom, StartOptions};
+use crate::checkpointing::startup::{self, check_targets, fingerprint_of, incarnation};
 use crate::dataflow::local::Local;
 use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::log::Log;

@@ -1,6 +1,6 @@
 //! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
 
-use crate::handover::Handover;
+use crate::handover::control::Handover;
 use crate::source::suspect::Suspect;
 use highwater_core::error::Error;
 use highwater_core::error::poison::lock;

@@ -2,18 +2,18 @@
 
 use super::io_thread::Offload;
 use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
-use crate::checkpointing::startup::{StartFrom, StartOptions, agree, expect_targets, record_end, use_pins};
+use crate::checkpointing::start_options::StartOptions;
+use crate::checkpointing::startup::{agree, expect_targets, prepare_sources, record_end, use_pins};
 use crate::dataflow::build;
 use crate::dataflow::local::Local;
-use crate::handover::Progress;
+use crate::handover::control::Progress;
+use crate::handover::start::begin;
 use crate::mesh::Peers;
 use crate::metrics::startup::Startup;
 use crate::sink::groups::members::join_groups;
 use crate::sink::threads::SinkThreads;
-use crate::source::reservations::record_reservations;
 use crate::source::start_positions::StartPositions;
 use highwater_checkpoint::store::Store;
-use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::Tick;
 use std::ops::Range;
@@ -48,7 +48,9 @@ pub fn run(
 ) {
     join_groups(&local.plan);
     if let Some(CheckpointOptions { store, start_options, offload, maintenance }) = kept {
-        let Some(beginning) = agree(worker, &local, &store, &start_options, step) else { return drop_all(worker) };
+        let Some(beginning) = agree(worker, &local, &store, &start_options, begin, step) else {
+            return drop_all(worker);
+        };
         if beginning.finished {
             return drop_all(worker);
         }
@@ -135,17 +137,6 @@ fn rebuild_state(worker: &mut Worker, local: &Local, rounds: &Range<Epoch>, step
     if !local.control.failed() {
         local.metrics.finish_startup(local.worker);
     }
-}
-
-/// Loads the stored start positions of the sources, and records their reservations.
-pub(crate) fn prepare_sources(local: &Local, checkpoints: &mut Checkpoints, options: &StartOptions) -> Result<()> {
-    let beginning = &checkpoints.beginning;
-    let new = local.plan.sources().map(|(_, step)| step).filter(|step| beginning.splits(&step.table).is_none());
-    checkpoints.starts =
-        StartPositions::load(new, &checkpoints.store, beginning.rewind, options.accept_gap, &local.context)?;
-    let from_latest = options.from == StartFrom::Latest;
-    checkpoints.leftovers = record_reservations(local, checkpoints, from_latest, &options.releasers)?;
-    Ok(())
 }
 
 /// Drops all dataflows of `worker`.

@@ -2,8 +2,8 @@
 
 use super::recorded::{Goals, recorded_report};
 use super::{EndedSplit, Event, Reader, Turn};
-use crate::epochs::metronome::{AssignedSplit, Order};
-use crate::handover::give_up;
+use crate::epochs::orders::{AssignedSplit, Order};
+use crate::handover::control::give_up;
 use highwater_connector::{Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};

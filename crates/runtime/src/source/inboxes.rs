@@ -1,6 +1,6 @@
 //! Delivers the metronome's orders to the sources of a worker. As a stream, each order would be copied for every source.
 
-use crate::epochs::metronome::Order;
+use crate::epochs::orders::Order;
 use highwater_plan::StepId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

@@ -7,7 +7,7 @@ use super::bootstrap::Backlog;
 use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
 use crate::epochs::assignment::Assignment;
-use crate::epochs::metronome::AssignedSplit;
+use crate::epochs::orders::AssignedSplit;
 use crate::replay::Replay;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
