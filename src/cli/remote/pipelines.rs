@@ -3,6 +3,7 @@
 use super::client::{Client, OLDER_SERVER, ServerArguments};
 use super::effects::warn_of_outdated;
 use crate::cli::local::tables::{Table, table};
+use crate::cli::wrapping::fit_to_stdout;
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
 use highwater_core::time::{Clock, Rewind, SystemClock};
@@ -181,7 +182,7 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
             let causes = live.iter().flat_map(|live| &live.why).filter(|cause| {
                 table_detail(cause).is_some() || matches!(cause.detail, Some(Detail::Handover | Detail::Standby))
             });
-            notes.extend(causes.map(|cause| format!("\n\n{}: {}", summary.name, cause.text)));
+            notes.extend(causes.map(|cause| fit_to_stdout(&format!("{}: {}", summary.name, cause.text))));
             let mut workers = match summary.processes {
                 1 => summary.workers.to_string(),
                 processes => format!("{processes} × {}", summary.workers),
@@ -195,6 +196,7 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         let failed = all.iter().filter(|summary| summary.status == Status::Failed);
         let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
         let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
+        let notes = notes.iter().map(|note| format!("\n\n{note}"));
         table.trim_fmt() + failed.chain(rolled_back).chain(notes).collect::<String>().trim_end()
     })?;
     warn_of_outdated(all.iter().map(|summary| (&summary.name, &summary.outdated_outputs)));
@@ -233,8 +235,13 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         }
         parts.extend(summary.error.as_ref().map(|error| error_report(error, &summary.name)));
         parts.extend(rollback_text(summary));
-        parts.extend(summary.follower.as_ref().map(|follower| follower.text.clone()));
-        parts.extend(summary.restart_reason.as_ref().map(|reason| format!("restarted without a handover: {reason}")));
+        parts.extend(summary.follower.as_ref().map(|follower| fit_to_stdout(&follower.text)));
+        parts.extend(
+            summary
+                .restart_reason
+                .as_ref()
+                .map(|reason| fit_to_stdout(&format!("restarted without a handover: {reason}"))),
+        );
         parts.extend(scaling_text(&client, summary));
         let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
         for attempt in attempts.iter().take(10) {
