@@ -16,6 +16,7 @@ use bytes::Bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The largest record: 64 MiB. In a pipeline's log most of it is bindings.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
@@ -175,8 +176,12 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         self.records.clear();
         self.marks.clear();
         let swept = |log: &Self| Ok::<_, Error>(read_boundary(&log.store)?.number > boundary.number);
-        for (number, sum) in &boundary.kept {
-            match self.store.get_within(&path(*number), RECORD_BYTES_MAX)? {
+        // A stop and a start read the journal several times while the output waits, so the requests overlap.
+        let store = self.store.clone();
+        let fetch = |number: &u64| store.get_within(&path(*number), RECORD_BYTES_MAX);
+        let kept = store.concurrently(&boundary.kept, |(number, _)| fetch(number))?;
+        for ((number, sum), bytes) in boundary.kept.iter().zip(kept) {
+            match bytes {
                 Some(bytes) if checksum(&bytes) == *sum => self.take(*number, &bytes)?,
                 Some(_) => {
                     return Err(self.wrong(
@@ -188,11 +193,15 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
                 None => return Err(self.wrong(*number, "it is missing")),
             }
         }
-        let last = self.store.list("log")?.iter().filter_map(|entry| number_of(&entry.path)).max().unwrap_or(0);
+        let mut listed: Vec<u64> = store.list("log")?.iter().filter_map(|entry| number_of(&entry.path)).collect();
+        let last = listed.iter().copied().max().unwrap_or(0);
+        listed.retain(|number| *number > boundary.number);
+        let mut fetched: BTreeMap<u64, Option<Bytes>> =
+            listed.iter().copied().zip(store.concurrently(&listed, fetch)?).collect();
         self.next = boundary.number + 1;
         loop {
             let number = self.next;
-            match self.store.get_within(&path(number), RECORD_BYTES_MAX)? {
+            match fetched.remove(&number).map_or_else(|| fetch(&number), Ok)? {
                 Some(bytes) => self.take(number, &bytes)?,
                 // there is always a record after a boundary
                 None if number > last && number > boundary.number + u64::from(boundary.number > 0) => break,
