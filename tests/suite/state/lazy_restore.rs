@@ -124,9 +124,8 @@ fn check_reads(query: &str, expected: &[&str]) {
         assert_eq!(final_answer(run, 1, probe), expected);
         meter.0.load(Relaxed)
     });
-    eprintln!("bytes read: {bytes:?}");
     // each further run or layer costs a few pages
-    assert!(bytes[1] < bytes[0] + (2 << 20), "{bytes:?}");
+    assert!(bytes[1] < bytes[0] + (1 << 20), "{bytes:?}");
 }
 
 #[test]

@@ -9,10 +9,14 @@ use highwater_core::error::Result;
 use std::sync::{Arc, Weak};
 use tracing::warn;
 
+/// Downloads begin after so many epochs, so that the requests for the first results have the network to themselves.
+const QUIET_EPOCHS: u64 = 8;
+
 /// The downloads of one tree or view.
 #[derive(Default)]
 pub struct Downloads {
-    /// They begin after the restore, whose requests should have the network to themselves.
+    /// The number of epochs since the restore.
+    epochs: u64,
     waiting: Vec<Fragment<Weak<SsTable>>>,
     thread: Option<IoThread<Fragment<Weak<SsTable>>, ()>>,
 }
@@ -30,9 +34,15 @@ impl Downloads {
         self.waiting.is_empty() && self.thread.is_none()
     }
 
+    /// Counts an epoch, and [advances](Downloads::advance).
+    pub fn end_epoch(&mut self, offload: &Offload) -> Result<()> {
+        self.epochs += 1;
+        self.advance(offload)
+    }
+
     /// Hands the next downloads to the thread.
     pub fn advance(&mut self, offload: &Offload) -> Result<()> {
-        if self.are_done() {
+        if self.are_done() || self.epochs < QUIET_EPOCHS {
             return Ok(());
         }
         let mut thread = self.thread.take().map_or_else(|| IoThread::start("download", offload, download), Ok)?;

@@ -153,6 +153,7 @@ impl Tree {
             self.runs.runs.push(std::mem::take(&mut self.added));
             self.added_runs += 1;
         }
+        self.downloads.end_epoch(&self.budget.offload)?;
         self.advance_merges()?;
         self.limit_filters();
         Ok(())
