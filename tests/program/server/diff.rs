@@ -235,7 +235,8 @@ fn outdated_views_are_reported_until_they_are_recomputed() {
     expect_warnings(&machine, &["describe", "shop"]);
 
     let (code, _, notes) = machine.run(&["submit", "shop.sql", "--recompute", "--wait"]);
-    assert_eq!((code, notes.as_str()), (0, "note: this change recomputes view \"totals\", view \"seen\"\n"));
+    let notes = Vec::from_iter(notes.lines().filter(|note| !note.starts_with("note: it keeps running")));
+    assert_eq!((code, notes), (0, vec!["note: this change recomputes view \"totals\", view \"seen\""]));
     machine.wait_for_answer("shop", "SELECT max(n), sum(spent) FROM seen, totals", json!([[4, 120]]));
     assert_eq!(machine.run(&["ls"]).2, "");
 }
