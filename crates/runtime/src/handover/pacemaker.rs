@@ -4,7 +4,7 @@ use super::feed_reader::{FeedReader, Fetched, poll_interval};
 use super::readiness::{PROBATION_MAX, Readiness};
 use super::splits::FollowedSplits;
 use super::start::expect_wanted;
-use super::{Progress, takeover};
+use super::{Progress, give_up, takeover};
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
 use crate::epochs::orders::{Order, Orders};
@@ -121,7 +121,7 @@ impl Pacemaker {
             return Ok(Beat::Epoch(orders, epoch + 1));
         }
         match &self.stage {
-            Stage::Following => self.report_progress(local),
+            Stage::Following => self.report_progress(local)?,
             Stage::Started(last) if self.fetched_until == last.epoch && self.feeds.is_empty() && pending == 0 => {
                 return self.go_live(epoch, Manifest::clone(last), local);
             }
@@ -206,14 +206,19 @@ impl Pacemaker {
         Ok(Some(orders))
     }
 
-    fn report_progress(&mut self, local: &Local) {
-        let Some(stored) = local.following.verified.get() else { return };
+    fn report_progress(&mut self, local: &Local) -> Result<()> {
+        let Some(stored) = local.following.verified.get() else { return Ok(()) };
         while self.unverified.pop_front_if(|end| *end <= stored).is_some() {
             self.verified += 1;
         }
         let fetched = (self.unverified.len() + self.feeds.len()) as u64;
-        let progress = self.readiness.progress(self.verified, fetched, local.context.clock.monotonic());
-        local.control.handover().set_progress(progress);
+        let now = local.context.clock.monotonic();
+        local.control.handover().set_progress(self.readiness.progress(self.verified, fetched, now));
+        if self.readiness.is_stalled(now) {
+            Err(give_up("the follower does not keep up with the running pipeline"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Ends the follower's last `epoch`, in which it has the state of the primary's `last` checkpoint.

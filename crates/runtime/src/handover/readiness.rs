@@ -9,6 +9,9 @@ pub(super) const PROBATION_MAX: Duration = Duration::from_secs(10);
 /// A follower that has not gained for so long is no faster than its primary, so waiting would only lengthen the pause.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// A standby that has not gained for so long is replaced, since its feeds pile up in the store.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+
 pub(super) struct Readiness {
     /// A version that fails on its first rows should do so before the primary is stopped.
     probation_end: Duration,
@@ -26,6 +29,10 @@ impl Readiness {
     /// Notes the result of a poll for feeds.
     pub fn on_poll(&mut self, behind: Option<Duration>) {
         self.behind = behind;
+    }
+
+    pub fn is_stalled(&self, now: Duration) -> bool {
+        self.closest.is_some_and(|(_, since)| now >= since + STALL_TIMEOUT)
     }
 
     /// The progress at `now`, when so many feeds are `verified`, and so many more `fetched`.
@@ -69,5 +76,6 @@ mod tests {
         };
         assert!((1..100).all(|now| at(now, 200 - now) != Progress::Ready));
         assert_eq!((100..200).find(|now| at(*now, *now + 1) == Progress::Ready), Some(129));
+        assert!(!readiness.is_stalled(seconds(698)) && readiness.is_stalled(seconds(699)));
     }
 }

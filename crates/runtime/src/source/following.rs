@@ -1,10 +1,10 @@
 //! A source in a [follower](crate::handover): it reads the rows of each epoch that the metronome orders, and makes the report that comes with the order.
 
 use super::recorded::{Goals, recorded_report};
-use super::{EndedSplit, Event, Reader, Turn};
+use super::{Event, Reader, Turn};
 use crate::epochs::orders::{AssignedSplit, Order};
 use crate::handover::control::give_up;
-use highwater_connector::{Split, SplitStart};
+use highwater_connector::{Polled, Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Report, Reset, SplitReport, Watermark};
@@ -16,6 +16,23 @@ pub(super) struct FollowCursor {
     /// The report of the epoch that is being read.
     pub open: Option<Box<Report>>,
     goals: Goals,
+}
+
+/// Stands in for a split whose rows come from the primary.
+struct StoredSplit;
+
+impl Split for StoredSplit {
+    fn poll(&mut self, _: usize) -> Result<Polled> {
+        Ok(Polled::Pending)
+    }
+
+    fn position(&self) -> u64 {
+        0
+    }
+
+    fn place(&self, _: usize) -> String {
+        "a row that the running version has read".to_owned()
+    }
 }
 
 impl Reader {
@@ -66,7 +83,7 @@ impl Reader {
         } else {
             source.reopen(&starts, &vec![u64::MAX; starts.len()], &self.local.context)?
         };
-        let placeholders = stored.into_iter().map(|split| (split, Box::new(EndedSplit(0)) as Box<dyn Split>));
+        let placeholders = stored.into_iter().map(|split| (split, Box::new(StoredSplit) as Box<dyn Split>));
         for (assigned, split) in reread.into_iter().zip(opened).chain(placeholders) {
             self.add_recorded_split(goals, assigned, split, false);
         }

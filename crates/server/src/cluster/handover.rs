@@ -68,7 +68,7 @@ impl Update {
                 HandoverStep::Reached { follower: *number, phase: *phase }
             }
             Update::End(number, end) => {
-                HandoverStep::Ended { follower: *number, end: end.to_record(pipeline, follower(*number)?) }
+                HandoverStep::Ended { follower: *number, end: Box::new(end.to_record(pipeline, follower(*number)?)) }
             }
             Update::Restart(attempt, reason) => {
                 if !state.is_open(name, *attempt) || state.course(pipeline)? != Course::HandOver {

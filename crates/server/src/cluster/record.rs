@@ -255,7 +255,7 @@ pub enum HandoverStep {
         /// Number of the follower.
         follower: u64,
         /// The outcome. An error of the kind `Fenced` says that the pipeline cannot be handed over.
-        end: Ended,
+        end: Box<Ended>,
     },
     /// An attempt stops without waiting for a follower.
     Restart {

@@ -27,6 +27,7 @@ pub struct Follower {
 
 impl Follower {
     /// The number by which its primary admits it.
+    #[expect(clippy::misnamed_getters, reason = "several followers can be placed for one attempt")]
     pub fn number(&self) -> u64 {
         self.attempt.record
     }
@@ -78,7 +79,7 @@ impl Pipeline {
             }
             HandoverStep::Ended { follower, end } => {
                 if let Some(known) = self.followers.iter_mut().find(|known| known.number() == follower) {
-                    known.attempt.end = Some((record, at, end));
+                    known.attempt.end = Some((record, at, *end));
                 }
             }
             HandoverStep::Restart { attempt, reason } => {
