@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=$(tools/python.sh)
 
 worker=crates/functions/src/python/worker
-folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,lake,python,topics,tpch,views} tools/{docs,drill,feeds,foreign,runner,scoring,superset,wagtail})
+folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,lake,mirror,python,topics,tpch,views} tools/{docs,drill,feeds,foreign,runner,scoring,spark,superset,wagtail})
 "$python" -m ruff format --no-cache --check "${folders[@]}"
 "$python" -m ruff check --no-cache "${folders[@]}"
 
@@ -14,13 +14,16 @@ folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,l
 check_types() { "$python" -m mypy --strict --cache-dir "${python%/bin/python}/mypy/$1" "${@:2}"; }
 without_libraries=(--ignore-missing-imports --allow-subclassing-any)
 check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.py} "$worker" examples/python/{fraud,topics}.py benches/python/*.py
-check_types tools "${without_libraries[@]}" benches/lake/main.py tools/{docs,foreign} tools/feeds/clickhouse.py tools/runner/run.py tools/superset/charts.py
+check_types tools "${without_libraries[@]}" tools/{docs,foreign} tools/feeds/clickhouse.py tools/runner/run.py tools/superset/charts.py
 check_types scoring "${without_libraries[@]}" examples/scoring/{feed,train}.py tools/scoring/main.py
+check_types lake "${without_libraries[@]}" benches/lake
+check_types spark "${without_libraries[@]}" tools/spark
 check_types wagtail "${without_libraries[@]}" tools/wagtail
 check_types drill "${without_libraries[@]}" tools/drill
 check_types everyday benches/everyday
 MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics
 MYPYPATH=tools/drill:benches/everyday check_types handover "${without_libraries[@]}" benches/handover
+MYPYPATH=benches/everyday:benches/views check_types mirror "${without_libraries[@]}" benches/mirror
 MYPYPATH=benches/everyday check_types tpch benches/tpch
 MYPYPATH=benches/everyday check_types views "${without_libraries[@]}" benches/views
 
