@@ -65,9 +65,12 @@ fn actions_of_foreign_keys_are_followed_without_new_snapshots() {
     let mut random = Pcg64::seed_from_u64(highwater_testkit::seed());
     source.sql(TABLES);
     let folder = mirror_between(&source.0, &copy.0);
-    for flags in ["--no-restart", "--no-restart --workers 2"] {
+    for workers in 1..=2 {
         write_randomly(&source, &mut random, 150);
-        let mut run = start(folder.path(), flags);
+        let mut run = start(folder.path(), &format!("--no-restart --workers {workers}"));
+        run.until(|_| contents(&copy) == contents(&source));
+        // A snapshot counts as running until the log is read, and this row can only come from the log.
+        source.sql(&format!("INSERT INTO author VALUES ('z{workers}')"));
         for _ in 0..3 {
             run.until(|_| contents(&copy) == contents(&source));
             write_randomly(&source, &mut random, 60);
