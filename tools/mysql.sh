@@ -10,7 +10,7 @@ what=${1:?start or kill} dir=${2:?a directory} watch=${4:-}
 
 case $what in
   start) ;;
-  kill) pid=$(cat "$dir/pid"); kill -KILL "$pid"; while alive "$pid"; do sleep 0.1; done; exit 0 ;;
+  kill) pid=$(cat "$dir/pid"); kill -KILL "$pid"; while alive "$pid"; do sleep 0.1; done; rm -f "$dir/pid"; exit 0 ;;
   *) echo "mysql.sh: start or kill?" >&2; exit 2 ;;
 esac
 
@@ -40,9 +40,9 @@ done
 alive $pid || { cat log >&2; exit 1; }
 echo $pid >pid; echo "$port" >port
 if [ -n "$watch" ]; then
-  # In a process group of its own, the watcher survives a signal to the group of the test.
+  # In a process group of its own, the watcher survives a signal to the group of the test. The server may have been restarted by then.
   set -m
-  (while alive "$watch" && alive $pid; do sleep 1; done
-   alive "$watch" || { kill -KILL $pid || true; sleep 1; rm -rf "$dir"; }) </dev/null >/dev/null 2>&1 &
+  (while alive "$watch"; do sleep 1; done
+   kill -KILL "$(cat pid)" || true; sleep 1; rm -rf "$dir") </dev/null >/dev/null 2>&1 &
 fi
 echo "mysql://root@127.0.0.1:$port"
