@@ -96,7 +96,8 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     assert model_of(1) == "first"
     [copy] = Path("node/projects").glob(f"*/files/*/{project.folder.name}/shop/model.txt")
     project.write("shop/model.txt", "second")
-    client.submit("jobs/p.sql", wait=True)
+    # A follower would score rows again that the running version has written.
+    assert "Python project changes" in client.submit("jobs/p.sql", wait=True)["restart_reason"]
 
     project.write("shop/model.py", "NAME = = 1")
     with pytest.raises(hw.InvalidError, match=r"SyntaxError.*model\.py"):

@@ -11,13 +11,14 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_core::{access, bundle};
 use highwater_functions::python::preload;
-use highwater_plan::Connectors;
+use highwater_plan::{Connectors, Plan};
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
+use highwater_server::definition::project::calls_python;
 use highwater_server::definition::upgrade::DryRun;
 use serde::Serialize;
 use std::sync::Arc;
@@ -115,7 +116,13 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
         explain: arguments.format.explain(&plan),
         files: encoded(&read.found),
         uses_python: preload::has_code() || plan.settings.python_requirements.is_some(),
+        keeps_python_results: keeps_python_results(&plan),
     })
+}
+
+fn keeps_python_results(plan: &Plan) -> bool {
+    let mut stateful = (0..plan.steps.len()).filter(|id| plan.steps[*id].has_state());
+    stateful.any(|id| calls_python(plan, id))
 }
 
 /// Checks the requirements of a definition, and loads its Python.

@@ -427,6 +427,9 @@ pub struct Definition {
     /// The checksum of the manifest of its Python project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// True if it has a project, and keeps results of Python functions in state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_python_results: bool,
     /// Tables whose bad rows may be left out.
     #[serde(default)]
     pub tolerant: Vec<String>,
@@ -463,8 +466,8 @@ impl Definition {
 
     /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.
     pub fn is_same(&self, other: &Definition) -> bool {
-        let Definition { node, portable, memory_limit, .. } = other.clone();
-        Definition { node, portable, memory_limit, ..self.clone() } == *other
+        let Definition { node, portable, memory_limit, keeps_python_results, .. } = other.clone();
+        Definition { node, portable, memory_limit, keeps_python_results, ..self.clone() } == *other
     }
 }
 

@@ -419,6 +419,7 @@ impl Server {
             stored_as: self.other_stored_name(&name, &draft, found.name.as_deref(), &store)?,
             files,
             project: draft.project.clone(),
+            keeps_python_results: draft.project.is_some() && found.keeps_python_results,
             store,
             tolerant: found.tolerant,
             embedded_broker: found.embedded_broker,

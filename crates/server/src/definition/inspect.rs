@@ -92,6 +92,9 @@ pub struct Inspection {
     /// True if the plan has code in Python, or requirements for it.
     #[serde(default)]
     pub uses_python: bool,
+    /// True if the state of a step depends on a function in Python.
+    #[serde(default)]
+    pub keeps_python_results: bool,
 }
 
 /// Refuses a text that cannot be an argument of a process.

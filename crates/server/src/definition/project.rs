@@ -18,6 +18,7 @@ use highwater_checkpoint::seal::checksum;
 use highwater_checkpoint::store::{Store, nonce};
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::{Plan, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -166,6 +167,11 @@ impl Server {
     fn project(&self, checksum: &str) -> Result<Project> {
         Project::read(&self.cluster_store()?, checksum)?.ok_or_else(|| not_stored(&format!("project {checksum:?}")))
     }
+}
+
+/// True if step `id`, or one upstream of it, calls a Python function. Its rows then depend on the project.
+pub fn calls_python(plan: &Plan, id: StepId) -> bool {
+    upstream(&plan.steps, id, |step| &step.inputs).any(|id| !plan.steps[id].action.external_functions().is_empty())
 }
 
 fn not_stored(subject: &str) -> Error {

@@ -175,6 +175,10 @@ impl State {
         if running.embedded_broker || desired.embedded_broker {
             return Some("the pipeline uses the broker 'embedded'".to_owned());
         }
+        // The follower would put other results into its state than the primary writes for the same rows.
+        if desired.keeps_python_results && running.project != desired.project {
+            return Some("its Python project changes, and its state has results of Python functions".to_owned());
+        }
         (running.store != desired.store).then(|| "the checkpoint store changes".to_owned())
     }
 

@@ -3,6 +3,7 @@
 use super::compare::{Changes, Comparer, Shape, Side, names_among};
 use super::epochs::Epochs;
 use super::{Diff, TableDiff};
+use crate::definition::project::calls_python;
 use crate::model::outputs::OutdatedOutput;
 use crate::model::rows::columns_of;
 use arrow::array::Array;
@@ -16,14 +17,13 @@ use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::bundle::project_folder;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{Action, Plan, StepId};
+use highwater_plan::{Action, Plan};
 use highwater_runtime::backfill::{BackfillOptions, describe_step};
 use highwater_runtime::replay::changed::{Change, ChangedReplay};
 use highwater_runtime::replay::scans::{ReadColumns, ScanReason, Scans};
 use highwater_runtime::replay::{EpochResults, RunningReplay, Written};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
@@ -272,18 +272,6 @@ fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
         }
     };
     replaying.tables.iter().map(shape).collect()
-}
-
-/// True if step `id`, or one upstream of it, calls a Python function.
-fn calls_python(plan: &Plan, id: StepId) -> bool {
-    let mut seen = BTreeSet::new();
-    let mut pending = vec![id];
-    while let Some(id) = pending.pop() {
-        if seen.insert(id) {
-            pending.extend(plan.steps[id].inputs.iter().map(|input| input.from));
-        }
-    }
-    seen.into_iter().any(|id| !plan.steps[id].action.external_functions().is_empty())
 }
 
 /// Gives `take` the results of each epoch, and ends the replay.
