@@ -36,7 +36,9 @@ mod session;
 mod text;
 mod view_query;
 
-pub use describe::console::{Limit, Request, materialized, request, resolve_subject, statement_end, view_name};
+pub use describe::console::{
+    Limit, Request, fills_table, materialized, request, resolve_subject, statement_end, view_name,
+};
 pub use describe::files::{Outline, files_of};
 pub use describe::flink::other_in_flink;
 pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
@@ -101,7 +103,17 @@ pub fn plan_with(
     choices: &Choices,
     connectors: &dyn Connectors,
 ) -> Result<Plan> {
-    let script = nesting::with_stack(|| planned(text, overrides, choices, connectors))?;
+    let script = nesting::with_stack(|| planned(text, Scope::Definition, overrides, choices, connectors))?;
+    script.plan.ok_or_else(|| nothing_written(text))
+}
+
+/// As [`plan`], for the input of a shell: a `CREATE TABLE … AS` before the last statement only declares its table.
+///
+/// # Errors
+/// As [`plan`].
+pub fn plan_last_statement(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
+    let choices = Choices::default();
+    let script = nesting::with_stack(|| planned(text, Scope::LastStatement, overrides, &choices, connectors))?;
     script.plan.ok_or_else(|| nothing_written(text))
 }
 
@@ -141,17 +153,25 @@ pub fn has_inferred_tables(text: Text, connectors: &dyn Connectors) -> bool {
 /// # Errors
 /// As [`plan`], but a text without an INSERT is no error.
 pub fn script(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Script> {
-    nesting::with_stack(|| planned(text, overrides, &Choices::default(), connectors))
+    nesting::with_stack(|| planned(text, Scope::Definition, overrides, &Choices::default(), connectors))
+}
+
+/// The part of a text whose `CREATE TABLE … AS` statements write their tables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Definition,
+    LastStatement,
 }
 
 fn planned(
     text: Text,
+    scope: Scope,
     overrides: &[(String, String)],
     choices: &Choices,
     connectors: &dyn Connectors,
 ) -> Result<Script> {
     let (mut script, warning) = plan_with_samples(&choices.columns, &|samples| {
-        plan_with_fallback(&|attempt| plan_statements(text, overrides, choices, connectors, samples, attempt))
+        plan_with_fallback(&|attempt| plan_statements(text, scope, overrides, choices, connectors, samples, attempt))
     })?;
     if let Some(plan) = &mut script.plan {
         plan.choices.has_new_columns |= plan.choices.columns != choices.columns;
@@ -162,6 +182,7 @@ fn planned(
 
 fn plan_statements(
     text: Text,
+    scope: Scope,
     overrides: &[(String, String)],
     choices: &Choices,
     connectors: &dyn Connectors,
@@ -170,7 +191,10 @@ fn plan_statements(
 ) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let statements = statements::parse(text);
+    let mut statements = statements::parse(text);
+    if scope == Scope::LastStatement {
+        statements::remove_earlier_fills(&mut statements);
+    }
     let mode = mirror_mode(text, &statements, overrides, choices, connectors);
     let (statements, expanded) = mirrors::expand(text, statements, mode, connectors);
     let mut session = Session::new(text, &statements, connectors);

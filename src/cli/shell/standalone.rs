@@ -197,10 +197,10 @@ impl Standalone {
     fn run_request(&mut self, request: Request, at: Range<usize>, format: Format) -> Result<()> {
         match request {
             Request::Nothing | Request::Leave => {}
-            Request::Declare(_) => {
+            Request::Declare(_) if !sql::fills_table(&self.text[at.clone()]) => {
                 sql::script(self.up_to(at.end), &[], &self.connectors)?;
             }
-            Request::Insert => {
+            Request::Declare(_) | Request::Insert => {
                 let (plan, _folder) = self.insert(self.up_to(at.end))?;
                 let printed = plan.sinks().any(|(_, sink)| sink.connector == "print");
                 let live = self.interactive && !printed && std::io::stderr().is_terminal();
@@ -298,14 +298,14 @@ impl Standalone {
     /// Plans the INSERT at the end of `text`. If a sink needs checkpoints to be exactly-once, they go into a temporary folder, which the
     /// caller must keep until the statement is done.
     fn insert(&self, text: Text) -> Result<(Plan, Option<TempDir>)> {
-        if let Ok(plan) = sql::plan(text, &without_store(), &self.connectors) {
+        if let Ok(plan) = sql::plan_last_statement(text, &without_store(), &self.connectors) {
             return Ok((plan, None));
         }
         let folder =
             tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
         let store = folder.path().display().to_string();
         let set = [("checkpoint_store".to_owned(), store), ("pipeline.name".to_owned(), NAME.to_owned())];
-        Ok((sql::plan(text, &set, &self.connectors)?, Some(folder)))
+        Ok((sql::plan_last_statement(text, &set, &self.connectors)?, Some(folder)))
     }
 
     /// Runs the query at the end of `text` and shows its rows.
@@ -321,7 +321,7 @@ impl Standalone {
             printed: Arc::clone(&printed),
             names: Mutex::default(),
         };
-        let plan = sql::plan(Text { name: self.name, sql: text }, &without_store(), &sample)?;
+        let plan = sql::plan_last_statement(Text { name: self.name, sql: text }, &without_store(), &sample)?;
         if self.interactive && limit.is_none() && plan.sources().any(|(_, source)| !source.source.bounded()) {
             eprintln!("this query does not end by itself; Ctrl-C stops it");
         }

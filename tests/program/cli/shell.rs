@@ -39,6 +39,20 @@ fn pipe(folder: &Path, arguments: &[&str], typed: &str) -> (i32, String, String)
 }
 
 #[test]
+fn create_table_as_writes_its_table_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let filled = |name: &str| format!("CREATE TABLE {name} WITH ('connector' = 'print') AS SELECT '{name}' AS name;");
+    fs::write(folder.path().join("pipeline.sql"), format!("{TABLES}{}", filled("loaded"))).unwrap();
+    let typed = format!("{} INSERT INTO copy SELECT n FROM even;", filled("typed"));
+    let (code, out, err) = pipe(folder.path(), &["pipeline.sql"], &typed);
+    assert_eq!((code, out.matches("typed").count(), out.matches("loaded").count()), (0, 1, 0), "{out}{err}");
+
+    let stored = "CREATE TABLE t WITH ('connector' = 'file', 'path' = 't.csv', 'format' = 'csv') AS SELECT 7 AS n;";
+    let (_, out, err) = pipe(folder.path(), &["--format", "json"], &format!("{stored} SELECT n FROM t;"));
+    assert_eq!(out, "{\"n\":7}\n", "{err}");
+}
+
+#[test]
 fn statements_of_a_pipe_are_done_one_after_the_other() {
     let folder = tempfile::tempdir().unwrap();
     let typed = format!(

@@ -83,6 +83,15 @@ pub fn materialized(statement: &str) -> Option<Range<usize>> {
     Some(start..start + WORD.len())
 }
 
+/// True if `statement` is a `CREATE TABLE … AS SELECT …`, which both declares and writes its table.
+pub fn fills_table(statement: &str) -> bool {
+    let tokens = tokens(statement);
+    let words = Vec::from_iter(tokens.iter().map_while(word));
+    let words = Vec::from_iter(words.iter().map(String::as_str));
+    matches!(words[..], ["CREATE", "TABLE", ..] | ["CREATE", "TEMP" | "TEMPORARY", "TABLE", ..])
+        && has_outer_word(&tokens, "AS")
+}
+
 /// Classifies `statement` by its first words.
 ///
 /// # Errors
@@ -172,7 +181,7 @@ fn relation_name(tokens: &[TokenWithSpan]) -> Option<String> {
 /// Finds `LIMIT n` at the end or before EMIT. None after an ORDER BY: there the limit is part of the query, as it decides which rows are in
 /// the result.
 fn limit(statement: &str, tokens: &[TokenWithSpan]) -> Option<Limit> {
-    if ordered(tokens) {
+    if has_outer_word(tokens, "ORDER") {
         return None;
     }
     let ends = |rest: &[TokenWithSpan]| rest.first().is_none_or(|token| word(token).as_deref() == Some("EMIT"));
@@ -185,8 +194,8 @@ fn limit(statement: &str, tokens: &[TokenWithSpan]) -> Option<Limit> {
     Some(Limit { rows: rows.parse().ok()?, at: from..to })
 }
 
-/// True if the whole query has an ORDER BY, not only a part in parentheses.
-fn ordered(tokens: &[TokenWithSpan]) -> bool {
+/// True if `tokens` have the word `wanted` outside of parentheses.
+fn has_outer_word(tokens: &[TokenWithSpan], wanted: &str) -> bool {
     let mut depth = 0_usize;
     tokens.iter().any(|token| {
         match token.token {
@@ -194,7 +203,7 @@ fn ordered(tokens: &[TokenWithSpan]) -> bool {
             Token::RParen => depth = depth.saturating_sub(1),
             _ => {}
         }
-        depth == 0 && word(token).as_deref() == Some("ORDER")
+        depth == 0 && word(token).as_deref() == Some(wanted)
     })
 }
 

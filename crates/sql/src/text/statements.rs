@@ -184,6 +184,15 @@ fn filled(statement: &mut Statement) -> Option<Statement> {
     Some(Statement { start: statement.start, kind: Kind::Insert(insert) })
 }
 
+/// Removes the INSERT of each `CREATE TABLE … AS SELECT …` that is not the last statement.
+pub(crate) fn remove_earlier_fills(statements: &mut Vec<Statement>) {
+    let has_query =
+        |statement: &&Statement| matches!(&statement.kind, Kind::CreateTable(table) if table.query.is_some());
+    let mut starts = Vec::from_iter(statements.iter().filter(has_query).map(|statement| statement.start));
+    starts.pop_if(|start| statements.last().is_some_and(|last| last.start == *start));
+    statements.retain(|statement| !(matches!(statement.kind, Kind::Insert(_)) && starts.contains(&statement.start)));
+}
+
 /// A filter for tokens that matter: no white space, and no comments except hints.
 fn significant_tokens() -> impl FnMut(&TokenWithSpan) -> bool {
     let mut select = false;
