@@ -86,6 +86,14 @@ fn each_mistake_gives_one_error_with_advice() {
 }
 
 #[test]
+fn reading_a_table_that_the_same_job_fills_is_a_warning() {
+    let job =
+        "CREATE TABLE u (id INT); CREATE TABLE v (id INT); INSERT INTO u VALUES (1); INSERT INTO v SELECT * FROM u";
+    let warnings = plan(&format!("{HEAD} {job}"), &Builtin::default()).warnings.concat();
+    assert!(warnings.contains("\"lake.a.u\" is both written and read") && !warnings.contains("lake.a.v"), "{warnings}");
+}
+
+#[test]
 fn dropping_a_table_of_a_lake_is_a_warning() {
     let text = format!("{HEAD} DROP TABLE IF EXISTS u; CREATE TABLE u (id INT); INSERT INTO u VALUES (1)");
     assert!(plan(&text, &Builtin::default()).warnings.concat().contains("\"lake.a.u\" keeps the rows"));

@@ -129,7 +129,7 @@ impl Table {
             let help = if self.address.name.name.contains('$') {
                 "metadata tables such as t$snapshots are not supported: query them with Spark, Trino or PyIceberg"
             } else {
-                "check 'catalog-database' and 'catalog-table'; or was it dropped?"
+                "check its database and name, and quote those with capitals; a declared table exists only once it is written"
             };
             self.locate(Error::invalid("there is no such table").external().help(help))
         })

@@ -128,7 +128,8 @@ pub fn describe_differences(links: &[Link], table: &[FieldRef], prefix: &str, ha
         };
         if has_names && !same_name(&link.name, stored.name()) {
             notes.push(format!(
-                "column \"{path}\" was renamed to \"{}\" in the table, and is written there; rename it in the declaration too",
+                "column \"{path}\" was renamed to \"{}\" in the table, and is written there; keep the declared name, because \
+                changing it may write all rows of a table with a key again",
                 stored.name()
             ));
         }

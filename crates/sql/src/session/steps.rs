@@ -71,6 +71,7 @@ impl Session<'_> {
         plan.warnings.extend(self.warn_of_closed_windows(queries));
         plan.warnings.extend(plan.ignored_retractions());
         plan.warnings.extend(plan.unbounded_histories());
+        plan.warnings.extend(warn_of_reading_own_output(&plan));
         plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
         Ok(plan)
     }
@@ -227,6 +228,19 @@ impl Session<'_> {
 pub(crate) fn nothing_written(text: Text) -> Error {
     let help = "add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW to query";
     Error::invalid("the pipeline writes nothing").help(help).within(text.name)
+}
+
+/// A warning for each bounded table that `plan` also writes. A batch script expects its statements to run one after the other.
+fn warn_of_reading_own_output(plan: &Plan) -> Vec<String> {
+    let written = BTreeSet::from_iter(plan.sinks().map(|(_, sink)| sink.table.as_str()));
+    let read = plan.sources().filter(|(_, step)| step.source.bounded()).map(|(_, step)| table_of_source(&step.table));
+    let warning = |table: &&str| {
+        format!(
+            "table \"{table}\" is both written and read, but all statements run at the same time, so its readers may miss the new rows. \
+             Let them read a view with the query that fills the table, or run them in a later pipeline"
+        )
+    };
+    written.intersection(&read.collect()).map(warning).collect()
 }
 
 /// True if updating results may be the reason why `query` fails. In Flink's dialect that includes those of its inner parts.

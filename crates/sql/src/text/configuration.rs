@@ -58,7 +58,7 @@ const KEYS: &[(&str, Key)] = &[
         "execution.runtime-mode",
         Restricted(
             &["streaming", "automatic"],
-            "write EMIT FINAL at the end of each INSERT: results leave at the end of the input",
+            "remove this setting, and end each INSERT that aggregates, joins or ranks with EMIT FINAL",
         ),
     ),
     (
@@ -235,6 +235,6 @@ mod tests {
             "default",
             "setting 'table.sql-dialect' is not needed: this value is always in effect",
         );
-        check("execution.runtime-mode", "batch", "write EMIT FINAL");
+        check("execution.runtime-mode", "batch", "remove this setting");
     }
 }
