@@ -345,7 +345,8 @@ def test_rows_of_views_are_found_by_the_names_of_the_definition():
     assert [(list(row), row["shipTo"]["zipCode"]) for row in result] == [(["price", "shipto"], "01")]
 
 
-def test_a_peek_takes_no_messages_from_a_queue(project):
+def test_a_peek_takes_no_messages_from_a_queue(project, monkeypatch):
+    monkeypatch.chdir(project.folder)
     project.write("own.py", "class Queue:\n    def read(self): yield {'n': 1}, 1\n    def acknowledge(self, receipts): pass")
     table = "CREATE TABLE t (n INT) WITH ('connector' = 'python', 'source' = 'own.py:Queue', 'recovery' = 'acknowledge');"
     with pytest.raises(hw.InvalidError, match="cannot read a queue"):
