@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub struct FollowerId {
     /// The generation that it becomes: the one after its primary's.
     pub generation: u64,
-    /// Greater than the numbers of earlier followers.
+    /// A sequence number, which increases with each new follower of the pipeline.
     pub number: u64,
 }
 

@@ -315,7 +315,7 @@ pub fn savepoint_at(place: &str) -> Result<Option<(Store, Manifest)>> {
         Error::invalid(format!(
             "the savepoint '{place}' was moved out of its pipeline's store before it had a {MANIFEST}"
         ))
-        .help("use it where the pipeline has written it")
+        .help("restore it from its original path, or copy it again once it has that file")
     };
     Ok(Some((Store::at(pipeline.ok_or_else(moved)?, false)?, pin)))
 }

@@ -16,7 +16,7 @@ pub enum Progress {
     Waiting,
     /// It reads the state of its checkpoint.
     Restoring,
-    /// Its new steps get their past.
+    /// Its new steps are being backfilled.
     Backfilling,
     /// It replays the primary's epochs.
     CatchingUp {
@@ -49,7 +49,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// The part that a run has in handovers. Requests have their effect in the process with worker 0.
+/// The handover state of a run. Only the process with worker 0 acts on requests.
 #[derive(Default)]
 pub struct Handover {
     /// The follower that this run is to feed.

@@ -39,7 +39,7 @@ pub(crate) enum Beat {
 
 enum Stage {
     Following,
-    /// `Start` is appended, and this is the primary's last checkpoint.
+    /// The follower has fenced the primary by appending `Start`. Holds the primary's last checkpoint.
     Started(Box<Manifest>),
     /// The workers are being told to go live.
     Resumed(Arc<Checkpoints>),

@@ -102,7 +102,7 @@ impl RunControl {
         self.suspect.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
-    /// The run's part in handovers.
+    /// The handover requests that this run has received, and its progress as a follower.
     pub fn handover(&self) -> &Handover {
         &self.handover
     }

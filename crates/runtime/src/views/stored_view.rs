@@ -195,5 +195,5 @@ fn take_masks(entry: &LayerEntry, bits: &mut BooleanArray) -> Result<Vec<Option<
 }
 
 fn malformed() -> Error {
-    Error::corrupt("the list of its layers cannot be read")
+    Error::corrupt("the checkpoint has a damaged index of a materialized view")
 }

@@ -37,7 +37,7 @@ enum Limit {
     HotKey,
     /// The workers share two cores.
     Cores,
-    /// The source's link carries a load of 0.5.
+    /// The network limits the input to half of what one worker can process.
     Link,
 }
 
@@ -201,7 +201,7 @@ fn workers_follow_a_daily_curve() {
         assert_eq!(model.reversals(), 3, "{:?}", model.steps);
         assert!(model.steps.len() <= 2 * 18, "{:?}", model.steps);
         assert!(model.worst_lag < 6.0 * MINUTE as f64, "{}", model.worst_lag);
-        // the peak takes 11 workers at the same load for each
+        // A fixed size for the peak would be 11 workers. Scaling must average fewer than 7 over the two days.
         assert!(model.worker_seconds < 7 * 2 * DAY, "{}", model.worker_seconds);
     }
 }
