@@ -50,7 +50,7 @@ pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &
     let path = format!("savepoints/{name}");
     let folder = store.below(&path);
     with_heartbeats(&folder, HEARTBEAT_INTERVAL, || {
-        copy_objects(&mut manifest, store, &folder, &path_in_savepoint, &|| Ok(()))
+        copy_objects(&mut manifest, store, &folder, &path_in_savepoint, &|_| Ok(()))
     })?;
     // repeated after a crash, this creates the same bytes; other bytes are another savepoint of this name
     if let Created::Existed(_) = folder.create(MANIFEST, seal(&manifest)?)? {
@@ -80,13 +80,13 @@ fn manifest_to_save(store: &Store, log: &Log, epoch: Epoch) -> Result<Manifest> 
 }
 
 /// Copies the objects of `manifest` to the paths that `path_of` gives for their hashes, and sets these paths in it. Objects that an
-/// interrupted copy has left are skipped. `proceed` is called before each object, and may end the copy with an error.
+/// interrupted copy has left are skipped. `proceed` is called with the size of each object. It may delay the copy, or end it with an error.
 fn copy_objects(
     manifest: &mut Manifest,
     from: &Store,
     to: &Store,
     path_of: &dyn Fn(&str) -> String,
-    proceed: &(dyn Fn() -> Result<()> + Sync),
+    proceed: &(dyn Fn(u64) -> Result<()> + Sync),
 ) -> Result<()> {
     let mut missing: BTreeMap<String, ObjectRef> = BTreeMap::new();
     for object in manifest.objects_mut() {
@@ -100,7 +100,7 @@ fn copy_objects(
     let missing = Vec::from_iter(missing);
     for chunk in chunks_within(&missing, COPY_BYTES_MAX, |(_, object)| object.bytes) {
         to.concurrently(chunk, |(path, object)| {
-            proceed()?;
+            proceed(object.bytes)?;
             fail::point("savepoint.copy")?;
             to.put(path, bytes_of(from, object)?)
         })?;
@@ -187,7 +187,7 @@ impl Unfinished {
 
     /// Deletes the objects of the removed savepoints, and copies those of the pinned ones until `proceed` fails. Several processes may do
     /// this at the same time.
-    pub fn finish(&self, store: &Store, proceed: &(dyn Fn() -> Result<()> + Sync)) -> Result<()> {
+    pub fn finish(&self, store: &Store, proceed: &(dyn Fn(u64) -> Result<()> + Sync)) -> Result<()> {
         self.removed.iter().try_for_each(|folder| delete_folder(store, folder))?;
         // the newest comes first, so that a damaged older one cannot hold it up
         for folder in self.kept.iter().rev().map(|path| store.below(path)) {
@@ -322,7 +322,7 @@ pub fn savepoint_at(place: &str) -> Result<Option<(Store, Manifest)>> {
 
 /// Copies the objects of `manifest`, opened from the savepoint `folder`, into `store`, for `generation` to restore.
 pub fn import(folder: &Store, mut manifest: Manifest, store: &Store, generation: u64) -> Result<Manifest> {
-    copy_objects(&mut manifest, folder, store, &|hash| format!("g{generation}/import/{hash}.hw"), &|| Ok(()))?;
+    copy_objects(&mut manifest, folder, store, &|hash| format!("g{generation}/import/{hash}.hw"), &|_| Ok(()))?;
     Ok(manifest)
 }
 

@@ -187,20 +187,25 @@ impl SsTable {
         self.remote.as_ref().filter(|remote| !remote.is_complete())
     }
 
-    /// Copies the filter and the blocks with tokens of `range` to the local disk, unless they are there.
-    pub fn download(&self, range: TokenRange) -> Result<()> {
-        self.fetch(self.layout.filter.clone(), DOWNLOAD_REQUESTS)?;
-        self.fetch(
-            self.offset(self.block_of(range.first))..self.offset(self.block_of(range.last) + 1),
-            DOWNLOAD_REQUESTS,
-        )
+    /// Copies the filter and the blocks with tokens of `range` to the local disk, unless they are there. `throttle` is called before each
+    /// request, with its size.
+    pub fn download(&self, range: TokenRange, throttle: &(dyn Fn(u64) + Sync)) -> Result<()> {
+        let Some(remote) = self.remote() else { return Ok(()) };
+        let blocks = self.offset(self.block_of(range.first))..self.offset(self.block_of(range.last) + 1);
+        let limit = DOWNLOAD_REQUESTS.min(remote.store.concurrency());
+        for part in [self.layout.filter.clone(), blocks] {
+            map_concurrently(&remote.requests([part]), limit, |pages| {
+                throttle(pages.len() as u64 * PAGE_BYTES);
+                remote.fetch(pages, &self.content)
+            })?;
+        }
+        Ok(())
     }
 
-    /// Fetches the missing pages of the byte `range`, with at most `limit` requests at a time.
-    fn fetch(&self, range: Range<u64>, limit: usize) -> Result<()> {
+    /// Fetches the missing pages of the byte `range`.
+    fn fetch(&self, range: Range<u64>) -> Result<()> {
         let Some(remote) = self.remote() else { return Ok(()) };
-        let limit = limit.min(remote.store.concurrency());
-        map_concurrently(&remote.requests([range]), limit, |pages| remote.fetch(pages, &self.content)).map(drop)
+        remote.store.concurrently(&remote.requests([range]), |pages| remote.fetch(pages, &self.content)).map(drop)
     }
 
     /// Fetches all that the `lookups` will read from a bucket, so that they wait for it together: first filters, then blocks.
@@ -297,7 +302,7 @@ impl SsTable {
         let blocks = self.block_of(range.first)..self.block_of(range.last) + 1;
         let (start, end) = (self.offset(blocks.start), self.offset(blocks.end));
         if self.remote().is_some_and(|remote| !remote.requests(Some(start..end)).is_empty()) {
-            self.fetch(start..end + READ_AHEAD_BYTES_MAX.min(READ_AHEAD_FACTOR * (end - start)), usize::MAX)?;
+            self.fetch(start..end + READ_AHEAD_BYTES_MAX.min(READ_AHEAD_FACTOR * (end - start)))?;
         }
         let bytes = self.read(start..end)?;
         // the next scan usually begins where this one ends
@@ -365,7 +370,7 @@ impl SsTable {
     }
 
     fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
-        self.fetch(range.clone(), usize::MAX)?;
+        self.fetch(range.clone())?;
         self.content.read(range).map_err(|error| self.about(Error::unavailable(format!("it cannot be read: {error}"))))
     }
 
@@ -427,7 +432,9 @@ mod tests {
         };
         let one = records(7..8);
         assert_eq!(look_up(&partial, one.tokens()).unwrap(), one);
-        whole.download(TokenRange::ALL).unwrap();
+        let throttled = AtomicU64::new(0);
+        whole.download(TokenRange::ALL, &|bytes| _ = throttled.fetch_add(bytes, Relaxed)).unwrap();
+        assert!(throttled.into_inner() > whole.bytes() / 2);
         assert!(partial.is_remote() && !whole.is_remote());
         store.delete("t.hw").unwrap();
         assert_eq!(look_up(&partial, one.tokens()).unwrap(), one);

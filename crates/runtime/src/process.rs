@@ -6,5 +6,6 @@ pub mod huge_pages;
 pub mod io_thread;
 pub mod memory;
 pub mod spawn;
+pub mod throttle;
 pub mod usage;
 pub(crate) mod worker;

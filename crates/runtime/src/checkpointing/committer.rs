@@ -107,7 +107,7 @@ pub fn committer<'scope>(
             listed_at: None,
             maintenance: checkpoints.maintenance,
             leftovers: checkpoints.leftovers.clone(),
-            savepoints: SavepointCopier::start(&checkpoints.store, &checkpoints.offload)?,
+            savepoints: SavepointCopier::start(&checkpoints.store, &checkpoints.offload, Arc::clone(&local.budget))?,
             sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload, Arc::clone(&local.metrics))?,
         };
         let io_thread = IoThread::start("commit", &checkpoints.offload, log_writer.work())?;

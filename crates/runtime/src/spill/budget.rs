@@ -4,6 +4,7 @@
 //! with the [`Pressure`] that it finds.
 
 use crate::process::io_thread::Offload;
+use crate::process::throttle::Throttle;
 use highwater_connector::options::bytes;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
@@ -90,6 +91,8 @@ pub struct Budget {
     pub is_exceeded: AtomicBool,
     /// Runs merges outside the workers.
     pub offload: Offload,
+    /// Limits the downloads of restored state, and the copies of savepoints.
+    pub throttle: Throttle,
     /// The whole budget; `u64::MAX` without a limit.
     bytes: AtomicU64,
     is_short: AtomicBool,
@@ -107,6 +110,7 @@ impl Budget {
     pub fn of(settings: &Settings, workers: usize, offload: &Offload) -> Result<Arc<Self>> {
         let preset = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
         let preset = preset.map(|text| bytes(&text).map_err(|error| error.within(VARIABLE))).transpose()?;
+        let workers = workers.max(1) as u64;
         let budget = Budget {
             state: Arc::default(),
             filters: Arc::default(),
@@ -117,12 +121,13 @@ impl Budget {
             running_queries: AtomicU64::default(),
             is_exceeded: AtomicBool::default(),
             offload: offload.clone(),
+            throttle: Throttle::new(workers, offload),
             bytes: AtomicU64::default(),
             is_short: AtomicBool::default(),
             full_before: AtomicU64::default(),
             admitted: AtomicU64::default(),
             state_memory: settings.state_memory.or(preset),
-            workers: workers.max(1) as u64,
+            workers,
         };
         budget.resize(settings.memory_limit.unwrap_or(u64::MAX), Pressure::Low);
         Ok(Arc::new(budget))

@@ -2,7 +2,8 @@
 //!
 //! The sweep needs no notice of this: every checkpoint names the SSTables that are still in use, and the others are not downloaded.
 
-use crate::process::io_thread::{IoThread, Offload};
+use super::budget::Budget;
+use crate::process::io_thread::IoThread;
 use highwater_checkpoint::spilled::Fragment;
 use highwater_checkpoint::sstable::SsTable;
 use highwater_core::error::Result;
@@ -35,17 +36,19 @@ impl Downloads {
     }
 
     /// Counts an epoch, and [advances](Downloads::advance).
-    pub fn end_epoch(&mut self, offload: &Offload) -> Result<()> {
+    pub fn end_epoch(&mut self, budget: &Arc<Budget>) -> Result<()> {
         self.epochs += 1;
-        self.advance(offload)
+        self.advance(budget)
     }
 
     /// Hands the next downloads to the thread.
-    pub fn advance(&mut self, offload: &Offload) -> Result<()> {
+    pub fn advance(&mut self, budget: &Arc<Budget>) -> Result<()> {
         if self.are_done() || self.epochs < QUIET_EPOCHS {
             return Ok(());
         }
-        let mut thread = self.thread.take().map_or_else(|| IoThread::start("download", offload, download), Ok)?;
+        let shared = Arc::clone(budget);
+        let start = || IoThread::start("download", &budget.offload, move |fragment| download(fragment, &shared));
+        let mut thread = self.thread.take().map_or_else(start, Ok)?;
         self.waiting.drain(..).for_each(|fragment| thread.submit(fragment));
         while thread.poll()?.is_some() {}
         self.thread = Some(thread).filter(|thread| thread.in_flight() > 0);
@@ -53,8 +56,9 @@ impl Downloads {
     }
 }
 
-fn download(Fragment { sstable, range }: Fragment<Weak<SsTable>>) {
-    if let Some(Err(error)) = sstable.upgrade().map(|sstable| sstable.download(range)) {
+fn download(Fragment { sstable, range }: Fragment<Weak<SsTable>>, budget: &Budget) {
+    let Some(sstable) = sstable.upgrade() else { return };
+    if let Err(error) = sstable.download(range, &|bytes| budget.throttle.wait(bytes)) {
         warn!(%error, "a part of the state cannot be copied to the local disk now, and will be fetched when it is needed");
     }
 }

@@ -153,7 +153,7 @@ impl Tree {
             self.runs.runs.push(std::mem::take(&mut self.added));
             self.added_runs += 1;
         }
-        self.downloads.end_epoch(&self.budget.offload)?;
+        self.downloads.end_epoch(&self.budget)?;
         self.advance_merges()?;
         self.limit_filters();
         Ok(())
@@ -175,7 +175,7 @@ impl Tree {
 
     /// Takes the result of the merging thread and gives it the next job. Blocks while there are too many runs.
     pub fn advance_merges(&mut self) -> Result<()> {
-        self.downloads.advance(&self.budget.offload)?;
+        self.downloads.advance(&self.budget)?;
         // a merge that reads from a bucket would be slow, and the worker may have to wait for it
         if self.downloads.are_done() && (self.added_runs >= RUNS_AFTER_RESTORE || self.runs.runs.len() > RUNS_MAX) {
             self.held_runs = 0;

@@ -110,7 +110,7 @@ impl StoredView {
                 indexes.push((columns.clone(), next_file()?));
             }
             if returns || (!entry.is_spilled && usage.excess(size_of(entry)) == 0) {
-                file.download(TokenRange::ALL)?;
+                file.download(TokenRange::ALL, &drop)?;
                 chunks = chunks.load(!returns, usage)?;
                 indexes.clear();
             }

@@ -152,7 +152,7 @@ impl ViewWriter {
     pub fn end_epoch(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
         if let Some(stored) = &mut self.stored {
-            stored.downloads.end_epoch(&self.usage.budget.offload)?;
+            stored.downloads.end_epoch(&self.usage.budget)?;
         }
         self.flush()
     }
