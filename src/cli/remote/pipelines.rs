@@ -190,7 +190,7 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
             workers.extend(summary.autoscale.map(|bounds| format!(" ({}..{})", bounds.min, bounds.max)));
             let attempt = summary.attempt.map_or_else(String::new, |attempt| attempt.to_string());
             let (status, since) = (summary.status.text().to_owned(), short(summary.since_ms));
-            let (version, node) = (summary.version.to_string(), summary.nodes.join(", "));
+            let (version, node) = (version_text(summary), summary.nodes.join(", "));
             table.add_row([summary.name.clone(), status, since, version, workers, attempt, node, health(live)]);
         }
         let failed = all.iter().filter(|summary| summary.status == Status::Failed);
@@ -201,6 +201,14 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
     })?;
     warn_of_outdated(all.iter().map(|summary| (&summary.name, &summary.outdated_outputs)));
     Ok(())
+}
+
+/// The version of a pipeline, and during a handover the one that still runs: `4→5`.
+fn version_text(summary: &Summary) -> String {
+    match summary.follower.as_ref().map(|follower| follower.running_version) {
+        Some(running) if running != summary.version => format!("{running}→{}", summary.version),
+        _ => summary.version.to_string(),
+    }
 }
 
 /// The verdict on a pipeline, or the name of the cause that makes it unhealthy.
@@ -253,6 +261,8 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
                 (Some(how), None) if how == "stopped" && was_followed => "handed over".to_owned(),
                 (how, _) => how.clone().unwrap_or_default(),
             };
+            let how =
+                if was_followed && attempt.error.is_some() { format!("{how}; its follower took over") } else { how };
             let (number, version) = (attempt.attempt.to_string(), attempt.version.to_string());
             let node = attempt.node.clone().unwrap_or_default();
             attempt_table.add_row([number, version, node, seconds(&attempt.started), run_time, how]);

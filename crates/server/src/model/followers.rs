@@ -44,7 +44,7 @@ impl FollowerView {
         let error = last_end.and_then(|end| end.error.clone());
         let progress = match (phase, &error) {
             (Some(phase), _) => format!("is {} on {}", phase.text(), nodes.join(", ")),
-            (None, Some(error)) => format!("has ended: {}", error.detail),
+            (None, Some(error)) => format!("has to start again: {}", error.detail),
             (None, None) => {
                 let ready = state.nodes.values().filter(|node| node.drained.is_none()).collect();
                 let no_room = place_follower(state, pipeline, ready, &[]).err().map(str::to_owned);

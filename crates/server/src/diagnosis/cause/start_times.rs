@@ -1,6 +1,6 @@
 //! Start times for causes without a timestamp, such as an unresponsive process: the time at which the server first observed them.
 
-use super::{Cause, Reason};
+use super::{Cause, Detail, Reason};
 use highwater_core::time::Micros;
 use std::collections::BTreeMap;
 
@@ -13,8 +13,7 @@ pub struct StartTimes(BTreeMap<String, (Micros, Vec<StartTime>)>);
 
 #[derive(Debug)]
 struct StartTime {
-    cause: Reason,
-    step: Option<usize>,
+    subject: (Reason, Option<Detail>, Option<usize>),
     since: Micros,
 }
 
@@ -25,10 +24,10 @@ impl StartTimes {
         let (_, before) = self.0.remove(pipeline).unwrap_or_default();
         let mut start_times = Vec::new();
         for cause in causes.iter_mut().filter(|cause| cause.since.is_none()) {
-            let known = before.iter().find(|known| (known.cause, known.step) == (cause.cause, cause.step));
-            let since = known.map_or(now, |known| known.since);
+            let subject = (cause.cause, cause.detail, cause.step);
+            let since = before.iter().find(|known| known.subject == subject).map_or(now, |known| known.since);
             *cause = Cause { since_first_seen: true, ..cause.clone().since(since) };
-            start_times.push(StartTime { cause: cause.cause, step: cause.step, since });
+            start_times.push(StartTime { subject, since });
         }
         self.0.insert(pipeline.to_owned(), (now, start_times));
     }
