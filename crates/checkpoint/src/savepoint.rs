@@ -36,6 +36,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 const AUTOMATIC_PREFIX: &str = "before-change-";
 const AUTOMATIC_MAX: usize = 3;
 
+/// A change is recent until the log has so many later records, most of which are checkpoints.
+const RECENT_RECORDS: u64 = 100;
+
 /// Copies the checkpoint of `epoch` into the savepoint `name`, and returns the path or URL by which it can be opened anywhere.
 ///
 /// # Errors
@@ -163,6 +166,14 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .skip(AUTOMATIC_MAX - 1)
         .filter(|name| !is_restored(name))
         .try_for_each(|name| unregister(store, log, name))
+}
+
+/// The name of the savepoint before the last change that precedes checkpoint `epoch`, if that change is recent.
+pub fn before_recent_change(log: &Log, epoch: Epoch) -> Option<&str> {
+    let (newest, _) = log.records().last()?;
+    let earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
+    let (number, name, ..) = earlier.last()?;
+    (newest - number <= RECENT_RECORDS).then_some(name)
 }
 
 /// The work that [`save_before_change`] may have left, in this generation or an earlier one.

@@ -14,6 +14,7 @@ use highwater_server::cluster::request::{StartOptions, Submission};
 use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::upgrade::DryRun;
+use highwater_server::model::live::Live;
 use highwater_server::model::view::{Details, Status, Summary};
 use highwater_sql::{self as sql, Outline, Text, graph};
 use reqwest::Method;
@@ -24,6 +25,9 @@ use std::time::Duration;
 
 /// Interval at which `--wait` polls the pipeline.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time after the first checkpoint for which `--wait` waits for the sinks. A slow or unreachable target is no fault of the version.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `submit`.
 #[derive(Debug, Args)]
@@ -78,7 +82,7 @@ fn parse_workers(text: &str) -> std::result::Result<Workers, &'static str> {
 /// The options with which a version replaces the running one.
 #[derive(Debug, Args)]
 pub struct Deployment {
-    /// Wait until this version has committed its first checkpoint, or has failed
+    /// Wait until this version has committed and written its first checkpoint, or has failed
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     /// Timeout of --wait
@@ -275,12 +279,19 @@ fn handover_note(summary: &Summary) -> Option<String> {
     }
 }
 
-/// Waits until the `submitted` version has committed a checkpoint of its own, and returns the pipeline as it is then.
+/// True if a sink may still refuse the rows of the first checkpoint, or the process does not answer and may have failed on them.
+fn awaits_first_publish(client: &Client, name: &str) -> bool {
+    let live = client.get::<Live>(&["pipelines", name, "live"]);
+    live.is_ok_and(|live| live.awaits_first_publish || live.steps.is_empty())
+}
+
+/// Waits until the `submitted` version has committed and published a checkpoint of its own, and returns the pipeline as it is then.
 fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summary> {
     let Summary { name, version, .. } = submitted;
     let clock = SystemClock::default();
     let mut reported = None;
     let mut last_note = None;
+    let mut publish_deadline = None;
     loop {
         let Details { summary, attempts, checkpoint, .. } = client.get(&["pipelines", name])?;
         if let Some(rollback) = summary.rollback {
@@ -297,7 +308,20 @@ fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summa
         }
         let has_committed = attempts.first().is_some_and(|newest| checkpoint > newest.after_checkpoint);
         match (summary.status, &summary.error) {
-            (Status::Running, _) if has_committed => return Ok(summary),
+            (Status::Running, _) if has_committed => {
+                let deadline = *publish_deadline.get_or_insert(timeout.min(clock.monotonic() + PUBLISH_TIMEOUT));
+                if !awaits_first_publish(client, name) {
+                    return Ok(summary);
+                }
+                if clock.monotonic() >= deadline {
+                    print_wrapped(&format!(
+                        "note: a sink has not written the first checkpoint yet: `highwater why {name}` says what it waits for"
+                    ));
+                    return Ok(summary);
+                }
+                clock.sleep(POLL_INTERVAL);
+                continue;
+            }
             (Status::Finished, _) => return Ok(summary),
             (Status::Failed, Some(error)) => return Err(error.clone().into_error().within(name)),
             (Status::Stopped | Status::Failed, _) => {

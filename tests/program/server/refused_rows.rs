@@ -1,9 +1,13 @@
-//! Results of an aggregate that are too large for their topic.
+//! Rows that a sink or its target refuses, such as results that are too large for their topic.
 
 use super::{Machine, broker_with, topic, wait_for};
 use crate::faults::job::{PARTITIONS, committed};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const LIMIT: &str = "'properties.message.max.bytes' = '2000'";
 const BAD_RECORD: &str = "SET 'expression_errors' = 'bad_record';";
@@ -112,4 +116,60 @@ fn skip_refused_continues_without_a_change_of_the_definition() {
     add(&machine, "eve", 2);
     assert_eq!(values(&at, "bars", "eve", 1)[0]["bar"], "xx");
     assert_eq!(values(&at, "bars", "bob", 1)[0]["bar"], "x");
+}
+
+/// Starts a web service that takes the numbers below 1000 into `taken`, and refuses the others only after the next checkpoints.
+fn serve_small_numbers(taken: Arc<Mutex<Vec<u64>>>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for connection in listener.incoming() {
+            let mut request = BufReader::new(connection.unwrap());
+            let head = request.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let length = head.filter_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+            let mut body = vec![0; length.last().unwrap_or_default()];
+            let row = request.read_exact(&mut body).ok().and_then(|()| serde_json::from_slice::<Value>(&body).ok());
+            let Some(n) = row.and_then(|row| row["n"].as_u64()) else { continue };
+            let status = if n < 1000 {
+                taken.lock().unwrap().push(n);
+                "200 OK"
+            } else {
+                std::thread::sleep(Duration::from_secs(1));
+                "422 Unprocessable Content"
+            };
+            _ = write!(request.get_mut(), "HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+        }
+    });
+    address
+}
+
+#[test]
+fn the_advice_after_a_version_with_refused_rows_loses_none() {
+    let taken = Arc::<Mutex<Vec<u64>>>::default();
+    let address = serve_small_numbers(Arc::clone(&taken));
+    let version = |value: &str| {
+        format!(
+            "SET 'checkpoint_interval' = '100 ms';
+             CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true');
+             CREATE TABLE service (n BIGINT) WITH ('connector' = 'http', 'url' = 'http://{address}/', 'format' = 'json');
+             INSERT INTO service SELECT {value} FROM numbers;"
+        )
+    };
+    let wait_for_rows = |count| wait_for("rows", || (taken.lock().unwrap().len() >= count).then_some(()));
+    let machine = Machine::new(&[]);
+    machine.append(0..1);
+    machine.submit("copy", &version("n"), &["--wait"]);
+    wait_for_rows(1);
+    machine.submit("copy", &version("n + 1000"), &["--wait"]);
+    machine.append(1..2);
+    let error = machine.wait_for_status("copy", "failed")["error"].clone();
+    let mut help = error["help"].as_str().unwrap().split([' ', ',']);
+    let savepoint = help.find(|word| word.starts_with("before-change-")).unwrap_or_else(|| panic!("{error}"));
+
+    let (code, _, said) = machine.run(&["rollback", "copy", "--wait"]);
+    assert!(code == 3 && said.contains(savepoint), "{code}: {said}");
+    machine.ask(&["rollback", "copy", "--to", "1", "--from-savepoint", savepoint, "--wait"]);
+    wait_for_rows(2);
+    machine.ask(&["stop", "copy"]);
+    assert_eq!(*taken.lock().unwrap(), [0, 1]);
 }

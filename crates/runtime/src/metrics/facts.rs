@@ -220,15 +220,16 @@ pub struct Publishing {
     pub busy_since: Option<Micros>,
     /// Time since which it has records in a file that is not complete.
     pub file_open_since: Option<Micros>,
+    /// True until it has taken a checkpoint of this run.
+    #[serde(default)]
+    pub is_untried: bool,
 }
 
 impl Publishing {
     /// Records the end of a job at time `now`.
     pub(crate) fn done(&mut self, has_open_file: bool, now: Micros) {
-        *self = Publishing {
-            busy_since: None,
-            file_open_since: has_open_file.then(|| self.file_open_since.unwrap_or(now)),
-        };
+        self.busy_since = None;
+        self.file_open_since = has_open_file.then(|| self.file_open_since.unwrap_or(now));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::steps::Site;
 use crate::steps::poller::Poller;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::object::{self, ObjectRef, Section};
+use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, Publisher, RefusedRecords, ShardName, Sink, Staging};
 use highwater_core::batch::Batch;
@@ -35,6 +36,8 @@ pub(super) const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100),
 
 /// Interval at which a shard without records checks that its target still has the marker.
 pub(super) const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+const SKIP_ADVICE: &str = "start with --skip-refused to continue without such records, which loses them";
 
 /// Builds the operator for one shard and its outbox. On a worker without a shard the operator does nothing, but exists: all
 /// workers have the same dataflow. Its output carries progress only.
@@ -78,6 +81,7 @@ pub fn publisher<'scope>(
     let mut io_thread = IoThread::on_thread(thread, &checkpoints.offload, move |job: Job| shard_publisher.work(job));
     io_thread.wake_with(poller.waker());
     site.local.control.add_publisher();
+    site.counters.publishing().is_untried = true;
     let first_epoch = checkpoints.beginning.first;
     builder.build(move |mut capabilities| {
         let mut has_published = false;
@@ -118,6 +122,7 @@ pub fn publisher<'scope>(
                     if !has_published && submitted >= Some(first_epoch) {
                         has_published = true;
                         site.local.control.on_first_publish();
+                        site.counters.publishing().is_untried = false;
                     }
                     let mut outbox = outbox.borrow_mut();
                     let known = outbox.published.entry(shard as u32).or_default();
@@ -399,8 +404,8 @@ impl Refusals {
         let RefusedRecords { epoch, numbers } = &refused;
         let records = if numbers.len() == 1 { "record" } else { "records" };
         if !self.skip {
-            let hint = error.advice().map(|hint| format!("{hint}; or ")).unwrap_or_default();
-            let help = format!("{hint}start with --skip-refused to continue without such records");
+            let remedies = [error.advice().map(str::to_owned), self.rollback_advice(*epoch), Some(SKIP_ADVICE.into())];
+            let help = Vec::from_iter(remedies.into_iter().flatten()).join("; or ");
             return Err(error.help(help).within(format!("checkpoint {epoch}, {} {records}", numbers.len())));
         }
         let ShardName { table, shard, .. } = &self.name;
@@ -414,6 +419,16 @@ impl Refusals {
         Log::read(&self.store)?.append(self.generation, skipped)?;
         self.left_out.push(refused);
         Ok(())
+    }
+
+    /// Says how to compute the records of checkpoint `epoch` again, if a change of the pipeline may have caused their refusal.
+    fn rollback_advice(&self, epoch: Epoch) -> Option<String> {
+        let log = Log::read(&self.store).ok()?;
+        let name = savepoint::before_recent_change(&log, epoch)?;
+        Some(format!(
+            "if the last change is the cause, go back to the version before it with --from-savepoint {name}, which writes all \
+             results since then again (without that flag, every version has to write the refused records first)"
+        ))
     }
 }
 

@@ -53,6 +53,9 @@ pub struct Live {
     pub splits: Vec<Split>,
     /// The last checkpoints, the newest first
     pub checkpoints: Vec<Checkpoint>,
+    /// True while an exactly-once sink has not written a checkpoint of this attempt, and may still refuse its first rows
+    #[serde(default)]
+    pub awaits_first_publish: bool,
     /// The causes for which the pipeline waits, the nearest first
     pub why: Vec<Cause>,
     /// The verdict that follows from them
@@ -212,6 +215,7 @@ impl Live {
             steps: facts.iter().flat_map(|facts| facts.steps.iter().enumerate()).map(step).collect(),
             splits: facts.iter().flat_map(|facts| facts.splits.iter().map(|of| split(facts, of))).collect(),
             checkpoints: facts.iter().flat_map(|facts| &facts.checkpoints).map(checkpoint).collect(),
+            awaits_first_publish: sum(|worker| worker.publishing.is_untried.into()).is_some_and(|count| count > 0),
             health: Health::of(&why),
             why,
         }

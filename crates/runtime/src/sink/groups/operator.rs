@@ -7,6 +7,7 @@ use crate::checkpointing::restore_point::Checkpoints;
 use crate::checkpointing::step_checkpoint::SharedOutbox;
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
+use crate::metrics::StepCounters;
 use crate::sink::jobs::{Failure, Jobs};
 use crate::sink::publisher::MARKER_CHECK_INTERVAL;
 use crate::steps::Site;
@@ -92,6 +93,7 @@ struct Scheduler {
     outputs: CommittedOutputs,
     outboxes: Vec<SharedOutbox>,
     local: Local,
+    counters: Arc<StepCounters>,
     /// The last checkpoint that this run has committed, and that of the last finished job.
     newest: Option<Epoch>,
     done: Option<Epoch>,
@@ -134,6 +136,7 @@ impl Scheduler {
             outputs,
             outboxes,
             local: site.local.clone(),
+            counters: Arc::clone(&site.counters),
             newest: None,
             done: None,
             offered: None,
@@ -145,6 +148,7 @@ impl Scheduler {
         // Report the restored progress first, because a checkpoint may be taken before the target answers.
         scheduler.report(&published);
         site.local.control.add_publisher();
+        site.counters.publishing().is_untried = true;
         Ok(scheduler)
     }
 
@@ -161,6 +165,7 @@ impl Scheduler {
         if let Some((job, progress)) = &finished {
             if self.done.is_none() && job.newest.is_some() {
                 self.local.control.on_first_publish();
+                self.counters.publishing().is_untried = false;
             }
             self.report(&progress.published);
             self.done = job.newest;
