@@ -495,7 +495,8 @@ impl Reader {
                     if drain {
                         self.splits.iter_mut().flatten().for_each(|open| open.end(&mut self.reached));
                     }
-                    let report = self.close(true, drain, true, self.wall);
+                    // A follower infers the end of the input from that of the splits, so a stop must not hide it.
+                    let report = self.close(true, drain || self.ended(), true, self.wall);
                     outbox.push(Event::Closed(report, self.epoch));
                     return Ok(Turn::Done);
                 }
