@@ -12,7 +12,7 @@ use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a follower in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,8 +38,8 @@ pub struct Base {
     pub wall: Micros,
     /// The states that the feeds have digests of.
     pub compared: ComparedStates,
-    /// For each table, a digest of the columns that the primary reads.
-    pub columns: BTreeMap<String, String>,
+    /// For each table, descriptions of the columns that the primary reads.
+    pub columns: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// What a follower needs to get from one checkpoint to the next.

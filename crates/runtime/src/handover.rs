@@ -16,6 +16,7 @@ pub(crate) mod recorder;
 pub(crate) mod shadow;
 mod splits;
 pub(crate) mod start;
+pub(crate) mod stored_columns;
 mod takeover;
 
 use control::give_up;

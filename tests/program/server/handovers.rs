@@ -182,3 +182,33 @@ fn a_follower_gets_the_changes_of_a_database_and_then_its_slot() {
     let expected = database.sql(&format!("{query} ORDER BY 1"));
     wait_for("sums", || (database.sql("TABLE sums ORDER BY 1") == expected).then_some(()));
 }
+
+#[test]
+#[cfg(feature = "postgres")]
+#[ignore = "needs PostgreSQL"]
+fn a_follower_may_read_fewer_columns_of_a_database() {
+    let database = crate::support::postgres::Server::start();
+    // An update omits the long text, because it is stored out of line.
+    database.sql(
+        "CREATE TABLE numbers (note text, n bigint PRIMARY KEY, v bigint); ALTER TABLE numbers ALTER note SET STORAGE EXTERNAL;
+         INSERT INTO numbers VALUES (repeat('x', 9000), 0, 0)",
+    );
+    let version = |value: &str| {
+        format!(
+            "SET 'checkpoint_interval' = '100 ms';
+             CREATE TABLE numbers WITH ('connector' = 'postgres', 'url' = '{}', 'table-name' = 'numbers');
+             {TOTAL} CREATE MATERIALIZED VIEW sums AS SELECT sum({value}) AS n FROM numbers;",
+            database.url
+        )
+    };
+    let machine = Machine::new(&[]);
+    machine.submit("copy", &version("v + length(note)"), &["--wait"]);
+    wait_for("the end of the snapshot", || {
+        machine.ask(&["submit", "copy.sql", "--workers", "2", "--dry-run"]).contains("would keep running").then_some(())
+    });
+    let send = |n: u64| {
+        database.sql(&format!("UPDATE numbers SET v = v + 1 WHERE n = 0; INSERT INTO numbers VALUES ('y', {n}, 2)"));
+    };
+    let sent = machine.hand_over(&version("v"), &[], 1, send);
+    assert_eq!(machine.number_in("sums"), 3 * (sent - 1));
+}

@@ -1,6 +1,7 @@
 //! The primary's side on worker 0: it has the workers record, admits the follower, and makes a feed of each checkpoint.
 
 use super::recorder::{Recorded, add_digests, compared_states};
+use super::stored_columns::describe_columns;
 use crate::checkpointing::restore_point::Beginning;
 use crate::dataflow::local::Local;
 use crate::epochs::orders::Order;
@@ -10,7 +11,7 @@ use highwater_checkpoint::manifest::{Manifest, SourceState};
 use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
-use highwater_plan::{Plan, SourceStep};
+use highwater_plan::Plan;
 use tracing::info;
 
 /// Turns requests to admit or dismiss a follower into orders of the metronome.
@@ -83,7 +84,7 @@ impl Feeder {
                 manifest: manifest.clone(),
                 wall: bindings.last().map_or(manifest.created, |binding| binding.wall),
                 compared: compared_states(plan, beginning),
-                columns: plan.sources().map(|(_, step)| (step.table.clone(), columns_digest(step))).collect(),
+                columns: plan.sources().map(|(_, step)| (step.table.clone(), describe_columns(step))).collect(),
             };
             return Some(FeedObject::Base(follower, Box::new(base)));
         }
@@ -105,11 +106,4 @@ impl Feeder {
         };
         Some(FeedObject::Feed(follower, self.sequence, feed))
     }
-}
-
-/// Identifies the layout of the batches that the splits of `step` give.
-pub(super) fn columns_digest(step: &SourceStep) -> String {
-    let schema = step.source.schema();
-    let columns = Vec::from_iter(schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())));
-    blake3::hash(format!("{columns:?} {:?}", step.source.gives()).as_bytes()).to_hex().to_string()
 }

@@ -80,10 +80,15 @@ fn of_sink(plan: &Plan, id: StepId, step: &SinkStep, decision: &Decision) -> Opt
     let is_changed = |state: &StepId| restored(plan, *state, decision).is_none() || decision.edited.contains(state);
     let is_migrated = |state: &StepId| {
         backfill.completed_columns.contains_key(state)
-            || restored(plan, *state, decision).is_some_and(|matched| matched.migration.is_some())
+            || restored(plan, *state, decision).is_some_and(has_other_columns)
     };
     let changed = states_before(plan, id).find(is_changed).or_else(|| last_states(plan, id).find(is_migrated))?;
     Some(format!("is not written again, although {} changes", describe_step(plan, changed)))
+}
+
+/// True if the digests of a step cannot be compared with the primary's. Columns that have only moved do not change them.
+fn has_other_columns(Match { migration, differences, .. }: &Match) -> bool {
+    migration.is_some() && !(differences.is_reordered && differences.has_same_columns())
 }
 
 /// True if sink `id` needs the follower's rows from before the takeover.

@@ -14,7 +14,7 @@ use highwater_plan::{Emit, Plan, Position, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of the input in memory from which a checkpoint is taken early, and that at which the follower is dismissed.
 const INPUT_BYTES_DUE: usize = 16 << 20;
@@ -151,7 +151,7 @@ pub(crate) fn compared_states(plan: &Plan, beginning: &Beginning) -> ComparedSta
     compared
 }
 
-/// The weighted sum of the hashes of `rows`. It depends neither on their order nor on changes that cancel each other.
+/// The weighted sum of the hashes of `rows`. It depends neither on the order of rows or columns, nor on changes that cancel each other.
 fn digest(rows: &Batch, with_floats: bool) -> u64 {
     let fields = rows.schema_ref().fields();
     let mut hashes = vec![1_u64; rows.num_rows()];
@@ -163,9 +163,11 @@ fn digest(rows: &Batch, with_floats: bool) -> u64 {
         }
         // Both sides leave out a column whose type cannot be hashed.
         for (hash, value) in hashes.iter_mut().zip(hash_rows(rows, &[column]).unwrap_or_default()) {
-            *hash = xxh3_64_with_seed(&value.to_le_bytes(), *hash);
+            *hash = hash.wrapping_add(xxh3_64(&value.to_le_bytes()));
         }
     }
+    // Otherwise the sum would not show which values belong to one row.
+    hashes.iter_mut().for_each(|hash| *hash = xxh3_64(&hash.to_le_bytes()));
     if fields.last().is_some_and(|field| field.name() == WEIGHT) {
         hashes.iter_mut().zip(weights(rows)).for_each(|(hash, weight)| *hash = hash.wrapping_mul(*weight as u64));
     }

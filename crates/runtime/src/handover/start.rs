@@ -1,8 +1,8 @@
 //! The start of a follower: it waits to be admitted, and decides as any start would, but appends nothing to the log.
 
-use super::feeder::columns_digest;
 use super::obstacles::{is_filled, obstacle};
 use super::recorder::last_states;
+use super::stored_columns::missing_columns;
 use super::{feed_reader, give_up};
 use crate::backfill::Decision;
 use crate::checkpointing::changed_schemas::ChangedSchemas;
@@ -15,8 +15,6 @@ use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Watermark;
-use highwater_plan::Plan;
 use std::collections::BTreeSet;
 use tracing::info;
 
@@ -76,7 +74,7 @@ fn follow(
     }
     let decision = Decision::new(&manifest, plan, options.backfill(), &local.context)?;
     decision.expect_possible()?;
-    if let Some(reason) = obstacle(plan, &manifest, &decision).or_else(|| other_stored_columns(plan, &base)) {
+    if let Some(reason) = obstacle(plan, &manifest, &decision).or_else(|| missing_columns(plan, &base)) {
         return Err(give_up(reason));
     }
     check_targets(&decision, false, local)?;
@@ -103,16 +101,5 @@ fn follow(
         backfill: decision.backfill,
         follower: Some(FollowerRole { number: follower.number, wall: base.wall, filled_sinks, compared }),
         ..Beginning::for_replay(Some(manifest), states, first, skips(log))
-    })
-}
-
-/// Names a table whose rows come from the primary, but with other columns than `plan` reads.
-fn other_stored_columns(plan: &Plan, base: &Base) -> Option<String> {
-    plan.sources().find_map(|(_, step)| {
-        let saved = base.manifest.sources.iter().find(|saved| saved.table == step.table)?;
-        let mut open = saved.splits.iter().filter(|split| split.watermark != Watermark::END);
-        let is_stored = open.any(|split| !step.source.can_reread(split.start.id()));
-        (is_stored && base.columns.get(&step.table) != Some(&columns_digest(step)))
-            .then(|| format!("table \"{}\" cannot be read twice, and other columns of it are needed", step.table))
     })
 }

@@ -4,6 +4,7 @@ use super::recorded::{Goals, recorded_report};
 use super::{Event, Reader, Turn};
 use crate::epochs::orders::{AssignedSplit, Order};
 use crate::handover::control::give_up;
+use crate::handover::stored_columns::project;
 use highwater_connector::{Polled, Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -110,6 +111,7 @@ impl Reader {
         for (origin, rows) in batches.into_iter().flatten() {
             let turn = self.splits.iter().flatten().position(|open| open.number == origin.split);
             let turn = turn.ok_or_else(|| Error::corrupt("a feed has stored rows of a split that is not open"))?;
+            let rows = project(&rows, self.step.source.gives(), &self.step.source.schema())?;
             let bytes = bytes_of([&rows]);
             self.take(turn, rows, bytes, &mut Vec::new(), outbox)?;
             if origin.truncates {

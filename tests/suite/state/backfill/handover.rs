@@ -189,6 +189,26 @@ fn a_follower_whose_results_differ_gives_up() {
 }
 
 #[test]
+fn aggregates_in_another_order_need_no_restart() {
+    let version = |calls: &str| {
+        let groups = format!("SELECT user_id, {calls} FROM events GROUP BY user_id");
+        keyed("t", &format!("SELECT user_id, 100 * n + spent FROM ({groups})"))
+    };
+    let swapped = version("sum(amount) AS spent, count(*) AS n");
+    let mut world = staged_world();
+    let primary =
+        world.run(&version("count(*) AS n, sum(amount) AS spent"), StartOptions::default(), &[(1, 5), (2, 7)]);
+    let follower = follow(&mut world, &primary, 1, &swapped, StartOptions::default());
+    world.happen(&[(1, 3)]);
+    primary.wait_until("the new row", || world.tables["t"].rows() == ["1 208", "2 107"]);
+    primary.stop();
+    promote(&follower);
+    follower.stop();
+    world.run(&swapped, StartOptions::default(), &[(1, 1), (2, 2)]).stop();
+    assert_eq!(world.tables["t"].rows(), ["1 309", "2 209"]);
+}
+
+#[test]
 fn an_edited_step_that_keeps_its_state_needs_a_restart() {
     let distinct =
         |least: i64| format!("INSERT INTO log SELECT DISTINCT user_id, 0 FROM events WHERE amount > {least};");

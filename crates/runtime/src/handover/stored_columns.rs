@@ -1,0 +1,76 @@
+//! Fits the rows that a primary has stored to a follower that reads fewer columns of their table, or reads them in another order.
+
+use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringBuilder, StructArray};
+use arrow::datatypes::{Field, Fields, Schema};
+use highwater_checkpoint::feed::Base;
+use highwater_connector::Gives;
+use highwater_core::batch::{Batch, batch_of, from_arrow};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Watermark;
+use highwater_plan::{Plan, SourceStep};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The kind of the batches that the splits of `step` give, and each of their columns with its type.
+pub(super) fn describe_columns(step: &SourceStep) -> BTreeSet<String> {
+    let schema = step.source.schema();
+    let columns = schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type()));
+    columns.chain([format!("{:?}", step.source.gives())]).collect()
+}
+
+/// Names a table whose rows come from the primary, but lack a column that `plan` reads.
+pub(super) fn missing_columns(plan: &Plan, base: &Base) -> Option<String> {
+    plan.sources().find_map(|(_, step)| {
+        let saved = base.manifest.sources.iter().find(|saved| saved.table == step.table)?;
+        let mut open = saved.splits.iter().filter(|split| split.watermark != Watermark::END);
+        let is_stored = open.any(|split| !step.source.can_reread(split.start.id()));
+        let has_all = base.columns.get(&step.table).is_some_and(|stored| stored.is_superset(&describe_columns(step)));
+        (is_stored && !has_all)
+            .then(|| format!("table \"{}\" cannot be read twice, and other columns of it are needed", step.table))
+    })
+}
+
+/// Turns a `stored` batch into one that a source with the columns of `schema` `gives`.
+pub(crate) fn project(stored: &Batch, gives: Gives, schema: &Schema) -> Result<Batch> {
+    if gives != Gives::Changes {
+        let mut indexes = indexes_in(stored.schema_ref().fields(), schema)?;
+        indexes.extend((gives == Gives::Upserts).then(|| stored.num_columns() - 1));
+        return stored.project(&indexes).map_err(from_arrow);
+    }
+    let project_column = |column: &ArrayRef| match column.as_struct_opt() {
+        Some(side) => project_side(side, schema),
+        None => Ok(project_omitted(column, schema)),
+    };
+    let columns = stored.columns().iter().map(project_column).collect::<Result<Vec<_>>>()?;
+    let fields = stored.schema_ref().fields().iter().zip(&columns);
+    let fields = fields.map(|(field, column)| Field::new(field.name(), column.data_type().clone(), true));
+    batch_of(Arc::new(Schema::new(Fields::from_iter(fields))), columns, stored.num_rows())
+}
+
+fn indexes_in(stored: &Fields, schema: &Schema) -> Result<Vec<usize>> {
+    let index_of = |name: &String| {
+        let missing = || Error::corrupt(format!("the rows in a feed have no column \"{name}\""));
+        stored.find(name).map(|(index, _)| index).ok_or_else(missing)
+    };
+    schema.fields().iter().map(|field| index_of(field.name())).collect()
+}
+
+/// The rows before or after the changes, with the columns of `schema`.
+fn project_side(side: &StructArray, schema: &Schema) -> Result<ArrayRef> {
+    let indexes = indexes_in(side.fields(), schema)?;
+    let fields = indexes.iter().map(|index| Arc::clone(&side.fields()[*index])).collect();
+    let columns = indexes.iter().map(|index| Arc::clone(side.column(*index))).collect();
+    let projected = StructArray::try_new_with_length(fields, columns, side.nulls().cloned(), side.len());
+    Ok(Arc::new(projected.map_err(from_arrow)?))
+}
+
+/// The lists of [omitted](highwater_format::change::OMITTED) columns, without those that `schema` lacks.
+fn project_omitted(omitted: &ArrayRef, schema: &Schema) -> ArrayRef {
+    let mut projected = ListBuilder::new(StringBuilder::new());
+    for names in omitted.as_list::<i32>().iter() {
+        let all = names.iter().flat_map(|names| names.as_string::<i32>().iter().flatten());
+        let kept = Vec::from_iter(all.filter(|name| schema.fields().find(name).is_some()).map(Some));
+        projected.append_option((!kept.is_empty()).then_some(kept));
+    }
+    Arc::new(projected.finish())
+}
