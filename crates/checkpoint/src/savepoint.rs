@@ -137,7 +137,7 @@ fn with_heartbeats(folder: &Store, interval: Duration, copy: impl FnOnce() -> Re
 }
 
 /// Keeps the newest checkpoint as `before-change-EPOCH`, unless that was done already, and removes the oldest savepoints of this kind,
-/// except the one that is being `restored`. It takes a few requests whatever the size of the state, and leaves the rest to [`Unfinished`].
+/// except the one that is being `restored`, and the newest one without unpublished records. It takes a few requests whatever the size of the state, and leaves the rest to [`Unfinished`].
 pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restored: Option<&str>) -> Result<()> {
     let Some(epoch) = log.latest_checkpoint().map(|committed| committed.epoch) else { return Ok(()) };
     let name_of = |epoch| format!("{AUTOMATIC_PREFIX}{epoch}");
@@ -160,11 +160,14 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
     }
     tracing::info!("savepoint {name} in {}", folder.location());
     let is_restored = |name: &str| restored.is_some_and(|place| place.trim_end_matches('/').ends_with(name));
+    // Every later savepoint has the records that a sink refuses, so attempts to get past them must not remove this one.
+    let is_published = |name: &&String| open_savepoint(name, store).is_ok_and(|(_, saved)| saved.outputs.is_empty());
+    let spared = if manifest.outputs.is_empty() { None } else { earlier.iter().rev().find(is_published) };
     earlier
         .iter()
         .rev()
         .skip(AUTOMATIC_MAX - 1)
-        .filter(|name| !is_restored(name))
+        .filter(|name| !is_restored(name) && Some(*name) != spared)
         .try_for_each(|name| unregister(store, log, name))
 }
 
@@ -244,6 +247,11 @@ pub fn save_newest(store: &Store, log: &mut Log, name: &str) -> Result<(Epoch, S
     Ok((epoch, save(store, log, log.generation(), epoch, name)?))
 }
 
+/// The epoch of a savepoint that [`save_before_change`] has called `name`.
+pub fn epoch_before_change(name: &str) -> Option<Epoch> {
+    name.strip_prefix(AUTOMATIC_PREFIX)?.parse().ok()
+}
+
 /// True if the savepoint `name` of `epoch` was taken by [`save_before_change`].
 pub fn is_automatic(name: &str, epoch: Epoch) -> bool {
     name == format!("{AUTOMATIC_PREFIX}{epoch}")
@@ -295,7 +303,10 @@ pub fn open_savepoint(place: &str, store: &Store) -> Result<(Store, Manifest)> {
         }
     }
     let none = |error: Error| {
-        let names = store.folders("savepoints").unwrap_or_default();
+        let mut names = store.folders("savepoints").unwrap_or_default();
+        // a directory keeps the empty folder of a removed savepoint
+        let has = |name: &str, file: &str| matches!(store.get(&format!("savepoints/{name}/{file}")), Ok(Some(_)));
+        names.retain(|name| has(name, MANIFEST) || has(name, PIN));
         let near = nearest(place, names.iter().map(String::as_str)).filter(|_| is_name(place));
         match near {
             Some(near) => error.help(format!("did you mean '{near}'?")),

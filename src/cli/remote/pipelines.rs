@@ -33,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct FirstStartArguments {
     /// Start from a savepoint, given by its name or by the directory or URL to which it was moved
     #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints")]
-    from_savepoint: Option<String>,
+    pub from_savepoint: Option<String>,
     /// Drop all state and process the input again into the same sinks, from `beginning` or from a timestamp
     #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with = "from_savepoint")]
     reprocess: Option<Rewind>,

@@ -3,6 +3,7 @@
 use super::client::ServerArguments;
 use super::submit::{Deployment, LocalFiles, deploy};
 use clap::Args;
+use highwater_checkpoint::savepoint::epoch_before_change;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::cluster::request::Submission;
 use highwater_server::definition::files::SentFile;
@@ -13,7 +14,7 @@ use highwater_server::model::view::{Details, Version};
 pub struct Arguments {
     /// Name of the pipeline
     name: String,
-    /// The version to return to [default: the earlier version that ran last]
+    /// The version to return to [default: the earlier version that ran last, or that of a `before-change` savepoint]
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     #[command(flatten)]
@@ -33,10 +34,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     // The version with the next lower number may be one that was itself rolled back.
     let mut earlier = details.attempts.iter().map(|attempt| attempt.version).filter(|version| *version < current);
     let ran_last = earlier.find(|version| details.versions.iter().any(|known| known.version == *version));
-    let is_wanted =
-        |known: &Version| arguments.to.or(ran_last).map_or(known.version < current, |to| known.version == to);
+    let to = arguments.to.or_else(|| version_of_savepoint(arguments, &details));
+    let is_wanted = |known: &Version| to.or(ran_last).map_or(known.version < current, |to| known.version == to);
     let version = details.versions.into_iter().find(is_wanted).ok_or_else(|| {
-        let wanted = arguments.to.map_or_else(|| format!("before {current}"), |to| to.to_string());
+        let wanted = to.map_or_else(|| format!("before {current}"), |to| to.to_string());
         Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {wanted}"))
             .help(format!("`highwater describe {name}` lists its versions"))
     })?;
@@ -53,4 +54,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ..Submission::default()
     };
     deploy(&client, Some(name), submission, &arguments.deployment, &LocalFiles::default())
+}
+
+/// The version that ran until the change whose savepoint is to be restored. After a plain rollback, that is the current one.
+fn version_of_savepoint(arguments: &Arguments, details: &Details) -> Option<u64> {
+    let epoch = epoch_before_change(arguments.deployment.first_start.from_savepoint.as_deref()?)?;
+    details.attempts.iter().find(|attempt| attempt.after_checkpoint < Some(epoch)).map(|attempt| attempt.version)
 }

@@ -98,7 +98,7 @@ pub struct Deployment {
     #[arg(long, help_heading = "Checkpoints")]
     no_savepoint: bool,
     #[command(flatten)]
-    first_start: FirstStartArguments,
+    pub(super) first_start: FirstStartArguments,
 }
 
 /// The files that a submission has looked for on this machine.

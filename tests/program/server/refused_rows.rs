@@ -166,9 +166,12 @@ fn the_advice_after_a_version_with_refused_rows_loses_none() {
     let mut help = error["help"].as_str().unwrap().split([' ', ',']);
     let savepoint = help.find(|word| word.starts_with("before-change-")).unwrap_or_else(|| panic!("{error}"));
 
-    let (code, _, said) = machine.run(&["rollback", "copy", "--wait"]);
-    assert!(code == 3 && said.contains(savepoint), "{code}: {said}");
-    machine.ask(&["rollback", "copy", "--to", "1", "--from-savepoint", savepoint, "--wait"]);
+    // Each futile change takes a savepoint of its own.
+    for version in ["1", "2", "1"] {
+        let (code, _, said) = machine.run(&["rollback", "copy", "--to", version, "--wait"]);
+        assert!(code == 3 && said.contains(savepoint), "{code}: {said}");
+    }
+    machine.ask(&["rollback", "copy", "--from-savepoint", savepoint, "--wait"]);
     wait_for_rows(2);
     machine.ask(&["stop", "copy"]);
     assert_eq!(*taken.lock().unwrap(), [0, 1]);

@@ -426,8 +426,8 @@ impl Refusals {
         let log = Log::read(&self.store).ok()?;
         let name = savepoint::before_recent_change(&log, epoch)?;
         Some(format!(
-            "if the last change is the cause, go back to the version before it with --from-savepoint {name}, which writes all \
-             results since then again (without that flag, every version has to write the refused records first)"
+            "if the last change is the cause, roll it back with --from-savepoint {name}, which computes all rows since then \
+             again, so that sinks without a key get duplicates (a plain rollback would fail on the same records)"
         ))
     }
 }
