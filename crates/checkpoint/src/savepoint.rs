@@ -137,7 +137,8 @@ fn with_heartbeats(folder: &Store, interval: Duration, copy: impl FnOnce() -> Re
 }
 
 /// Keeps the newest checkpoint as `before-change-EPOCH`, unless that was done already, and removes the oldest savepoints of this kind,
-/// except the one that is being `restored`, and the newest one without unpublished records. It takes a few requests whatever the size of the state, and leaves the rest to [`Unfinished`].
+/// except the one that is being `restored`, and the newest one without unpublished records. It takes a few requests whatever the size of the
+/// state, and leaves the rest to [`Unfinished`].
 pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restored: Option<&str>) -> Result<()> {
     let Some(epoch) = log.latest_checkpoint().map(|committed| committed.epoch) else { return Ok(()) };
     let name_of = |epoch| format!("{AUTOMATIC_PREFIX}{epoch}");
