@@ -36,7 +36,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 const AUTOMATIC_PREFIX: &str = "before-change-";
 const AUTOMATIC_MAX: usize = 3;
 
-/// A change is recent until the log has so many later records, most of which are checkpoints.
+/// A savepoint counts as recent until the log has this many later records, most of which are checkpoints.
 const RECENT_RECORDS: u64 = 100;
 
 /// Copies the checkpoint of `epoch` into the savepoint `name`, and returns the path or URL by which it can be opened anywhere.
@@ -172,7 +172,7 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .try_for_each(|name| unregister(store, log, name))
 }
 
-/// The name of the savepoint before the last change that precedes checkpoint `epoch`, if that change is recent.
+/// The name of the newest automatic savepoint that is older than checkpoint `epoch`, if it was taken recently.
 pub fn before_recent_change(log: &Log, epoch: Epoch) -> Option<&str> {
     let (newest, _) = log.records().last()?;
     let earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
@@ -248,8 +248,8 @@ pub fn save_newest(store: &Store, log: &mut Log, name: &str) -> Result<(Epoch, S
     Ok((epoch, save(store, log, log.generation(), epoch, name)?))
 }
 
-/// The epoch of a savepoint that [`save_before_change`] has called `name`.
-pub fn epoch_before_change(name: &str) -> Option<Epoch> {
+/// Parses the epoch out of a savepoint name of the form `before-change-EPOCH`.
+pub fn parse_automatic_name(name: &str) -> Option<Epoch> {
     name.strip_prefix(AUTOMATIC_PREFIX)?.parse().ok()
 }
 

@@ -3,7 +3,7 @@
 use super::client::ServerArguments;
 use super::submit::{Deployment, LocalFiles, deploy};
 use clap::Args;
-use highwater_checkpoint::savepoint::epoch_before_change;
+use highwater_checkpoint::savepoint::parse_automatic_name;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::cluster::request::Submission;
 use highwater_server::definition::files::SentFile;
@@ -58,6 +58,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 /// The version that ran until the change whose savepoint is to be restored. After a plain rollback, that is the current one.
 fn version_of_savepoint(arguments: &Arguments, details: &Details) -> Option<u64> {
-    let epoch = epoch_before_change(arguments.deployment.first_start.from_savepoint.as_deref()?)?;
+    let epoch = parse_automatic_name(arguments.deployment.first_start.from_savepoint.as_deref()?)?;
     details.attempts.iter().find(|attempt| attempt.after_checkpoint < Some(epoch)).map(|attempt| attempt.version)
 }

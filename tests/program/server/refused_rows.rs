@@ -118,7 +118,7 @@ fn skip_refused_continues_without_a_change_of_the_definition() {
     assert_eq!(values(&at, "bars", "bob", 1)[0]["bar"], "x");
 }
 
-/// Starts a web service that takes the numbers below 1000 into `taken`, and refuses the others only after the next checkpoints.
+/// Starts a web service that records numbers below 1000 in `taken`. It rejects the others after a delay, so that a checkpoint commits first.
 fn serve_small_numbers(taken: Arc<Mutex<Vec<u64>>>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -166,7 +166,7 @@ fn the_advice_after_a_version_with_refused_rows_loses_none() {
     let mut help = error["help"].as_str().unwrap().split([' ', ',']);
     let savepoint = help.find(|word| word.starts_with("before-change-")).unwrap_or_else(|| panic!("{error}"));
 
-    // Each futile change takes a savepoint of its own.
+    // Each failed rollback creates a savepoint, and three of them must not evict the advised one.
     for version in ["1", "2", "1"] {
         let (code, _, said) = machine.run(&["rollback", "copy", "--to", version, "--wait"]);
         assert!(code == 3 && said.contains(savepoint), "{code}: {said}");

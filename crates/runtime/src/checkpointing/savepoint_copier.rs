@@ -28,7 +28,7 @@ impl SavepointCopier {
         let watched = Arc::downgrade(&is_awaited);
         let proceed = move |bytes: u64| {
             if watched.upgrade().is_some_and(|is_awaited| !is_awaited.load(Ordering::Relaxed)) {
-                // An object is read, and then written.
+                // A copy transfers each byte twice: a download and an upload.
                 budget.throttle.wait(2 * bytes);
             }
             watched.upgrade().map(drop).ok_or_else(|| Error::unavailable("the run has ended"))

@@ -166,7 +166,7 @@ fn digest(rows: &Batch, with_floats: bool) -> u64 {
             *hash = hash.wrapping_add(xxh3_64(&value.to_le_bytes()));
         }
     }
-    // Otherwise the sum would not show which values belong to one row.
+    // Rehash each row, or values that are swapped between rows would give the same sum.
     hashes.iter_mut().for_each(|hash| *hash = xxh3_64(&hash.to_le_bytes()));
     if fields.last().is_some_and(|field| field.name() == WEIGHT) {
         hashes.iter_mut().zip(weights(rows)).for_each(|(hash, weight)| *hash = hash.wrapping_mul(*weight as u64));

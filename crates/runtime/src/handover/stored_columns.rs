@@ -1,4 +1,4 @@
-//! Fits the rows that a primary has stored to a follower that reads fewer columns of their table, or reads them in another order.
+//! Projects the input rows that a primary has stored onto the columns that its follower reads.
 
 use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringBuilder, StructArray};
 use arrow::datatypes::{Field, Fields, Schema};
@@ -30,7 +30,7 @@ pub(super) fn missing_columns(plan: &Plan, base: &Base) -> Option<String> {
     })
 }
 
-/// Turns a `stored` batch into one that a source with the columns of `schema` `gives`.
+/// Projects a `stored` batch onto the columns of `schema`. `gives` says whether it has plain rows, upserts or a changelog.
 pub(crate) fn project(stored: &Batch, gives: Gives, schema: &Schema) -> Result<Batch> {
     if gives != Gives::Changes {
         let mut indexes = indexes_in(stored.schema_ref().fields(), schema)?;
@@ -49,7 +49,12 @@ pub(crate) fn project(stored: &Batch, gives: Gives, schema: &Schema) -> Result<B
 
 fn indexes_in(stored: &Fields, schema: &Schema) -> Result<Vec<usize>> {
     let index_of = |name: &String| {
-        let missing = || Error::corrupt(format!("the rows in a feed have no column \"{name}\""));
+        let missing = || {
+            Error::corrupt(format!(
+                "the input that the running version has stored for the handover has no column \"{name}\""
+            ))
+            .help("submit the change with --restart")
+        };
         stored.find(name).map(|(index, _)| index).ok_or_else(missing)
     };
     schema.fields().iter().map(|field| index_of(field.name())).collect()
@@ -64,7 +69,7 @@ fn project_side(side: &StructArray, schema: &Schema) -> Result<ArrayRef> {
     Ok(Arc::new(projected.map_err(from_arrow)?))
 }
 
-/// The lists of [omitted](highwater_format::change::OMITTED) columns, without those that `schema` lacks.
+/// Removes the names that are not in `schema` from each update's list of [unchanged columns](highwater_format::change::OMITTED).
 fn project_omitted(omitted: &ArrayRef, schema: &Schema) -> ArrayRef {
     let mut projected = ListBuilder::new(StringBuilder::new());
     for names in omitted.as_list::<i32>().iter() {

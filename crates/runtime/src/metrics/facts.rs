@@ -220,7 +220,7 @@ pub struct Publishing {
     pub busy_since: Option<Micros>,
     /// Time since which it has records in a file that is not complete.
     pub file_open_since: Option<Micros>,
-    /// True until it has taken a checkpoint of this run.
+    /// True until it has published a checkpoint of this run.
     #[serde(default)]
     pub is_untried: bool,
 }

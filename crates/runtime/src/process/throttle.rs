@@ -1,6 +1,6 @@
 //! Limits the rate at which a process copies state in the background (ADR 71).
 //!
-//! At full speed such copies saturate the network, the store or the disk, and every checkpoint waits behind them.
+//! Unthrottled, SSTable downloads and savepoint copies saturate the network, the store or the disk, and so delay checkpoints.
 
 use super::io_thread::Offload;
 use highwater_core::error::poison::lock;
@@ -11,13 +11,13 @@ use std::time::Duration;
 /// The rate for each worker of a process. A process with more workers has more state, and usually more bandwidth.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// A rate that all background transfers of a process share.
+/// A rate limiter that all background transfers of a process share.
 pub struct Throttle {
     /// `None` in a simulation, where the transfers run on the workers and must not sleep.
     clock: Option<SystemClock>,
     bytes_per_second: u64,
     /// The time at which the next transfer may begin.
-    free_at: Mutex<Duration>,
+    next_start: Mutex<Duration>,
 }
 
 impl Throttle {
@@ -26,7 +26,7 @@ impl Throttle {
         Throttle {
             clock: matches!(offload, Offload::Threads).then(SystemClock::default),
             bytes_per_second: BYTES_PER_SECOND * workers,
-            free_at: Mutex::default(),
+            next_start: Mutex::default(),
         }
     }
 
@@ -37,11 +37,11 @@ impl Throttle {
         }
     }
 
-    /// Queues a transfer of `bytes` at time `now`, and returns the delay before its turn.
+    /// Reserves bandwidth for `bytes` at time `now`, and returns how long the caller must wait.
     fn reserve(&self, bytes: u64, now: Duration) -> Duration {
-        let mut free_at = lock(&self.free_at);
-        let start = now.max(*free_at);
-        *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let mut next_start = lock(&self.next_start);
+        let start = now.max(*next_start);
+        *next_start = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         start - now
     }
 }
