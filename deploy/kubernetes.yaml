@@ -69,7 +69,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: highwater, app.kubernetes.io/instance: "highwater" }
       containers:
         - name: server
-          image: "REGISTRY/highwater:0.4.0"
+          image: "REGISTRY/highwater:0.5.0"
           args:
             - server
             - --listen=0.0.0.0
