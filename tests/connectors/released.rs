@@ -249,20 +249,50 @@ fn followed_iceberg_tables_and_change_feeds_give_only_their_new_changes() {
 }
 
 /// The topics are those of the release's development broker, so its directory is opened, too.
+/// Returns it with the options by which a table reads a topic to its end.
+fn start_broker(archive: &Archive) -> (Broker, String) {
+    let config = Config { listen: "127.0.0.1:0".into(), dir: Some(archive.path("broker")), ..Config::default() };
+    let broker = Broker::start(config).unwrap();
+    archive.set_address(&broker.address());
+    let options = format!(
+        "'properties.bootstrap.servers' = '{}', 'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'",
+        broker.address()
+    );
+    (broker, options)
+}
+
 #[test]
 fn a_topic_is_read_on_and_gets_each_row_once() {
     for archive in Archive::all("kafka") {
-        let config = Config { listen: "127.0.0.1:0".into(), dir: Some(archive.path("broker")), ..Config::default() };
-        let broker = Broker::start(config).unwrap();
-        archive.set_address(&broker.address());
+        let (_broker, access) = start_broker(&archive);
         archive.run_to_end("p.sql");
-        let options = format!(
-            "'connector' = 'kafka', 'properties.bootstrap.servers' = '{}', 'topic' = 'copies', 'format' = 'json',
-             'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'",
-            broker.address()
-        );
+        let options = format!("'connector' = 'kafka', 'topic' = 'copies', 'format' = 'json', {access}");
         archive.copy_to_output(&[("copies", &options)]);
         archive.assert_has_all_rows(&["copies"]);
+    }
+}
+
+/// Only the pins know the prefix of the progress topic, and only the key log knows that the edited query has written key 3.
+#[test]
+fn a_producer_group_resumes_by_its_pins_and_is_corrected_by_its_key_log() {
+    for archive in Archive::all("routed") {
+        let (_broker, access) = start_broker(&archive);
+        let edited = archive.read("p.sql").replace("'shop.'", "'mall.'").replace("(21, 24,", "(13, 21, 24,");
+        fs::write(archive.path("p.sql"), edited).unwrap();
+        archive.run_to_end("p.sql");
+
+        let copies = format!("'connector' = 'kafka', 'topic-pattern' = 'copies-[01]', 'format' = 'json', {access}");
+        archive.copy_to_output(&[("copies", &copies)]);
+        archive.assert_has_all_rows(&["copies"]);
+        let query = format!(
+            "CREATE TABLE kept (id BIGINT PRIMARY KEY NOT ENFORCED, txt STRING) WITH (
+               'connector' = 'upsert-kafka', 'topic' = 'kept', 'key.format' = 'json', 'value.format' = 'json', {access});
+             CREATE TABLE lines WITH ('connector' = 'file', 'path' = 'kept.csv', 'format' = 'csv')
+             AS SELECT concat(CAST(id AS STRING), '|', txt) AS line FROM kept EMIT FINAL;"
+        );
+        fs::write(archive.path("kept.sql"), query).unwrap();
+        archive.run_to_end("kept.sql");
+        assert_rows_except(&[&DELETED[..], &[3]].concat(), archive.read("kept.csv").lines());
     }
 }
 

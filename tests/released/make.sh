@@ -18,14 +18,19 @@ changes() {
     {op: (if .before == null then "c" elif .after then "u" else "d" end), before, after})'
 }
 
+# Prints 400 records. The field `unknown` has values only after the first 20.
+events() {
+  jq -nc 'range(1; 401) | {id: ., unknown: (if . <= 20 then null else [., "text \(.)", {n: .}][. % 3] end), mixed: [., "\(.)"][. % 2],
+    at: "2026-01-01T10:00:0\(. % 10)+0\(. % 3):00", cart: {"\(1000 + .)": (. % 5)}}'
+}
+
 # prepare NAME: enters a folder with the pipeline and its input
 prepare() {
   enter "$released/pipelines/$1.sql"
-  if [ "$1" = change_streams ]; then
-    mkdir in
-    changes >in/changes.jsonl
-    note_identities
-  fi
+  case $1 in
+    change_streams) mkdir in && changes >in/changes.jsonl && note_identities ;;
+    inferred) mkdir in && events >in/events.jsonl && note_identities ;;
+  esac
 }
 
 # add_queries [ARGUMENT…]: runs the first and the second version of p.sql for a while, and leaves the third
@@ -51,14 +56,12 @@ make_store() {
     flink_event_time | flink_processing_time | ordered) killed_at commit.recorded@12 --workers 2 --set 'checkpoint_interval=2 epochs' ;;
     *) killed_at commit.recorded@2 --workers 2 --set 'checkpoint_interval=12 epochs' --set 'tick=10 rows' "${@:2}" ;;
   esac
+  case $1 in
+    inferred) expect_stored '"unknown","type":"Variant"' '"mixed","type":"Variant"' '"cart","type":"Map"' '"at","type":"Timestamp(µs, \"' ;;
+    indexed) expect_stored '"version":3' '"projection"' '"join_orders"' '"open_windows"' '"drop_closed"' '"temporal_filter"' ;;
+    indexed.spilled) expect_stored ' (index ' ;;
+  esac
   pack "stores/$1" .
-}
-
-# Prints the rows below FOLDER/out, with their changes added up.
-fold_rows() {
-  (cd "$1/out" && jq -nc '[inputs | (input_filename | split("/")[0]) as $table
-    | (if has("op") then [.before, -1], [.after, 1] else [., 1] end) | select(.[0]) | [[$table, .[0]], .[1]]]
-    | group_by(.[0])[] | [.[0][0], (map(.[1]) | add)] | select(.[1] != 0)' -- */part-*)
 }
 
 make_whole() {
@@ -84,7 +87,7 @@ for name in "${names[@]}"; do
   make_whole "$name"
   make_store "$name"
   case $name in
-    arrival | change_streams | corrected | expiring | flink_* | ordered | updating | windows) HIGHWATER_STATE_MEMORY=0 make_store "$name.spilled" ;;&
+    arrival | change_streams | corrected | expiring | flink_* | indexed | ordered | updating | windows) HIGHWATER_STATE_MEMORY=0 make_store "$name.spilled" ;;&
     corrected) make_store "$name.revision1" --set plan_revision=1 && make_store "$name.revision2" --set plan_revision=2 ;;
     backfilled) make_store "$name.from_now" --from-now ;;
   esac

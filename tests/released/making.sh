@@ -22,6 +22,14 @@ pack() {
   echo "$version/$1: $(stat -c %s "$archive") bytes"
 }
 
+# expect_stored PATTERN…: fails unless the records and manifests below store/ have each of these texts
+expect_stored() {
+  local pattern
+  for pattern; do
+    grep -rqF --include '*.json' -e "$pattern" store || { echo "$PWD/store lacks $pattern" >&2; exit 1; }
+  done
+}
+
 # A copy of a file has another inode and time of creation. The test needs the old ones to put the new ones in their place.
 note_identities() { stat -c '%n %i-%.9W' in/* | sed -E 's/\.([0-9]{9})$/\1/' >identities.txt; }
 
@@ -64,4 +72,11 @@ stopped_after() {
   await has_written "$1"
   kill $!
   wait $!
+}
+
+# Prints the rows below FOLDER/out, with their changes added up.
+fold_rows() {
+  (cd "$1/out" && jq -nc '[inputs | (input_filename | split("/")[0]) as $table
+    | (if has("op") then [.before, -1], [.after, 1] else [., 1] end) | select(.[0]) | [[$table, .[0]], .[1]]]
+    | group_by(.[0])[] | [.[0][0], (map(.[1]) | add)] | select(.[1] != 0)' -- */part-*)
 }

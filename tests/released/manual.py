@@ -15,7 +15,13 @@ OPTIONS = re.compile(r"<!-- options: (.*?) -->(.*?)<!-- end -->", re.DOTALL)
 
 
 def runnable_blocks(page: Path) -> list[str]:
-    return [block[0] for block in BLOCK.finditer(page.read_text()) if RUNNABLE.fullmatch(block[1])]
+    """A query that is run comes with its output, which is the next block."""
+    blocks = list(BLOCK.finditer(page.read_text()))
+    return [
+        f"{block[0]}\n{blocks[number + 1][0]}" if block[1].startswith("sql run") else block[0]
+        for number, block in enumerate(blocks)
+        if RUNNABLE.fullmatch(block[1])
+    ]
 
 
 def table_rows(text: str, columns: int) -> list[str]:

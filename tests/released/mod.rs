@@ -1,6 +1,7 @@
 //! Programs that were written against a release keep working, and what it stored opens. README.md describes the folders.
 
 pub mod archive;
+pub mod formats;
 mod names;
 mod snippets;
 mod stores;

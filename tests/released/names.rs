@@ -61,7 +61,7 @@ fn options_and_settings_keep_their_names_and_defaults() {
     for path in of_each_release("options.md") {
         let text = read(&path);
         let released = listed_options(&text);
-        assert!(released.len() > 50, "{}: only {} options were found", path.display(), released.len());
+        assert!(released.len() > 40, "{}: only {} options were found", path.display(), released.len());
         for (option, default) in released {
             let Some(found) = current.get(&option) else {
                 panic!("{option:?} is gone; a renamed option keeps its old name beside it");

@@ -32,6 +32,11 @@ fn snippets_of_a69986a_still_work() {
     check_release("a69986a");
 }
 
+#[test]
+fn snippets_of_e9f28ac_still_work() {
+    check_release("e9f28ac");
+}
+
 fn check_release(release: &str) {
     let mut tested_elsewhere: Vec<PathBuf> =
         release_names().take_while(|other| *other != release).flat_map(pages).collect();
@@ -42,13 +47,15 @@ fn check_release(release: &str) {
         tested_elsewhere.iter().flat_map(|page| blocks(page)).map(|block| block.text).collect();
     let pages: Vec<Vec<Block>> = pages(release).iter().map(|page| blocks(page)).collect();
     assert!(pages.iter().flatten().count() > 20, "{release} has hardly any snippets");
-    let wrong: Vec<String> = pages.iter().flat_map(|page| check_page(page, &known)).collect();
+    // the snippets of the releases in between read only the first one's examples
+    let root = releases().join(if release == "e9f28ac" { release } else { "7cd9b95" });
+    let wrong: Vec<String> = pages.iter().flat_map(|page| check_page(page, &known, &root)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }
 
 /// Checks and runs the blocks of a page, except those with a `known` text. Returns the failures.
-fn check_page(page: &[Block], known: &BTreeSet<String>) -> Vec<String> {
-    let workplace = workplace(&releases().join("7cd9b95"));
+fn check_page(page: &[Block], known: &BTreeSet<String>, root: &Path) -> Vec<String> {
+    let workplace = workplace(root);
     let folder = workplace.path();
     let is_new = |block: &Block| !known.contains(&block.text);
     let file_of =
@@ -65,6 +72,10 @@ fn check_page(page: &[Block], known: &BTreeSet<String>) -> Vec<String> {
         let (code, printed) = match block.info.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
             ["console"] if has_new_file || Some(number) <= last_new_session => {
                 wrong.extend(run_session(block, folder));
+                continue;
+            }
+            ["sql", "run", ..] if has_new_file || is_new(block) || is_new(&page[number + 1]) => {
+                wrong.extend(run_query(block, &page[number + 1], folder));
                 continue;
             }
             _ if !is_new(block) => continue,
@@ -89,6 +100,18 @@ fn check_page(page: &[Block], known: &BTreeSet<String>) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// Runs a `sql run` block, and returns the failure unless it prints `output`. The words of an error are not promised.
+fn run_query(block: &Block, output: &Block, folder: &Path) -> Option<String> {
+    fs::write(folder.join("example.sql"), &block.text).unwrap();
+    let (code, printed) = run("highwater run example.sql", folder);
+    let is_same = if block.info == ["sql", "run"] {
+        code == 0 && is_like(&Vec::from_iter(printed.lines()), &Vec::from_iter(output.text.lines()))
+    } else {
+        code == 3
+    };
+    (!is_same).then(|| format!("{}: it printed\n{printed}", block.place))
 }
 
 /// Runs the commands of a `console` block, and returns the failures.

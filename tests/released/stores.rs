@@ -169,6 +169,11 @@ fn stores_of_a69986a_open_whole() {
 }
 
 #[test]
+fn stores_of_e9f28ac_open_whole() {
+    check_release("e9f28ac", &["joins"]);
+}
+
+#[test]
 fn parts_that_f470350_wrote_at_least_once_stay_when_their_folder_is_moved_and_their_table_changed() {
     let archive = |kind: &str| unpack(&releases().join(format!("f470350/{kind}/written_at_least_once.tar.gz")));
     let folder = archive("stores");

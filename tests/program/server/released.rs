@@ -2,12 +2,18 @@
 //!
 //! tests/released/server/make.sh says what the release's server has done.
 
-use super::{Machine, PATIENCE, wait_for};
-use crate::released::archive::{list, of_each_release, read, relocate_files, unpack};
+use super::{Machine, PATIENCE, own_network, wait_for};
+use crate::released::archive::{list, name_of, of_each_release, read, release_names, relocate_files, unpack};
+use crate::released::formats::reader::assert_last_release_reads;
+use highwater::checkpoint::feed::{Base, Feed, FollowerId};
+use highwater::checkpoint::journal::Journal;
+use highwater::checkpoint::store::Store;
+use highwater::cluster::child::host;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -117,10 +123,46 @@ fn assert_allows_rolling_upgrade(released: &[Value], appended: &[Value]) {
     assert!(version_in(appended) > version_in(released), "raise the version after a release");
 }
 
+/// Makes the release's node `two` a member of the cluster. It has died, so its port is closed.
+fn add_released_node(machine: &Machine) {
+    let mut join = read_cluster_log(machine).into_iter().find(|record| record["name"] == "two").unwrap();
+    let closed = TcpListener::bind(format!("{}1:0", own_network())).unwrap().local_addr().unwrap();
+    join["address"] = format!("http://{closed}").into();
+    join["host"] = host().into();
+    let store = Store::open(machine.path("store").to_str().unwrap(), "_cluster").unwrap();
+    assert!(Journal::<Value>::read(&store).unwrap().append_next(join).unwrap().is_some());
+}
+
+/// Beside a node from before 0.4.0, the features of that release are refused.
+fn assert_refuses_newer_features(machine: &Machine) {
+    let records = read_cluster_log(machine);
+    for (flags, feature) in [(["--standby", "--dry-run"], "a standby"), (["--workers", "1..2"], "autoscaling")] {
+        let (code, _, said) = machine.run(&[&["submit", "copy.sql"], &flags[..]].concat());
+        let refusal = format!("{feature} needs Highwater 0.4.0 on all nodes, and node 'two' runs an earlier release");
+        assert!(code == 2 && said.contains(&refusal), "{said}");
+    }
+    let appended = read_cluster_log(machine).split_off(records.len());
+    assert!(appended.iter().all(|record| record["kind"] != "set_spec"), "{appended:?}");
+}
+
+/// The release has left `copy` with a range of workers, a step down within it, and a standby. `scored` has a Python project.
+fn assert_keeps_scaling_and_projects(machine: &Machine) {
+    let copy = machine.describe("copy");
+    let released = released_answer(machine, "copy");
+    for field in ["workers", "autoscale", "scaled", "standby"] {
+        assert!(!released[field].is_null() && copy[field] == released[field], "{field}: {copy}");
+    }
+    let files = machine.http("GET /api/v1/pipelines/scored/files", &[], "").json();
+    assert_keeps(&released_answer(machine, "files"), &files, "files");
+    let module = machine.http("GET /api/v1/pipelines/scored/file?path=rates.py", &[], "");
+    assert!(module.body.contains("RATE = 3"), "{}", module.body);
+}
+
 #[test]
 fn the_pipelines_of_a_released_server_go_on() {
     for archive in of_each_release("server.tar.gz") {
         let mut machine = machine_of(&archive);
+        add_released_node(&machine);
         let released_records = read_cluster_log(&machine);
         machine.append(20..30);
         machine.start();
@@ -153,8 +195,40 @@ fn the_pipelines_of_a_released_server_go_on() {
         machine.ask(&["start", "totals", "--from-savepoint", "ten"]);
         wait_for_totals(&machine, 30);
 
+        // Releases up to 0.3.0 report the version 0.1.0.
+        if released_records[0]["version"] == "0.1.0" {
+            assert_refuses_newer_features(&machine);
+        } else {
+            assert_keeps_scaling_and_projects(&machine);
+            machine.ask(&["submit", "copy.sql", "--set", "tick=40ms", "--wait"]);
+            machine.append(30..40);
+            machine.wait_for_copies(40);
+        }
+
         machine.end(Signal::SIGTERM);
         assert_allows_rolling_upgrade(&released_records, &read_cluster_log(&machine)[released_records.len()..]);
+        if release_names().last() == archive.parent().map(name_of) {
+            assert_last_release_reads(machine.folder.path());
+        }
+    }
+}
+
+/// When a pipeline moves to an upgraded node, its follower reads the feeds of the release.
+#[test]
+fn the_feeds_of_a_released_primary_are_read() {
+    for archive in of_each_release("feeds.tar.gz") {
+        let folder = unpack(&archive);
+        let store = Store::open(folder.path().to_str().unwrap(), "copy").unwrap();
+        let paths = store.list("").unwrap();
+        let follower = paths.iter().find_map(|entry| FollowerId::of_path(&entry.path)).unwrap();
+        let base = Base::read(&store, follower).unwrap().unwrap();
+        assert_eq!(FollowerId::of(&base.manifest), Some(follower));
+        assert!(base.columns.contains_key("numbers"));
+        let sequences =
+            paths.iter().filter_map(|entry| entry.path.split_once("feed-")?.1.split_once('.')?.0.parse().ok());
+        let feeds = sequences.filter(|sequence| *sequence > 0).map(|sequence| Feed::read(&store, follower, sequence));
+        let rows: u64 = feeds.flat_map(|feed| feed.unwrap().unwrap().bindings).map(|epoch| epoch.records()).sum();
+        assert_eq!(rows, 10);
     }
 }
 

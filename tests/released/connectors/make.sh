@@ -99,13 +99,26 @@ make_objects() {
   download_bucket
 }
 
+# Sets $broker to its process, and $address.
+start_broker() {
+  "$program" broker --dir broker --listen 127.0.0.1:0 --partitions 1 >"$PWD.log" 2>&1 &
+  broker=$!
+  await grep 127.0.0.1: "$PWD.log"
+  address=$(grep -o -m 1 '127.0.0.1:[0-9]*' "$PWD.log" | head -n 1)
+  use_address "$address"
+}
+
+make_routed() {
+  start_broker
+  kill_before_publishing
+  expect_stored '"is_log":true' kafka/names/
+  kill $broker
+  wait $broker || true
+}
+
 # The marker is of a checkpoint that is published in part.
 make_kafka() {
-  "$program" broker --dir broker --listen 127.0.0.1:0 --partitions 1 >"$work/broker.log" 2>&1 &
-  local broker=$!
-  await grep 127.0.0.1: "$work/broker.log"
-  address=$(grep -o -m 1 '127.0.0.1:[0-9]*' "$work/broker.log" | head -n 1)
-  use_address "$address"
+  start_broker
   write_rows 1 60 "'connector' = 'kafka', 'properties.bootstrap.servers' = '$address', 'topic' = 'numbers', 'format' = 'json', 'topic.create' = 'true'"
   killed_at commit.recorded --workers 2 --set 'checkpoint_interval=3 epochs'
   # with another number of workers the records are published before a row is read
@@ -267,6 +280,7 @@ make_mirror() {
   record_replication
   recorded_sql "$(insertions 21 40)"
   stopped_after_reading 40
+  expect_stored '"former_columns"'
   dump_postgres --table 'copies.*' --table '*.highwater*' >>database.sql
 }
 

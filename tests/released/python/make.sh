@@ -2,7 +2,8 @@
 # Writes the stores of python/tests/test_released.py: make.sh PATH/OF/highwater VERSION
 #
 # VERSION/python/state.tar.gz is a run of state.sql that was killed half-way, with the output of an undisturbed run in whole/.
-# state.spilled.tar.gz has its state on disk. HIGHWATER_PYTHON must name an interpreter with pyarrow.
+# state.spilled.tar.gz has its state on disk. tables.tar.gz is a run of tables.sql whose sink has a batch that the store does not know of.
+# HIGHWATER_PYTHON must name an interpreter with pyarrow.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=tests/released/making.sh
@@ -24,3 +25,11 @@ make_store() {
 
 make_store state
 HIGHWATER_STATE_MEMORY=0 make_store state.spilled
+
+enter "$here/tables.sql"
+cp "$here/tables.py" .
+touch slow
+killed_at publish.flushed@4 --workers 2
+rm -rf slow __pycache__
+expect_stored next
+pack python/tables .
