@@ -227,6 +227,20 @@ impl Store {
         self.create_from_chunks(path, &[bytes])
     }
 
+    /// The bytes at `path`, which is created with those of `generate` if it is absent. They must differ in each call: a second creation
+    /// tests whether the store has conditional writes. None if it has not, so that no log is safe there.
+    ///
+    /// # Errors
+    /// Those of `generate` and of [`Store::create`].
+    pub fn create_and_verify(&self, path: &str, generate: impl Fn() -> Result<String>) -> Result<Option<Bytes>> {
+        for _ in 0..2 {
+            if let Created::Existed(bytes) = self.create(path, Bytes::from(generate()?))? {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
+    }
+
     fn create_from_chunks(&self, path: &str, chunks: &[Bytes]) -> Result<Created> {
         let is_own = |existing: &[u8]| {
             let rest = chunks.iter().try_fold(existing, |rest, chunk| rest.strip_prefix(&chunk[..]));

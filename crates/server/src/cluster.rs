@@ -2,6 +2,7 @@
 
 pub mod contacts;
 pub mod decide;
+pub(crate) mod features;
 pub mod handover;
 pub(crate) mod load;
 pub mod log;

@@ -303,9 +303,11 @@ impl World {
             let keeps = known.and_then(|known| state.attempt_to_keep(known, spec)).map(|open| open.number);
             let upgrade =
                 known.and_then(Pipeline::open).map(|open| Upgrade { savepoint: false, previous: open.deployment });
+            // The log would refuse a standby beside an older node.
+            let standby = spec.standby && state.nodes.values().all(|known| known.node.version != "0.3.0");
             Some(Event::SetSpec {
                 pipeline: name.clone(),
-                spec: Spec { keeps, upgrade, ..spec.clone() },
+                spec: Spec { keeps, upgrade, standby, ..spec.clone() },
                 request: None,
             })
         });

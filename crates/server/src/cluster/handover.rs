@@ -9,6 +9,7 @@
 
 pub mod watchdog;
 
+use super::features::Feature;
 use super::load::Loads;
 use super::placement::Placement;
 use super::record::{Ended, Event, FollowerPhase, HandoverStep, Name, Outcome};
@@ -90,7 +91,10 @@ fn follow_step(state: &State, pipeline: &Pipeline, placement: &Placement) -> Opt
     let first = desired.first_start.as_ref().is_some_and(|options| open.first_start.as_ref() != Some(&options.key));
     let standby = course == Course::Continue;
     let step = HandoverStep::Follow { attempt, spec, deployment, node, members, first, standby };
-    (state.follower(pipeline).is_none() && pipeline.rollback().is_none()).then_some(step)
+    let is_obsolete = state.follower(pipeline).is_some()
+        || pipeline.rollback().is_some()
+        || state.node_without(Feature::Handover).is_some();
+    (!is_obsolete).then_some(step)
 }
 
 impl FollowerEnd {

@@ -4,8 +4,9 @@
 //! workers never depends on the placement, and a node may get more of them than it has slots. A node with enough memory comes
 //! before one with more free slots.
 
+use super::features::{Feature, is_older};
 use super::load::{Loads, process_memory};
-use super::record::{Deployment, Event, Member, Name, Spec, numbers_of};
+use super::record::{Deployment, Event, Member, Name, Spec};
 use super::state::{Follower, Node, Pipeline, State, nodes_of};
 use crate::attempt::ending::restarts_of;
 use highwater_core::time::Epoch;
@@ -16,9 +17,6 @@ const THREADS_MAX: u32 = 1024;
 
 /// Number of processes that an attempt on several nodes can have on one of them. Each process is connected to all others.
 const PROCESSES_MAX: u32 = 4;
-
-/// The first version of the program that runs several processes of such an attempt.
-const UNEQUAL_SINCE: [u64; 2] = [0, 4];
 
 /// The next attempt of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,11 +59,11 @@ impl Placement {
             let load = loads.on(&node.name);
             let free = i64::from(node.slots) - i64::from(load.workers);
             // an older program may not read what a newer one has stored
-            let is_older = last.is_some_and(|last| numbers_of(&node.version) < numbers_of(&last.program));
+            let is_downgrade = last.is_some_and(|last| is_older(&node.version, &last.program));
             let failures = failures_on(pipeline, &node.name);
             // one failure says little about a node, and avoiding it would leave the cluster unbalanced
             (
-                is_older,
+                is_downgrade,
                 failures > 1,
                 load.memory_shortage(node, process_memory(pipeline, recorded.spec.version)),
                 Reverse(free),
@@ -173,7 +171,7 @@ impl Layout {
     /// slots of a node by the least, and has the fewest processes.
     fn choose(spec: &Spec, nodes: &[&Node]) -> Option<Layout> {
         let workers = spec.slots();
-        let may_be_unequal = numbers_of(&nodes.first()?.node.version).as_slice() >= UNEQUAL_SINCE.as_slice();
+        let may_be_unequal = nodes.first()?.node.has(Feature::SeveralProcessesPerNode);
         let layouts = (1..=workers.min(nodes.len() as u32)).flat_map(|nodes| {
             let most = if may_be_unequal && nodes > 1 { nodes * PROCESSES_MAX } else { nodes };
             let counts = (nodes..=most).filter(move |processes| workers.is_multiple_of(*processes));
@@ -327,9 +325,12 @@ mod tests {
     /// Releases up to 0.3.0 report the version 0.1.0.
     #[test]
     fn upgraded_pipeline_stays_on_upgraded_nodes() {
-        let mut state = cluster(&[env!("CARGO_PKG_VERSION"), "0.1.0", env!("CARGO_PKG_VERSION")], 2, 1);
-        let event = choose(&state, &[]).event(&state, &Name::new("p").unwrap(), None).unwrap();
-        state.apply(9, &Record { at: 0, by: None, event });
-        assert_eq!(describe(&choose(&state, &[])), "a1c1", "although b has the most free slots");
+        let current = env!("CARGO_PKG_VERSION");
+        for (old, new) in [("0.1.0", current), ("0.4.0", current), ("0.9.0", "0.10.0")] {
+            let mut state = cluster(&[new, old, new], 2, 1);
+            let event = choose(&state, &[]).event(&state, &Name::new("p").unwrap(), None).unwrap();
+            state.apply(9, &Record { at: 0, by: None, event });
+            assert_eq!(describe(&choose(&state, &[])), "a1c1", "although b has the most free slots");
+        }
     }
 }

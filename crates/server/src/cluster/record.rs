@@ -96,8 +96,8 @@ pub struct Record {
     pub event: Event,
 }
 
-/// Releases before 0.4.0 cannot read a log with an unknown kind of event. So a newer event is stored as a field of one that they
-/// ignore: a challenge to term 0, which no leader has.
+/// Releases before 0.4.0 cannot read a log with an unknown kind of event. So a handover is stored as a field of one that they
+/// ignore: a challenge to term 0, which no leader has. This hides no further kind, because 0.4.0 parses that field.
 #[derive(Serialize, Deserialize)]
 struct StoredRecord {
     at: Micros,
@@ -354,11 +354,6 @@ impl Node {
     pub fn can_reach(&self, other: &Node) -> bool {
         is_reachable((&self.host, &self.address), (&other.host, &other.address))
     }
-}
-
-/// Major, minor and patch of a version of the program.
-pub(crate) fn numbers_of(version: &str) -> Vec<u64> {
-    version.split(['.', '-', '+']).map_while(|number| number.parse().ok()).collect()
 }
 
 /// True if two servers, each with its host and address, can reach each other.

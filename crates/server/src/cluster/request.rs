@@ -280,7 +280,7 @@ impl Server {
     pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
         let accepted = self.accept(name, submission)?;
         let checkpoint = newest_checkpoint(&accepted.name, &accepted.definition)?;
-        Ok(self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint))
+        self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint)
     }
 
     /// Checks the definition, the start options and the expected version of `submission`.

@@ -11,7 +11,7 @@ pub(crate) mod sweep;
 pub use listing::VersionFile;
 
 use super::files::{self, CONTENTS};
-use crate::cluster::record::numbers_of;
+use crate::cluster::features::Feature;
 use crate::node::Server;
 use bytes::Bytes;
 use highwater_checkpoint::seal::checksum;
@@ -32,9 +32,6 @@ pub const PROJECT_BYTES_MAX: u64 = 1 << 30;
 
 /// The largest number of files in a project.
 pub const PROJECT_FILES_MAX: usize = 10_000;
-
-/// The first version of the program that runs projects.
-const PROJECTS_SINCE: [u64; 2] = [0, 4];
 
 /// The store's folder with an empty object `CHECKSUM-NONCE` for each announcement. It protects the project until a version has it.
 const UPLOADS: &str = "uploads";
@@ -127,11 +124,8 @@ impl Server {
     pub(crate) fn announce(&self, mut project: Project) -> Result<Announced> {
         self.places.policy.interpreter()?;
         project.check()?;
-        let state = self.state();
-        let is_older = |version: &str| numbers_of(version).as_slice() < PROJECTS_SINCE.as_slice();
-        if let Some((name, _)) = state.nodes.iter().find(|(_, known)| is_older(&known.node.version)) {
-            let message = format!("node '{name}' is older than 0.4.0, and cannot run a Python project");
-            return Err(Error::new(ErrorKind::NotFound, message).help("upgrade all nodes first"));
+        if let Err(refusal) = self.state().require(Feature::PythonProject) {
+            return Err(Error::new(ErrorKind::NotFound, refusal.to_string()).help("upgrade all nodes first"));
         }
         if project.origin.as_deref().map(Path::new).is_some_and(|origin| origin.is_relative() || !origin.is_dir()) {
             project.origin = std::env::current_dir().ok().map(|directory| directory.display().to_string());

@@ -6,6 +6,7 @@ use crate::cluster::record::{Deployment, Event, FirstStart, Name, Record, Spec};
 use crate::cluster::state::{Course, Pipeline, State};
 use crate::definition::upgrade::{DryRun, upgrade_options};
 use crate::node::Server;
+use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 
 /// The reason for a restart that a user has asked for.
@@ -62,30 +63,36 @@ impl Server {
         Some(spec)
     }
 
-    /// Completes `dry_run` with the way in which `submission` would replace the open attempt.
+    /// Completes `dry_run` with the way in which `submission` would replace the open attempt. It refuses what the log would refuse.
     pub(super) fn predict_handover(
         &self,
         mut dry_run: DryRun,
         accepted: &Accepted,
         submission: &Submission,
         checkpoint: Option<Epoch>,
-    ) -> DryRun {
+    ) -> Result<DryRun> {
         let obstacle = dry_run.restart_reason.take();
         let state = self.state();
-        let Some(known) = state.pipelines.get(&accepted.name).filter(|known| known.open().is_some()) else {
-            return dry_run;
-        };
-        let same = known.versions.iter().rfind(|(_, known)| known.definition.is_same(&accepted.definition));
+        let pipeline = accepted.name.clone();
+        let known = state.pipelines.get(&pipeline);
+        let mut versions = known.into_iter().flat_map(|known| &known.versions);
+        let same = versions.rfind(|(_, known)| known.definition.is_same(&accepted.definition));
         let version = same.map_or(u64::MAX, |(version, _)| *version);
-        let define =
-            Event::Define { pipeline: accepted.name.clone(), version, definition: accepted.definition.clone() };
-        if let Some(spec) =
-            self.replacement(&state_after(&state, define), accepted, submission, version, checkpoint, obstacle)
-        {
-            dry_run.handover = spec.keeps.is_none() && spec.restart.is_none();
-            dry_run.restart_reason = spec.restart;
+        let define = Event::Define { pipeline: pipeline.clone(), version, definition: accepted.definition.clone() };
+        if same.is_none() {
+            state.require_features_of(&define)?;
         }
-        dry_run
+
+        let defined = state_after(&state, define);
+        let Some(spec) = self.replacement(&defined, accepted, submission, version, checkpoint, obstacle) else {
+            return Ok(dry_run);
+        };
+        if known.and_then(Pipeline::open).is_some() {
+            dry_run.handover = spec.keeps.is_none() && spec.restart.is_none();
+            dry_run.restart_reason.clone_from(&spec.restart);
+        }
+        state.require_features_of(&Event::SetSpec { pipeline, spec, request: None })?;
+        Ok(dry_run)
     }
 
     /// The reason why the cluster could not run a follower for `spec` beside the open attempt of pipeline `name`.

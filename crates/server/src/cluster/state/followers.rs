@@ -4,14 +4,12 @@
 //! current ones. None of them comes back, so the processes of a follower are never started twice.
 
 use super::{Attempt, Pipeline, SpecRecord, State};
-use crate::cluster::record::{FollowerPhase, HandoverStep, Spec, numbers_of};
+use crate::cluster::features::Feature;
+use crate::cluster::record::{FollowerPhase, HandoverStep, Spec};
 use highwater_core::time::Micros;
 
 /// Followers that are remembered for each pipeline.
 const FOLLOWERS_MAX: usize = 8;
-
-/// The first version of the program that has followers.
-const FOLLOWERS_SINCE: [u64; 2] = [0, 4];
 
 /// Processes that keep up with the open attempt, so that the next attempt can adopt them.
 #[derive(Debug, Clone, PartialEq)]
@@ -164,8 +162,9 @@ impl State {
 
     /// The reason why `pipeline` can have no follower, as far as every node can tell without the leader.
     pub fn follower_obstacle(&self, pipeline: &Pipeline) -> Option<String> {
-        if let Some(node) = self.older_node() {
-            return Some(format!("node '{node}' runs a release before 0.4.0"));
+        // Such a node would place no follower if it became the leader.
+        if let Some(node) = self.node_without(Feature::Handover) {
+            return Some(format!("node '{node}' runs a release before {}", Feature::Handover.since()));
         }
         if self.nodes.values().all(|node| node.drained.is_some()) {
             return Some("all nodes are drained".to_owned());
@@ -182,17 +181,9 @@ impl State {
         (running.store != desired.store).then(|| "the checkpoint store changes".to_owned())
     }
 
-    /// A node that would place no follower if it became the leader.
-    fn older_node(&self) -> Option<&str> {
-        let mut nodes = self.nodes.values().map(|known| &known.node);
-        nodes
-            .find(|node| numbers_of(&node.version).as_slice() < FOLLOWERS_SINCE.as_slice())
-            .map(|node| node.name.as_str())
-    }
-
     /// The open attempt of `pipeline`, if it can go on under `spec`.
     pub fn attempt_to_keep<'a>(&self, pipeline: &'a Pipeline, spec: &Spec) -> Option<&'a Attempt> {
         let open = pipeline.open().filter(|open| open.deployment == Some(spec.deployment()))?;
-        (self.course(pipeline)? != Course::Stop && self.older_node().is_none()).then_some(open)
+        (self.course(pipeline)? != Course::Stop && self.node_without(Feature::Handover).is_none()).then_some(open)
     }
 }

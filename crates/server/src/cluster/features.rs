@@ -1,0 +1,161 @@
+//! Features that the nodes of an earlier release lack, and the records that need them.
+//!
+//! During a rolling upgrade every node reads the whole log, and any node may lead or repeat a desired state. An older one cannot read past
+//! an unknown kind of record, and silently drops an unknown field. So the [log](super::log) refuses a record while any member lacks one of
+//! its features. Code that appends on its own initiative asks [`State::node_without`] first, and does without the feature.
+//!
+//! The patterns in this file have no wildcard for kinds of records, or for the fields of a definition or a desired state. So a new one
+//! does not compile until it is listed here: with a new [`Feature`], or as `_` if an older node may ignore it.
+
+use super::record::{Definition, Event, FirstStart, HandoverStep, Name, Node, Spec};
+use super::state::State;
+use highwater_core::error::{Error, Result};
+
+/// A feature that not all releases have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Feature {
+    Autoscaling,
+    Handover,
+    PythonProject,
+    Standby,
+    /// Only the nodes of the attempt need it, so no record is refused for it.
+    SeveralProcessesPerNode,
+}
+
+impl Feature {
+    /// Its name in messages, and the first release that has it.
+    fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Feature::Autoscaling => ("autoscaling", "0.4.0"),
+            Feature::Handover => ("a handover", "0.4.0"),
+            Feature::PythonProject => ("a Python project", "0.4.0"),
+            Feature::Standby => ("a standby", "0.4.0"),
+            Feature::SeveralProcessesPerNode => ("running several processes on a node", "0.4.0"),
+        }
+    }
+
+    /// The first release that has it.
+    pub(crate) fn since(self) -> &'static str {
+        self.describe().1
+    }
+}
+
+/// True if `version` of the program was released before `other`.
+pub(super) fn is_older(version: &str, other: &str) -> bool {
+    let numbers = |version: &str| -> Vec<u64> {
+        version.split(['.', '-', '+']).map_while(|number| number.parse().ok()).collect()
+    };
+    numbers(version) < numbers(other)
+}
+
+impl Node {
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        !is_older(&self.version, feature.since())
+    }
+}
+
+impl State {
+    /// A member that lacks `feature`. Drained and unresponsive nodes count, because they may still read the log.
+    pub(crate) fn node_without(&self, feature: Feature) -> Option<&Name> {
+        self.nodes.iter().find(|(_, known)| !known.node.has(feature)).map(|(name, _)| name)
+    }
+
+    /// Refuses `feature` unless all members have it.
+    pub(crate) fn require(&self, feature: Feature) -> Result<()> {
+        let Some(node) = self.node_without(feature) else { return Ok(()) };
+        let (name, since) = feature.describe();
+        let message = format!("{name} needs Highwater {since} on all nodes, and node '{node}' runs an earlier release");
+        Err(Error::invalid(message)
+            .help("upgrade or stop that node first; one that has died is removed after ten minutes"))
+    }
+
+    /// Refuses `event` if a member could not read it, or would lose a part of it.
+    pub(super) fn require_features_of(&self, event: &Event) -> Result<()> {
+        let mut needed = features_of_event(event);
+        // A pipeline must still stop and roll back if an older node joins after it has got a feature.
+        if let Event::SetSpec { pipeline, .. } = event
+            && let Some(known) = self.pipelines.get(pipeline).filter(|known| known.is_listed())
+            && let Some(recorded) = &known.spec
+        {
+            let present = features_of_spec(&recorded.spec);
+            needed.retain(|feature| !present.contains(feature));
+        }
+        needed.into_iter().try_for_each(|feature| self.require(feature))
+    }
+}
+
+fn features_of_event(event: &Event) -> Vec<Feature> {
+    match event {
+        Event::Join(_)
+        | Event::Drain { .. }
+        | Event::Leave { .. }
+        | Event::Challenge { .. }
+        | Event::Lead(_)
+        | Event::Place { .. }
+        | Event::Ended { .. } => Vec::new(),
+        Event::Define { pipeline: _, version: _, definition } => features_of_definition(definition),
+        Event::SetSpec { pipeline: _, spec, request: _ } => features_of_spec(spec),
+        Event::Handover { pipeline: _, step } => match step {
+            HandoverStep::Follow { .. } => vec![Feature::Handover],
+            // A handover that has begun must be able to end. Older nodes skip these records.
+            HandoverStep::Reached { .. } | HandoverStep::Ended { .. } | HandoverStep::Restart { .. } => Vec::new(),
+        },
+    }
+}
+
+fn features_of_definition(definition: &Definition) -> Vec<Feature> {
+    let Definition {
+        file: _,
+        blake3: _,
+        folder: _,
+        directory: _,
+        settings: _,
+        store: _,
+        stored_as: _,
+        files: _,
+        project,
+        keeps_python_results: _,
+        tolerant: _,
+        embedded_broker: _,
+        node: _,
+        portable: _,
+        memory_limit: _,
+    } = definition;
+    Vec::from_iter(project.is_some().then_some(Feature::PythonProject))
+}
+
+fn features_of_spec(spec: &Spec) -> Vec<Feature> {
+    let Spec {
+        state: _,
+        version: _,
+        workers: _,
+        processes: _,
+        autoscale,
+        scaled: _,
+        first_start,
+        savepoint: _,
+        upgrade: _,
+        rollback: _,
+        rebalanced: _,
+        standby,
+        restart: _,
+        keeps,
+    } = spec;
+    let FirstStart {
+        key: _,
+        from_savepoint: _,
+        reprocess: _,
+        allow_dropped_state: _,
+        from_now: _,
+        recompute: _,
+        accept_gap: _,
+        skip_refused: _,
+        take_over: _,
+    } = first_start.clone().unwrap_or_default();
+    let features = [
+        autoscale.is_some().then_some(Feature::Autoscaling),
+        standby.then_some(Feature::Standby),
+        keeps.is_some().then_some(Feature::Handover),
+    ];
+    features.into_iter().flatten().collect()
+}
