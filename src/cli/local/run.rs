@@ -3,6 +3,7 @@
 mod catalogs;
 pub(in crate::cli) mod child_process;
 mod choices;
+mod fencing;
 pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
 mod repairs;
@@ -275,6 +276,7 @@ fn run_version(
     }
     let record = |(version, store)| version::Recorder::start(version, store, running.control());
     let recorder = version.zip(store.clone()).map(record).transpose()?;
+    let probe = store.as_ref().map(fencing::start_probe).transpose()?.flatten();
     let over = Arc::new(AtomicBool::new(false));
     if let Some(store) = store {
         repairs::start(copies, &store, &running, &clock)?;
@@ -289,6 +291,10 @@ fn run_version(
     let result = wait_with_progress(running, &role, live, &clock, &explain);
     if let Some(recorder) = recorder {
         recorder.finish(&result);
+    }
+    // A short run must not end before its warning. After a failure the store may not answer.
+    if let Some(probe) = probe.filter(|_| result.is_ok()) {
+        let _ = probe.join();
     }
     signals.close();
     if let Some(suspect) = run_control.suspect() {

@@ -28,6 +28,7 @@ struct Bucket {
     /// Headers without which a write is denied, as by a bucket policy.
     policy: Vec<(&'static str, &'static str)>,
     denies_lists_and_deletes: bool,
+    ignores_conditions: bool,
 }
 
 /// A directory in a bucket whose objects can only be written and read.
@@ -107,7 +108,9 @@ impl Bucket {
                 self.objects.insert(key, std::mem::take(&mut self.uploaded).into());
                 "<Result><ETag>1</ETag></Result>".into_response()
             }
-            ("PUT", Some(_)) if header("if-none-match").is_some() => error((412, "PreconditionFailed")),
+            ("PUT", Some(_)) if header("if-none-match").is_some() && !self.ignores_conditions => {
+                error((412, "PreconditionFailed"))
+            }
             ("PUT", _) => {
                 let copied = header("x-amz-copy-source").map(|source| self.objects[&decoded(source)[2..]].clone());
                 self.objects.insert(key, copied.unwrap_or(body));
@@ -147,14 +150,18 @@ fn put(bucket: &Mutex<Bucket>, key: &str, content: &'static str) {
 
 /// The standard error of a pipeline whose checkpoint store is the bucket of `table`; empty if it succeeds.
 fn run_with_checkpoints(table: &Definition, variables: &[(&str, &str)]) -> String {
+    let output = output_with_checkpoints(table, variables);
+    if output.status.success() { String::new() } else { String::from_utf8_lossy(&output.stderr).into_owned() }
+}
+
+fn output_with_checkpoints(table: &Definition, variables: &[(&str, &str)]) -> std::process::Output {
     let folder = tempfile::tempdir().unwrap();
     let sql = "SET 'checkpoint_store' = 's3://b/checkpoints';
                CREATE TABLE o (id INT) WITH ('connector' = 'blackhole'); INSERT INTO o VALUES (1);";
     let mut command = highwater("run", sql, folder.path());
     command.arg("--no-restart").envs(variables.iter().copied()).env("AWS_ENDPOINT_URL", &table.0["s3.endpoint"]);
     command.envs([("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_ALLOW_HTTP", "true")]);
-    let output = command.output().unwrap();
-    if output.status.success() { String::new() } else { String::from_utf8_lossy(&output.stderr).into_owned() }
+    command.output().unwrap()
 }
 
 #[test]
@@ -201,6 +208,18 @@ fn a_checkpoint_store_tells_errors_likewise() {
     assert!(run_with_checkpoints(&table, &[]).contains("the KMS key"));
     fail(&bucket, Method::PUT, "", (400, "RequestTimeout"), 1);
     assert_eq!(run_with_checkpoints(&table, &[]), "");
+}
+
+#[test]
+fn each_start_warns_of_a_checkpoint_store_without_conditional_writes() {
+    let (bucket, table) = Bucket::start();
+    for ignores_conditions in [false, true] {
+        bucket.lock().unwrap().ignores_conditions = ignores_conditions;
+        let output = output_with_checkpoints(&table, &[]);
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && log.contains("ignores conditional writes") == ignores_conditions, "{log}");
+        assert!(bucket.lock().unwrap().objects.keys().all(|key| !key.contains("probe")));
+    }
 }
 
 #[test]
