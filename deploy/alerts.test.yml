@@ -15,6 +15,8 @@ tests:
       - { series: 'highwater_checkpoints_total{pipeline="stuck",process="0"}', values: 7x30 }
       - { series: 'highwater_step_lag_rows{pipeline="slow",step="source"}', values: 0+5000x30 }
       - { series: 'highwater_step_event_time_lag_seconds{pipeline="held",step="count"}', values: 0+60x30 }
+      - { series: 'highwater_processing_time_ahead_seconds{pipeline="healthy"}', values: 0x30 }
+      - { series: 'highwater_processing_time_ahead_seconds{pipeline="ahead"}', values: 86400-60x30 }
       - { series: 'highwater_step_bad_records_total{pipeline="refusing",step="source"}', values: 0+1x30 }
       - { series: 'highwater_pipeline_status{pipeline="healthy",status="running"}', values: 1x27 0 1 1 }
       - { series: 'highwater_pipeline_info{pipeline="healthy"}', values: 1x30 }
@@ -42,6 +44,7 @@ tests:
           - { labels: '{alertname="HighwaterNoCheckpoints",pipeline="stuck"}', value: 1 }
           - { labels: '{alertname="HighwaterFallsBehind",pipeline="slow"}', value: 1 }
           - { labels: '{alertname="HighwaterWatermarkStands",pipeline="held"}', value: 1 }
+          - { labels: '{alertname="HighwaterClockBehind",pipeline="ahead"}', value: 1 }
           - { labels: '{alertname="HighwaterRecordsRefused",pipeline="refusing"}', value: 1 }
           - { labels: '{alertname="HighwaterPipelineNotHealthy",pipeline="late"}', value: 1 }
           - { labels: '{alertname="HighwaterPipelineHeldUp",pipeline="late"}', value: 1 }

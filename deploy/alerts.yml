@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: "Event time of pipeline {{ $labels.pipeline }} is {{ $value | humanizeDuration }} behind the clock"
           description: "Windows do not close. `highwater why {{ $labels.pipeline }}` names the partition or step that holds the watermark."
+      - alert: HighwaterClockBehind
+        expr: max by (pipeline) (highwater_processing_time_ahead_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Processing time of pipeline {{ $labels.pipeline }} stands still for another {{ $value | humanizeDuration }}"
+          description: "Its machine's clock was set back, or is behind that of an earlier run. `highwater why {{ $labels.pipeline }}` says what to do."
       - alert: HighwaterRecordsRefused
         expr: sum by (pipeline, step) (increase(highwater_step_bad_records_total[10m])) > 0
         labels: { severity: warning }

@@ -45,7 +45,7 @@ impl Clock for WildClock {
     }
 }
 
-/// A clock whose wall time can be put forward. Waiting takes its real time, so a skip lets no request time out.
+/// A clock whose wall time can be put forward and back. Waiting takes its real time, so a skip lets no request time out.
 #[derive(Default)]
 pub struct SkippingClock {
     real: SystemClock,
@@ -55,6 +55,10 @@ pub struct SkippingClock {
 impl SkippingClock {
     pub fn skip(&self, time: Duration) {
         self.skipped.fetch_add(time.as_micros() as Micros, SeqCst);
+    }
+
+    pub fn set_back(&self, time: Duration) {
+        self.skipped.fetch_sub(time.as_micros() as Micros, SeqCst);
     }
 }
 

@@ -3,5 +3,6 @@
 pub(crate) mod assignment;
 pub(crate) mod metronome;
 pub(crate) mod orders;
+pub(crate) mod processing_time;
 pub(crate) mod reports;
 pub(crate) mod watermarks;

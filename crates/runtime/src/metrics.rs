@@ -42,6 +42,8 @@ pub struct Metrics {
     ready_since: AtomicI64,
     /// True while new steps get their past; in worker 0's process only.
     pub(crate) is_backfilling: AtomicBool,
+    /// The time at which the open epoch began; in worker 0's process only, and only if results depend on processing time.
+    pub(crate) processing_time: AtomicI64,
     /// Number of epochs that have begun; in worker 0's process only.
     pub(crate) epochs_opened: AtomicU64,
     /// Number of epochs that every sink has finished; in worker 0's process only.
@@ -442,6 +444,7 @@ impl Metrics {
             startups: Mutex::new((first..first + workers).map(|worker| (worker, Startup::Opening)).collect()),
             ready_since: AtomicI64::new(0),
             is_backfilling: AtomicBool::new(false),
+            processing_time: AtomicI64::new(Micros::MIN),
             epochs_opened: AtomicU64::new(0),
             epochs_finished: AtomicU64::new(0),
             epoch_seconds: Histogram::new(EPOCH_SECONDS),
@@ -466,6 +469,11 @@ impl Metrics {
         self.epochs_finished.store(first, Relaxed);
         self.epochs_opened.store(first + 1, Relaxed);
         self.checkpoint_epoch.store((first - skipped).saturating_sub(1), Relaxed);
+    }
+
+    /// The distance by which processing time is ahead of the clock; 0 unless it stands still.
+    fn processing_time_lead(&self) -> Micros {
+        self.processing_time.load(Relaxed).saturating_sub(self.clock.wall()).max(0)
     }
 
     /// Counts a committed checkpoint, for which `bytes` were written. `elapsed` is the time since the end of its epoch.

@@ -4,6 +4,7 @@ mod ageing;
 mod backfill;
 mod changed_definitions;
 mod checkpoint;
+mod clocks;
 mod custom_state;
 mod descriptors;
 mod emission;

@@ -35,6 +35,9 @@ pub struct Beginning {
     /// The checkpoint to restore from. Its split positions are where reading begins. Steps whose state is dropped are removed
     /// from it.
     pub(crate) manifest: Option<Manifest>,
+    /// The processing time of the checkpoint's last epoch, if the log has recorded it.
+    #[serde(default)]
+    pub(crate) wall: Option<Micros>,
     /// Maps each stateful step to the name of its state in checkpoints. Empty without a `manifest`.
     pub(crate) states: BTreeMap<String, String>,
     /// For each step whose state was stored with another layout, how it is converted.
@@ -89,6 +92,7 @@ impl Beginning {
             fingerprint: String::new(),
             first,
             manifest,
+            wall: None,
             states,
             migrations: BTreeMap::new(),
             finished: false,

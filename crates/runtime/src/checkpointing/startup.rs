@@ -258,12 +258,14 @@ pub(crate) fn begin(local: &Local, store: &Store, workers: usize, start_options:
     targets.pins.extend(pins);
     fail::point("begin.recovered")?;
     let (skips, skip_refused) = (skips(&log), start_options.skip_refused);
+    let wall = manifest.as_ref().and_then(|manifest| Some(log.checkpoint(manifest.epoch)?.bindings.last()?.wall));
     Ok(Beginning {
         generation,
         fingerprint,
         incarnation,
         first,
         manifest,
+        wall,
         states,
         migrations,
         finished: false,
@@ -365,6 +367,7 @@ fn end(
         incarnation,
         first,
         manifest,
+        wall: None,
         states,
         migrations: BTreeMap::new(),
         finished: true,

@@ -6,6 +6,7 @@
 
 use super::assignment::{Assignment, warn_of_idle_workers};
 use super::orders::{AssignedSplit, Order, Orders};
+use super::processing_time::ProcessingTime;
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
 use crate::handover::feeder::Admissions;
@@ -68,7 +69,10 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
         let mut capability = capabilities.pop().filter(|_| index == 0 && local.replay.is_none());
         let mut assigner: Option<(SplitAssigner, Discovery)> = None;
         let mut last = local.context.clock.monotonic();
-        let mut wall = local.context.clock.wall();
+        let mut processing_time = ProcessingTime::new(&local.plan);
+        if index == 0 {
+            processing_time.resume(&local, None);
+        }
         let mut checkpoint_schedule = CheckpointSchedule::new(&local);
         let mut open: VecDeque<(Epoch, Duration)> = VecDeque::new();
         let mut latency = Duration::ZERO;
@@ -108,6 +112,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     Ok(Beat::Wait) => return poller.wait(),
                     Ok(Beat::Live(checkpoints)) => {
                         local.checkpoints = Some(checkpoints);
+                        processing_time.resume(&local, Some(following.wall()));
                         pacemaker = None;
                         last = local.context.clock.monotonic();
                         return poller.poll_now();
@@ -124,10 +129,12 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 checkpoint_schedule.last = None;
             }
             let reads = match &mut assigner {
-                None => SplitAssigner::start(&local, peers).map(|(started, discovery, orders)| {
-                    assigner = Some((started, discovery));
-                    orders
-                }),
+                None => SplitAssigner::start(&local, peers, processing_time.advance(&local)).map(
+                    |(started, discovery, orders)| {
+                        assigner = Some((started, discovery));
+                        orders
+                    },
+                ),
                 Some((assigner, discovery)) => discovery
                     .poll(&local)
                     .map(|found| found.into_iter().flat_map(|found| assigner.more(found, &local)).collect()),
@@ -194,9 +201,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     let checkpoint = is_whole
                         && !local.rounds.borrow().is_reading()
                         && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
-                    // processing time goes on where the machine's clock is set back
-                    wall = wall.max(local.context.clock.wall());
-                    let close = Order::Close { epoch, checkpoint, wall };
+                    let close = Order::Close { epoch, checkpoint, wall: processing_time.advance(&local) };
                     send(&mut output, now, (0..peers).map(|worker| (worker, close.clone())).collect());
                     now.downgrade(&(epoch + 1));
                     let may_load = is_whole && !local.snapshots.pending() && !local.control.stopping();
@@ -358,10 +363,9 @@ struct SplitAssigner {
 }
 
 impl SplitAssigner {
-    /// Lists and assigns the splits of all sources, and starts to look for new ones.
-    fn start(local: &Local, peers: u64) -> Result<(Self, Discovery, Orders)> {
+    /// Lists and assigns the splits of all sources, and starts to look for new ones. The first epoch begins at `wall`.
+    fn start(local: &Local, peers: u64, wall: Micros) -> Result<(Self, Discovery, Orders)> {
         let names = local.checkpoints.as_ref().map(|checkpoints| checkpoints.names.clone());
-        let wall = local.context.clock.wall();
         let mut known = BTreeMap::new();
         let mut listed: BTreeMap<StepId, Vec<AssignedSplit>> = BTreeMap::new();
         let mut of_logs = start_logs(local)?;

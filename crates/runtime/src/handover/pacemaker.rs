@@ -99,6 +99,11 @@ impl Pacemaker {
         }))
     }
 
+    /// The processing time of the last ordered epoch.
+    pub fn wall(&self) -> Micros {
+        self.wall
+    }
+
     /// The next thing to do while `epoch` is open.
     pub fn beat(&mut self, epoch: Epoch, local: &Local) -> Result<Beat> {
         let handover = local.control.handover();

@@ -7,6 +7,7 @@ use super::drops::DropSeries;
 use super::lag_trend::LagTrend;
 use super::startup::Startup;
 use super::{Metrics, Role, StepCounters, UNKNOWN};
+use crate::epochs::processing_time::REPORTED_LEAD;
 use highwater_connector::Delivery;
 use highwater_connector::delay::Delay;
 use highwater_connector::table_status::TableStatus;
@@ -39,6 +40,9 @@ pub struct Facts {
     /// The error of sweeps that keep failing.
     #[serde(default)]
     pub sweep_error: Option<Retry>,
+    /// The processing time, if it stands still because the clock is behind it.
+    #[serde(default)]
+    pub held_processing_time: Option<Micros>,
     /// True while new steps get their past, and no new rows are read.
     #[serde(default)]
     pub is_backfilling: bool,
@@ -531,6 +535,8 @@ impl Metrics {
             checkpoints: recent.iter().cloned().collect(),
             checkpoint_interval: self.checkpoint_interval.map(|interval| interval.as_secs_f64()),
             sweep_error: self.sweep_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            held_processing_time: (self.processing_time_lead() >= REPORTED_LEAD)
+                .then(|| self.processing_time.load(Relaxed)),
             is_backfilling: self.is_backfilling.load(Relaxed),
             startups,
             ready_since: (ready_since != 0).then_some(ready_since),

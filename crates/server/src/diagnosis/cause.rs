@@ -60,6 +60,8 @@ pub enum Detail {
     Handover,
     /// The pipeline runs, but its standby is not ready
     Standby,
+    /// Processing time stands still, because the clock is behind it
+    ClockBehind,
     /// A kind that a later version has added
     #[serde(other)]
     Other,

@@ -4,7 +4,7 @@
 //!
 //! 1. no process runs or responds, state is being restored, or a user has to decide;
 //! 2. a step has finished fewer epochs than the steps that it reads: it is slow, or its lookup table or sink is;
-//! 3. the watermark is stalled: because of one split, or because no rows come;
+//! 3. the watermark is stalled: because of the clock or of one split, or because no rows come;
 //! 4. records are bad, rows do not pass a condition, or come too late for their windows;
 //! 5. rows wait by design: for the end of a window, of the input, or for a checkpoint;
 //! 6. rows are written, and readers do not see them: they are behind an open transaction, or in a file that is not complete.
@@ -173,6 +173,7 @@ impl Analyzer<'_> {
         causes.extend(slow);
         causes.extend(self.saturated().filter(|_| !is_backpressured));
         let is_paused = !causes.is_empty();
+        causes.extend(self.clock_behind());
         let unlisted = self.unlisted();
         let no_rows = self.no_rows().filter(|_| !is_backpressured && unlisted.is_none());
         // a few dropped rows do not explain why the others wait
@@ -394,6 +395,19 @@ impl Analyzer<'_> {
             true => "'scan.watermark.when-all-idle' = 'wall_clock' in the tables lets windows close by the clock",
             false => "look at the producers of its tables",
         }))
+    }
+
+    /// Processing time that stands still, because the clock was set back or is behind that of an earlier run.
+    fn clock_behind(&self) -> Option<Cause> {
+        let held = self.0.held_processing_time?;
+        let behind = seconds(held.saturating_sub(self.0.at) as f64 / 1e6);
+        let text =
+            format!("processing time stands still at {}, because the clock is {behind} behind it", format_micros(held));
+        let cause = Cause::new(Reason::WindowOpen, text).detail(Detail::ClockBehind).help(
+            "correct the clock if it is wrong. If it was ahead before, wait for that time or restart the pipeline; \
+             one with windows or joins in processing time needs --reprocess, or a savepoint from before",
+        );
+        Some(Cause { health: Health::Unhealthy, ..cause })
     }
 
     /// Finds what holds the watermark back. Under backpressure sources pause, so a split without rows is not conclusive.

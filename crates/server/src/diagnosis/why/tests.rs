@@ -487,3 +487,10 @@ fn a_silent_split_is_unhealthy_once_it_holds_back_a_window() {
         assert_eq!(Health::of(&check(silent, &[Reason::SilentSplit])), health);
     }
 }
+
+#[test]
+fn processing_time_that_stands_still_is_unhealthy() {
+    let causes = check(|facts| facts.held_processing_time = Some(NOON + 3600 * SECOND), &[Reason::WindowOpen]);
+    assert_eq!((causes[0].detail, Health::of(&causes)), (Some(Detail::ClockBehind), Health::Unhealthy));
+    assert!(causes[0].text.ends_with("2024-05-01T13:00:00.000000Z, because the clock is 1h behind it"), "{causes:?}");
+}
