@@ -153,6 +153,43 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
 }
 
 #[test]
+fn rows_that_come_only_from_state_do_not_test_a_change() {
+    let table = |name: &str| {
+        format!(
+            "CREATE TABLE {name} (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts)
+             WITH ('connector' = 'file', 'path' = '{name}.jsonl', 'format' = 'json', 'scan.follow' = 'true');"
+        )
+    };
+    let hours =
+        "SELECT window_start, sum(n) AS s FROM tumble(quiet, ts, INTERVAL '1' HOUR) WHERE n > 0 GROUP BY window_start";
+    let old = format!(
+        "SET 'checkpoint_retain' = '1000'; SET 'checkpoint_interval' = '100 ms'; {} {}
+         CREATE TABLE hours WITH ('connector' = 'blackhole') AS {hours};
+         CREATE MATERIALIZED VIEW shown AS {hours};
+         CREATE TABLE mixed WITH ('connector' = 'blackhole') AS SELECT n FROM quiet WHERE n > 0 UNION ALL SELECT n FROM busy;
+         CREATE TABLE tested WITH ('connector' = 'blackhole') AS SELECT n FROM busy WHERE n > 0;
+         CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM (SELECT n FROM quiet UNION ALL SELECT n FROM busy);",
+        table("quiet"),
+        table("busy")
+    );
+    let machine = Machine::new(&[("quiet.jsonl", "{\"n\":10}\n{\"n\":3700}\n"), ("busy.jsonl", "")]);
+    machine.submit("p", &old, &["--wait"]);
+    machine.wait_for_answer("p", "SELECT n FROM seen", json!([[2]]));
+    machine.ask(&["stop", "p"]);
+    let checkpoint = machine.describe("p")["checkpoint"].to_string();
+    machine.append_text("busy.jsonl", "{\"n\":20}\n");
+    machine.ask(&["start", "p"]);
+    machine.wait_for_answer("p", "SELECT n FROM seen", json!([[3]]));
+    machine.ask(&["stop", "p"]);
+
+    fs::write(machine.path("new.sql"), old.replace("n > 0", "n > 5")).unwrap();
+    let (code, diff, error) = machine.run(&["diff", "p", "new.sql", "--from", &checkpoint]);
+    let untested = |name| diff.contains(&format!("{name}: its query changes, but there were no rows to compare"));
+    assert!(code == 1 && ["hours", "mixed", "shown"].into_iter().all(untested), "{diff}{error}");
+    assert!(diff.contains("tested: the same") && diff.contains("seen: the same"), "{diff}");
+}
+
+#[test]
 fn only_the_submission_warns_of_outdated_windows() {
     let broker = broker_with(&[("hours", 1)]);
     let old = format!(

@@ -8,6 +8,7 @@
 //! If the new one needs a snapshot of a table that both read, it takes one, and both are replayed again with it.
 
 mod compare;
+mod coverage;
 mod epochs;
 mod spool;
 
@@ -77,7 +78,7 @@ pub struct TableDiff {
     pub key: Vec<String>,
     /// Its differences other than rows, in words: of its name, its columns, its key and its options
     pub changes: Vec<String>,
-    /// True if its query has changed, but neither definition gave it a row to compare
+    /// True if its query has changed, but no row has passed through the change
     pub untested: bool,
     /// Number of rows that only the new definition gives
     pub appear: u64,

@@ -132,11 +132,18 @@ impl Comparer {
         })
     }
 
-    /// The differences, with up to `examples` of each kind. If the past of a table `is_recomputed`, its rows test the new query, too.
-    pub(super) fn finish(self, examples: usize, is_recomputed: impl Fn(&str) -> bool) -> Vec<TableDiff> {
+    /// The differences, with up to `examples` of each kind. Equal rows test a new query only if its change `is_covered` by the replay. If
+    /// the past of a table `is_recomputed`, its rows count, too.
+    pub(super) fn finish(
+        self,
+        examples: usize,
+        is_covered: impl Fn(&str) -> bool,
+        is_recomputed: impl Fn(&str) -> bool,
+    ) -> Vec<TableDiff> {
         let finish = |table: Table| {
-            let is_recomputed = is_recomputed(&table.diff.name);
-            table.finish(examples, is_recomputed)
+            let name = &table.diff.name;
+            let has_evidence = is_covered(name) && (table.has_rows || (is_recomputed(name) && table.has_new_past));
+            table.finish(examples, has_evidence)
         };
         self.tables.into_iter().map(finish).collect()
     }
@@ -219,13 +226,13 @@ impl Table {
         }
     }
 
-    fn finish(self, examples: usize, is_recomputed: bool) -> TableDiff {
+    fn finish(self, examples: usize, has_evidence: bool) -> TableDiff {
         let mut diff = self.diff;
         let differences: Vec<([Option<Row>; 2], u64)> = match self.rows {
             Rows::ByKey(rows) => rows.into_values().filter(|[old, new]| old != new).map(|rows| (rows, 1)).collect(),
             Rows::Counted(counts) => paired(counts, self.key.as_deref()),
         };
-        let is_tested = self.has_rows || (is_recomputed && self.has_new_past) || !differences.is_empty();
+        let is_tested = has_evidence || !differences.is_empty();
         diff.untested = self.has_other_query && !is_tested;
         let mut shown = [0; 3];
         for ([old, new], count) in differences {

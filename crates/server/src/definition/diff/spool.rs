@@ -1,6 +1,7 @@
 //! Replays the two definitions of a diff. The results of the old one wait in a file, as a line of JSON for each epoch.
 
 use super::compare::{Changes, Comparer, Shape, Side, names_among};
+use super::coverage::{covered_outputs, row_digests};
 use super::epochs::Epochs;
 use super::{Diff, TableDiff};
 use crate::definition::project::calls_python;
@@ -38,6 +39,7 @@ struct Header {
     epochs: Epochs,
     columns: ReadColumns,
     tables: Vec<Shape>,
+    row_digests: Vec<String>,
     /// The sinks whose targets have other rows than their state shows.
     outdated_sinks: Vec<String>,
 }
@@ -98,7 +100,13 @@ pub fn write_spool(
     let mut file = BufWriter::new(File::create(folder.join(SPOOL)).map_err(cannot_spool)?);
     write_line(
         &mut file,
-        &Header { epochs, columns: ReadColumns::of(&plan)?, tables: shapes(&plan, &replaying), outdated_sinks },
+        &Header {
+            epochs,
+            columns: ReadColumns::of(&plan)?,
+            tables: shapes(&plan, &replaying),
+            row_digests: row_digests(&plan),
+            outdated_sinks,
+        },
     )?;
     each_epoch(replaying, |line| write_line(&mut file, &line))?;
     file.flush().map_err(cannot_spool)
@@ -134,6 +142,7 @@ pub fn compare_with_spool(
     };
     let mut notes = [input_notes(&header.epochs, &scans, options), submission_notes(&plan, &replay)].concat();
     let outdated: Vec<String> = replay.decision.inexact.iter().map(|output| output.name.clone()).collect();
+    let covered = covered_outputs(&plan, &header.row_digests, recorded, &scans, &replay.decision);
     let replaying = replay.start(&scans, context)?;
     let outputs = replaying.tables.clone();
     let new_tables = shapes(&plan, &replaying);
@@ -141,7 +150,9 @@ pub fn compare_with_spool(
     compare_epochs(&mut file, replaying, &mut comparer)?;
     notes.extend(comparer.notes());
     let is_from_start = recorded.checkpoint.is_none();
-    let tables = comparer.finish(examples, |name| is_from_start || outdated.iter().all(|outdated| outdated != name));
+    let is_covered = |name: &str| outputs.iter().any(|output| output.table == name && covered.contains(&output.step));
+    let is_recomputed = |name: &str| is_from_start || outdated.iter().all(|outdated| outdated != name);
+    let tables = comparer.finish(examples, is_covered, is_recomputed);
     if !is_from_start {
         notes.extend(sink_notes(&header, &new_tables, &tables));
     }
