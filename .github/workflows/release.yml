@@ -57,8 +57,28 @@ jobs:
           name: wheel-macos
           path: dist/
 
+  # The OpenSSL inside the packages has no store of its own. The check needs a mount namespace, which the containers above cannot make.
+  trust:
+    needs: [archive, wheel-linux]
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, machine: x86_64 }
+          - { runner: ubuntu-24.04-arm, machine: aarch64 }
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - run: mkdir archive && tar -xzf dist/highwater-*-${{ matrix.machine }}-*.tar.gz -C archive --strip-components 1
+      - run: sudo python3 tools/trust/main.py archive/highwater
+      - run: python3 -m venv wheel && wheel/bin/pip install --no-deps dist/*manylinux*_${{ matrix.machine }}.whl
+      - run: sudo python3 tools/trust/main.py wheel/bin/highwater
+
   release:
-    needs: [archive, wheel-linux, wheel-macos]
+    needs: [archive, wheel-linux, wheel-macos, trust]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

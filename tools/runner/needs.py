@@ -65,6 +65,10 @@ NEEDS: dict[str, tuple[Callable[[], bool], str]] = {
     "kcat": (lambda: has("kcat"), f"{INSTALL} kcat"),
     "MariaDB": (lambda: has("mariadbd", "my_print_defaults"), f"{INSTALL} mariadb-server-core mariadb-client-core"),
     "Mosquitto": (lambda: has("mosquitto"), f"{INSTALL} mosquitto"),
+    "mount namespaces": (
+        lambda: has("openssl") and succeeds("unshare", "--mount", "mount", "--bind", "/etc/ssl", "/etc/ssl"),
+        f"{INSTALL} openssl, and run as root with CAP_SYS_ADMIN",
+    ),
     "MySQL": (lambda: has("micromamba") or "MySQL" in (output_of("mysqld", "--version") or ""), "put MySQL's mysqld or micromamba on PATH"),
     "Nessie": (lambda: has("mvn", "micromamba"), f"{INSTALL} maven, and put micromamba on PATH"),
     "network namespaces": (can_make_namespaces, f"{INSTALL} iproute2, and run as root with CAP_SYS_ADMIN and CAP_NET_ADMIN"),

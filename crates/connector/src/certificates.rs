@@ -1,4 +1,4 @@
-//! The authorities that clients of HTTP trust, and TLS connections that failed for a certificate, which no retry mends.
+//! The authorities that clients trust, and TLS connections that failed for a certificate, which no retry mends.
 //!
 //! The clients of HTTP, buckets and databases all use OpenSSL, and keep its error among the causes of theirs. Its codes tell.
 
@@ -8,6 +8,7 @@ use highwater_core::error::{self, Result};
 use openssl::error::ErrorStack;
 use reqwest::{Certificate, ClientBuilder};
 use std::error::Error;
+use std::path::{Path, PathBuf};
 
 /// OpenSSL's `ERR_LIB_SSL`: the library within which the reasons below have their meaning.
 const LIBRARY_SSL: i32 = 20;
@@ -59,6 +60,26 @@ impl Authorities {
             failure => failure,
         }
     }
+}
+
+/// The file or directory with the system's authorities, if OpenSSL would not find them by itself.
+///
+/// The OpenSSL inside the wheel and the archive looks only in `/usr/local/ssl`. Clients that use native-tls make the same search as this
+/// function, and all others have to call it. `SSL_CERT_FILE` and `SSL_CERT_DIR` have precedence, and OpenSSL reads them itself.
+pub fn system_authorities() -> Option<PathBuf> {
+    // The text has the form `OPENSSLDIR: "/usr/lib/ssl"`.
+    let own_directory = openssl::version::dir().split('"').nth(1).map(Path::new);
+    if openssl_probe::has_ssl_cert_env_vars() || own_directory.is_some_and(has_authorities) {
+        return None;
+    }
+    let found = openssl_probe::probe();
+    found.cert_file.into_iter().chain(found.cert_dir).next()
+}
+
+/// True if OpenSSL finds certificates in `directory`, which is its own.
+fn has_authorities(directory: &Path) -> bool {
+    directory.join("cert.pem").exists()
+        || directory.join("certs").read_dir().is_ok_and(|mut files| files.next().is_some())
 }
 
 /// The certificates in `pem`, which is the value of `option`. `parse` is the parser of the client that will trust them.

@@ -19,6 +19,7 @@ pub mod delay;
 pub mod flink;
 pub mod memory;
 pub mod mirror_copy;
+pub mod own_topics;
 pub mod passwords;
 pub mod pins;
 pub mod refusals;
@@ -244,6 +245,22 @@ pub trait Source: Send + Sync {
     /// True if the splits are the partitions of topics, whose number limits the workers that can read.
     fn has_partitions(&self) -> bool {
         self.wrapped().is_some_and(Source::has_partitions)
+    }
+    /// True if the table names one of the `written` topics, and not only a pattern that matches it.
+    #[doc(hidden)]
+    fn names_topic_of(&self, written: &own_topics::WrittenTopics) -> bool {
+        self.wrapped().is_some_and(|source| source.names_topic_of(written))
+    }
+    /// Keeps a pattern from matching the pipeline's `own` topics, and returns warnings about them. Called by the planner; it does no I/O.
+    #[doc(hidden)]
+    fn exclude_topics(&self, own: &own_topics::OwnTopics) -> Vec<String> {
+        self.wrapped().map_or_else(Vec::new, |source| source.exclude_topics(own))
+    }
+    /// Lets those of the restored `splits` end that are [excluded](Source::exclude_topics) now. It is no part of [`Source::resume`], because
+    /// a replay still has to read them.
+    #[doc(hidden)]
+    fn end_excluded(&self, splits: &mut [SplitStart]) -> Result<()> {
+        self.wrapped().map_or(Ok(()), |source| source.end_excluded(splits))
     }
     /// True if new splits take over from earlier ones that [end silently](Split::ends_silently), so that the watermark needs an idle timeout.
     fn needs_idle_timeout(&self) -> bool {
@@ -498,8 +515,8 @@ pub trait Split {
         self.wrapped()?.unpolled_chunks()
     }
     /// Called at the end of each epoch. The result is run once all rows polled so far are in a committed checkpoint or, in a
-    /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before. None if neither position nor
-    /// cursor has moved since the last call.
+    /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before, or is only a query or a preview.
+    /// None if neither position nor cursor has moved since the last call.
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
         self.wrapped_mut()?.acknowledgement()
     }
@@ -625,6 +642,11 @@ pub trait Sink: Send + Sync {
     /// True if the sink writes to the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
         self.wrapped().is_some_and(Sink::embedded)
+    }
+    /// The topics that it writes for `pipeline`, if it writes topics.
+    #[doc(hidden)]
+    fn written_topics(&self, pipeline: &str, delivery: Delivery) -> Option<own_topics::WrittenTopics> {
+        self.wrapped()?.written_topics(pipeline, delivery)
     }
     /// The exactly-once side of the sink; none if it can only be written at least once.
     fn staging(&self) -> Option<&dyn Staging> {

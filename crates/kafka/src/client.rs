@@ -383,7 +383,12 @@ impl<C: ClientContext> ClusterClient<'_, C> {
 
 /// The error for a request that the broker refuses until its ACLs, its topics or the definition change.
 pub(crate) fn refused(code: Code) -> Error {
-    let error = Error::invalid(format!("the broker refuses: {code}"));
+    refused_with(code, &code.to_string())
+}
+
+/// As [`refused`], with a `reason` that says more than the code.
+pub(crate) fn refused_with(code: Code, reason: &str) -> Error {
+    let error = Error::invalid(format!("the broker refuses: {reason}"));
     match code {
         Code::TopicAuthorizationFailed => {
             error.external().help("let this user read or write the topic (an ACL at the broker)")

@@ -10,6 +10,7 @@ use crate::msk::{self, IamLogin};
 use crate::oauth::{TokenSource, Tokens};
 use crate::oidc::{self, OidcLogin};
 use highwater_connector::aws::CredentialChain;
+use highwater_connector::certificates::system_authorities;
 use highwater_connector::{Context, OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::error::{Error, Result, nearest};
 use rdkafka::ClientConfig;
@@ -287,6 +288,12 @@ impl Connection {
             {
                 config.set(name, value);
             }
+        }
+        // librdkafka would trust the location in addition to the table's own authorities.
+        if config.get("ssl.ca.pem").is_none()
+            && let Some(location) = system_authorities()
+        {
+            config.set("ssl.ca.location", location.to_string_lossy());
         }
         config.set("bootstrap.servers", bootstrap);
         reconcile(&mut config);

@@ -1,14 +1,15 @@
 //! Creates missing topics, if a table's options ask for it.
 
-use crate::client::{ClusterClient, refused};
+mod request;
+
+use crate::client::{ClusterClient, refused_with};
 use crate::config::Connection;
-use crate::settings::{admin, request_options};
 use highwater_connector::{Context, OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
-use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::client::ClientContext;
 use rdkafka::error::RDKafkaErrorCode as Code;
+use request::{NewTopic, Refusal};
 use std::time::Duration;
 use tracing::info;
 
@@ -46,6 +47,8 @@ pub(crate) struct Creation {
     partitions: i32,
     replication: i32,
     config: Vec<(String, Secret)>,
+    /// Further settings, which are left out if the cluster refuses the topic with them.
+    tuning: &'static [(&'static str, &'static str)],
 }
 
 impl Creation {
@@ -57,16 +60,18 @@ impl Creation {
         let partitions = options.if_given(&PARTITIONS, Options::whole)?.unwrap_or(-1);
         let replication = options.if_given(&REPLICATION, Options::whole)?.unwrap_or(-1);
         let config = options.each(&CONFIG).map(|(name, option)| (name.to_owned(), Secret::new(&option.text))).collect();
-        Ok(Some(Creation { partitions, replication, config }))
+        Ok(Some(Creation { partitions, replication, config, tuning: &[] }))
     }
 
     /// A compacted topic, which keeps the newest record of each key, with so many partitions.
     pub(crate) fn compacted(partitions: usize) -> Self {
-        let setting = |(name, value): (&str, &str)| (name.to_owned(), Secret::new(value));
-        // small segments: the newest one is not compacted, and a reader has to read all of it
-        let config = [("cleanup.policy", "compact"), ("segment.bytes", "16777216"), ("segment.ms", "86400000")];
-        let partitions = i32::try_from(partitions).unwrap_or(i32::MAX);
-        Creation { partitions, replication: -1, config: config.map(setting).into() }
+        Creation {
+            partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
+            replication: -1,
+            config: vec![("cleanup.policy".to_owned(), Secret::new("compact"))],
+            // small segments: the newest one is not compacted, and a reader has to read all of it
+            tuning: &[("segment.bytes", "16777216"), ("segment.ms", "86400000")],
+        }
     }
 
     /// Creates `topic` unless it exists. Another worker may have created it first.
@@ -77,10 +82,11 @@ impl Creation {
         connection: &Connection,
         context: &Context,
     ) -> Result<()> {
-        let (brokers, start) = (connection.address(context), context.clock.monotonic());
+        let brokers = connection.address(context);
+        let start = context.clock.monotonic();
         let config: Vec<(&str, String)> =
             self.config.iter().map(|(name, value)| Ok((name.as_str(), value.reveal()?))).collect::<Result<_>>()?;
-        let mut creator = None;
+        let mut tuning = self.tuning;
         loop {
             // a request for one topic might create it, if the broker is configured so
             let metadata = cluster.request(&brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
@@ -91,28 +97,34 @@ impl Creation {
                 return Err(Error::invalid("the topic does not exist, and a preview creates nothing")
                     .help("submit the pipeline, or create the topic first"));
             }
-            let creator = match &mut creator {
-                Some(creator) => creator,
-                none => none.insert(admin(connection, context)?),
+
+            let settings = config.iter().map(|(name, value)| (*name, value.as_str())).chain(tuning.iter().copied());
+            let new = NewTopic {
+                name: topic,
+                partitions: self.partitions,
+                replication: self.replication,
+                settings: settings.collect(),
             };
-            let new = NewTopic::new(topic, self.partitions, TopicReplication::Fixed(self.replication));
-            let new = config.iter().fold(new, |new, (name, value)| new.set(name, value));
-            let response = futures_executor::block_on(creator.create_topics([&new], &request_options()));
             let unavailable =
                 |error| Error::unavailable(format!("{brokers} did not create the topic")).caused_by(error);
-            let code = match response.map_err(unavailable)?.pop() {
-                Some(Ok(_)) => {
-                    info!(topic, "kafka: created");
-                    return Ok(());
-                }
-                None | Some(Err((_, Code::TopicAlreadyExists))) => return Ok(()),
-                Some(Err((_, code))) => code,
+            let Some(Refusal { code, message }) = new.create(cluster.client).map_err(unavailable)? else {
+                info!(topic, "kafka: created");
+                return Ok(());
             };
+
+            let reason = self.describe_refusal(code, message, &config);
             let error = match code {
-                Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => refused(code),
-                _ if is_transient(code) => Error::unavailable(format!("it is not created yet: {code}")),
+                Code::TopicAlreadyExists => return Ok(()),
+                Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => refused_with(code, &reason),
+                _ if is_transient(code) => Error::unavailable(format!("it is not created yet: {reason}")),
+                // Managed clusters limit or forbid the settings of segments, and use different codes to say so.
+                _ if !tuning.is_empty() => {
+                    info!(topic, reason, "kafka: the topic is refused; retrying with the cluster's segment settings");
+                    tuning = &[];
+                    continue;
+                }
                 _ => {
-                    return Err(Error::invalid(format!("it cannot be created: {code}"))
+                    return Err(Error::invalid(format!("it cannot be created: {reason}"))
                         .help("check 'topic.partitions', 'topic.replication-factor' and 'topic.config.…'"));
                 }
             };
@@ -121,6 +133,17 @@ impl Creation {
             }
             std::thread::sleep(RETRY_PAUSE);
         }
+    }
+
+    /// `code` and the broker's `message`. That may repeat a setting, so those that were `resolved` from references are masked.
+    fn describe_refusal(&self, code: Code, message: Option<String>, resolved: &[(&str, String)]) -> String {
+        let Some(mut message) = message else { return code.to_string() };
+        for ((_, given), (_, value)) in self.config.iter().zip(resolved) {
+            if given.is_reference() && !value.is_empty() {
+                message = message.replace(value.as_str(), "***");
+            }
+        }
+        format!("{code}: {message}")
     }
 }
 

@@ -84,18 +84,19 @@ pub(crate) fn named(options: &Options, written: &Topics) -> Result<Option<String
 
 /// The topic for the markers of a table that names none. If the table's name has characters that a topic's name may not
 /// have, a hash of it is added, so that two tables never share a topic.
-pub(crate) fn default_name(shard: &ShardName) -> String {
+pub(crate) fn default_name(pipeline: &str, table: &str) -> String {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
-    let mut table: String = shard.table.chars().map(allowed).take(120).collect();
-    if table != shard.table {
-        table = format!("{table}-{}", &blake3::hash(shard.table.as_bytes()).to_hex()[..8]);
+    let mut name: String = table.chars().map(allowed).take(120).collect();
+    if name != table {
+        name = format!("{name}-{}", &blake3::hash(table.as_bytes()).to_hex()[..8]);
     }
-    format!("highwater.{}.{table}.progress", shard.pipeline)
+    format!("highwater.{pipeline}.{name}.progress")
 }
 
 /// True if `topic` may be the default topic for the markers of some table.
 pub(crate) fn is_default_name(topic: &str) -> bool {
-    topic.contains("highwater.") && topic.ends_with(".progress")
+    let names = topic.strip_suffix(".progress").and_then(|rest| rest.split_once("highwater."));
+    names.is_some_and(|(_, pipeline_and_table)| pipeline_and_table.contains('.'))
 }
 
 /// The key of a shard's markers.
@@ -245,8 +246,8 @@ mod tests {
 
     #[test]
     fn default_topic_names_are_valid_and_distinct() {
-        assert_eq!(default_name(&shard("counts")), "highwater.p.counts.progress");
-        let names = ["größe", "grö_e", &"x".repeat(300), "a b"].map(|table| default_name(&shard(table)));
+        assert_eq!(default_name("p", "counts"), "highwater.p.counts.progress");
+        let names = ["größe", "grö_e", &"x".repeat(300), "a b"].map(|table| default_name("p", table));
         for (at, name) in names.iter().enumerate() {
             assert!(name.len() <= 249 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)));
             assert!(!names[..at].contains(name));

@@ -3,12 +3,11 @@
 //! rdkafka needs a client of its own for that and drops the errors of single topics, so this file calls librdkafka itself.
 #![allow(unsafe_code)]
 
-use crate::client::{ClientMonitor, RESPONSE_TIMEOUT, not_created};
+use crate::client::ClientMonitor;
 use crate::config::Connection;
 use crate::shared::MetadataClient;
 use highwater_connector::Context;
 use highwater_core::error::{ErrorKind, Result};
-use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::Client;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
@@ -21,21 +20,6 @@ use tracing::debug;
 /// Maximum time for a new topic to appear in a broker's metadata, and the pause between two requests.
 const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// A client that creates topics.
-pub(crate) fn admin(connection: &Connection, context: &Context) -> Result<AdminClient<ClientMonitor>> {
-    let admin: AdminClient<ClientMonitor> =
-        connection.client(context, &[])?.create_with_context(connection.monitor(context)).map_err(not_created)?;
-    if let Some(tokens) = connection.tokens(context) {
-        tokens.set_on(admin.inner())?;
-    }
-    Ok(admin)
-}
-
-/// The timeouts of its requests.
-pub(crate) fn request_options() -> AdminOptions {
-    AdminOptions::new().operation_timeout(Some(RESPONSE_TIMEOUT)).request_timeout(Some(RESPONSE_TIMEOUT))
-}
 
 /// The settings of `topic` by name; none if the cluster does not return them, for which an ACL may be the reason.
 pub(crate) fn settings_of(

@@ -32,6 +32,7 @@ use highwater_connector::aws::CredentialChain;
 use highwater_connector::catalog::PRODUCER_GROUP;
 use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard};
+use highwater_connector::own_topics::WrittenTopics;
 use highwater_connector::pins::{Pinning, Pins, SinkRun};
 use highwater_connector::{
     Changes, Context, Delivery, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
@@ -175,7 +176,7 @@ impl KafkaSink {
     /// The topic that has the markers of `shard`.
     fn progress_topic(&self, shard: &ShardName, pins: &Pins) -> String {
         let prefix = Names::read(pins, shard).map_or_else(|| self.id_prefix.clone(), |names| names.topic_prefix);
-        self.progress_topic.clone().unwrap_or_else(|| prefix + &progress::default_name(shard))
+        self.progress_topic.clone().unwrap_or_else(|| prefix + &progress::default_name(&shard.pipeline, &shard.table))
     }
 
     fn encoder(&self, shard: usize, is_compressed: bool, context: &Context) -> Result<Encoder> {
@@ -229,6 +230,17 @@ impl Sink for KafkaSink {
 
     fn embedded(&self) -> bool {
         self.connection().embedded()
+    }
+
+    fn written_topics(&self, pipeline: &str, delivery: Delivery) -> Option<WrittenTopics> {
+        let default = || self.id_prefix.clone() + &progress::default_name(pipeline, &self.table);
+        Some(WrittenTopics {
+            table: self.table.clone(),
+            brokers: self.connection().bootstrap.clone(),
+            names: self.destinations.listed().to_vec(),
+            pattern: self.destinations.allowed.pattern().map(str::to_owned),
+            progress: (delivery == Delivery::ExactlyOnce).then(|| self.progress_topic.clone().unwrap_or_else(default)),
+        })
     }
 
     fn open(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {

@@ -6,8 +6,10 @@
 
 mod buffer;
 mod consumers;
+mod exclusions;
 mod feed;
 pub(crate) mod follow;
+mod overlap;
 mod prefetch;
 mod reread;
 mod resume;
@@ -23,9 +25,11 @@ use crate::record::Layout;
 use crate::shared::MetadataClient;
 use crate::topics::{Topics, discovery_interval};
 use arrow::datatypes::SchemaRef;
+use exclusions::Exclusions;
 use feed::Feed;
 use follow::{COMMIT, GroupFollower};
 use highwater_connector::bad::OnError;
+use highwater_connector::own_topics::{OwnTopics, WrittenTopics};
 use highwater_connector::{
     Context, Follower, Gives, OptionSpec, Options, Preset, Source, Split, SplitStart, Table, Takes,
 };
@@ -99,6 +103,8 @@ const OFFSETS: Takes = Takes::Form("offsets");
 /// A table that reads topics.
 pub struct KafkaSource {
     topics: Topics,
+    /// The pipeline's own topics among those of a pattern.
+    exclusions: Mutex<Exclusions>,
     pub(crate) connection: Connection,
     start: Start,
     bound: Bound,
@@ -185,6 +191,7 @@ impl KafkaSource {
         let schema = Arc::clone(layout.reader(columns)?.schema());
         Ok(KafkaSource {
             topics,
+            exclusions: Mutex::default(),
             connection,
             start,
             bound,
@@ -201,6 +208,11 @@ impl KafkaSource {
         })
     }
 
+    /// True if the table's pattern matches `topic`, but it must not be read.
+    fn excludes(&self, topic: &str) -> bool {
+        lock(&self.exclusions).apply_to(topic, &self.topics)
+    }
+
     /// The topics that may have a partition which is not `known`, with their partitions. It takes one request for a pattern, or one for
     /// each named topic.
     fn grown_topics(&self, known: impl Fn(&str, i32) -> bool, context: &Context) -> Result<BTreeMap<String, Vec<i32>>> {
@@ -213,7 +225,8 @@ impl KafkaSource {
         let mut grown = BTreeMap::new();
         for topic in requests {
             let metadata = client.request(context, |consumer, wait| consumer.fetch_metadata(topic, wait))?;
-            for topic in metadata.topics().iter().filter(|topic| self.topics.includes(topic.name())) {
+            let matching = metadata.topics().iter().filter(|topic| self.topics.includes(topic.name()));
+            for topic in matching.filter(|topic| !self.excludes(topic.name())) {
                 let partitions: Vec<i32> = topic.partitions().iter().map(|partition| partition.id()).collect();
                 if topic.error().is_some() || partitions.iter().any(|partition| !known(topic.name(), *partition)) {
                     grown.insert(topic.name().to_owned(), partitions);
@@ -230,7 +243,8 @@ impl KafkaSource {
         shares: impl Fn(&str, &ClusterRequests) -> Result<Vec<T>>,
     ) -> Result<Vec<(String, Vec<T>)>> {
         self.with_consumer(context, |requests| {
-            let topics = self.topics.now(&requests.cluster, &requests.brokers, context)?;
+            let mut topics = self.topics.now(&requests.cluster, &requests.brokers, context)?;
+            topics.retain(|topic| !self.excludes(topic));
             if topics.is_empty() {
                 match self.discovery_interval {
                     None => return Err(self.topics.none(&requests.brokers)),
@@ -444,6 +458,20 @@ impl Source for KafkaSource {
 
     fn has_partitions(&self) -> bool {
         true
+    }
+
+    fn names_topic_of(&self, written: &WrittenTopics) -> bool {
+        exclusions::names_topic_of(self, written)
+    }
+
+    fn exclude_topics(&self, own: &OwnTopics) -> Vec<String> {
+        let (exclusions, warnings) = Exclusions::find(self, own);
+        *lock(&self.exclusions) = exclusions;
+        warnings
+    }
+
+    fn end_excluded(&self, splits: &mut [SplitStart]) -> Result<()> {
+        exclusions::end_splits(self, splits)
     }
 
     fn discovers_before_watermarks(&self) -> bool {

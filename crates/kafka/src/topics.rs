@@ -19,7 +19,7 @@ pub(crate) const PATTERN: OptionSpec = OptionSpec::both(
     "topic-pattern",
     Takes::Form("a regular expression"),
     Preset::None(""),
-    "instead of `topic`: a regular expression that must match the whole topic name; internal topics match only if it starts with `__`",
+    "instead of `topic`: a regular expression that must match the whole topic name; internal topics match only if it starts with `__`, and a source skips the pipeline's own topics",
 );
 
 pub(crate) const DISCOVERY: OptionSpec = OptionSpec::reading(
@@ -53,14 +53,39 @@ impl Topics {
                     None => Ok(Topics::Named(names)),
                 }
             }
-            (None, Some(text)) => match Regex::new(&format!("^(?:{text})$")) {
-                Ok(pattern) => Ok(Topics::Matching { pattern, text: text.to_owned() }),
+            (None, Some(text)) => match Topics::matching(text) {
+                Ok(topics) => Ok(topics),
                 Err(error) => {
                     let reason = error.to_string();
                     let last = reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
                     Err(options.wrong(&PATTERN, format!("'{text}' is no regular expression: {last}")))
                 }
             },
+        }
+    }
+
+    /// The topics whose whole name matches the regular expression `text`.
+    pub(crate) fn matching(text: &str) -> Result<Self, regex::Error> {
+        Ok(Topics::Matching { pattern: Regex::new(&format!("^(?:{text})$"))?, text: text.to_owned() })
+    }
+
+    /// The text of the pattern, if there is one.
+    pub(crate) fn pattern(&self) -> Option<&str> {
+        match self {
+            Topics::Named(_) => None,
+            Topics::Matching { text, .. } => Some(text),
+        }
+    }
+
+    /// The topics that are given by name: in a list, or as whole alternatives of a pattern such as `orders|retries`.
+    pub(crate) fn spelled_out(&self) -> Vec<String> {
+        match self {
+            Topics::Named(names) => names.clone(),
+            Topics::Matching { text, .. } => {
+                let literal =
+                    |part: &str| part.trim_matches(['(', ')', '^', '$']).replace("[.]", ".").replace('\\', "");
+                text.split('|').map(literal).filter(|name| is_topic_name(name) && self.includes(name)).collect()
+            }
         }
     }
 
@@ -131,8 +156,12 @@ pub(crate) fn discovery_interval(options: &Options, bounded: bool) -> Result<Opt
 
 /// True if Kafka allows a topic to be called `name`.
 pub(crate) fn is_topic_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && name != "." && name != ".."
+    (1..=249).contains(&name.len()) && name.bytes().all(is_topic_byte) && name != "." && name != ".."
+}
+
+/// True if Kafka allows `byte` in the name of a topic.
+pub(crate) fn is_topic_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
 /// Checks that `text` is a valid name for a topic.

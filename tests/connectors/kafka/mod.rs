@@ -3,6 +3,8 @@
 mod damage;
 mod fetching;
 mod live;
+mod own_topics;
+mod policies;
 mod producing;
 mod publish;
 mod records;

@@ -232,7 +232,7 @@ impl Behind {
 }
 
 /// Puts `other` in the place of `one` wherever that is, and says whether it was anywhere.
-fn replace(bytes: &mut [u8], one: &[u8], other: &[u8]) -> bool {
+pub fn replace(bytes: &mut [u8], one: &[u8], other: &[u8]) -> bool {
     let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(one)).collect();
     places.iter().for_each(|at| bytes[*at..*at + one.len()].copy_from_slice(other));
     !places.is_empty()

@@ -1,6 +1,7 @@
 //! The commands that run without a server.
 
 mod arguments;
+mod authorities;
 mod bench;
 mod extensions;
 mod memory;

@@ -43,7 +43,8 @@ pub fn resume_sources(
     for (_, SourceStep { table, source, .. }) in local.plan.sources() {
         let Some(index) = manifest.sources.iter().position(|saved| saved.table == *table) else { continue };
         let open = manifest.sources[index].splits.iter().filter(|split| split.watermark != Watermark::END);
-        let starts: Vec<SplitStart> = open.map(|split| split.start.clone()).collect();
+        let mut starts: Vec<SplitStart> = open.map(|split| split.start.clone()).collect();
+        source.end_excluded(&mut starts)?;
         let was_absent = starts.iter().any(|start| start.name == AWAITED_SNAPSHOT);
         resumption.were_absent.extend(was_absent.then(|| table.clone()));
         let is_unreadable = source.snapshots_after_gap() && gaps.is_unreadable(table);

@@ -47,7 +47,8 @@ impl StartPositions {
                 continue;
             };
             info!(table, "resumes from the start position that an earlier run has chosen");
-            let starts = names.into_iter().map(SplitStart::whole).collect();
+            let mut starts = Vec::from_iter(names.into_iter().map(SplitStart::whole));
+            step.source.end_excluded(&mut starts).map_err(within)?;
             let starts = step.source.resume(starts, accept_gap, context).map_err(within)?;
             let unread = |(number, start)| SplitState { number, start, watermark: Watermark::NONE, idle: false };
             positions.resumed.insert(table, (0..).zip(starts).map(unread).collect());

@@ -1,5 +1,6 @@
 //! Plans the steps of all queries: the sources first, then what is required of them, then shared views, queries and sinks.
 
+mod own_topics;
 mod reordering;
 
 use super::Session;
@@ -72,6 +73,7 @@ impl Session<'_> {
         plan.warnings.extend(plan.ignored_retractions());
         plan.warnings.extend(plan.unbounded_histories());
         plan.warnings.extend(warn_of_reading_own_output(&plan));
+        plan.warnings.extend(own_topics::exclude_own_topics(&plan));
         plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
         Ok(plan)
     }

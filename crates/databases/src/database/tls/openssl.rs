@@ -1,6 +1,7 @@
 //! [`Tls`] for drivers that take OpenSSL's own types: those of Redis and Cassandra.
 
 use super::{Mode, Tls, read_pem, unusable_pem};
+use highwater_connector::certificates::system_authorities;
 use highwater_core::error::{Error, Result};
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;
@@ -43,6 +44,11 @@ impl Tls {
                 X509::stack_from_pem(pem)?.into_iter().try_for_each(|authority| store.add_cert(authority))?;
                 builder.set_verify_cert_store(store.build())
             })?;
+        } else if let Some(location) = system_authorities() {
+            let path = Some(location.as_path());
+            // As with OpenSSL's own locations, an unusable one only leaves the server untrusted, which some modes accept.
+            let _ =
+                builder.load_verify_locations(path.filter(|path| !path.is_dir()), path.filter(|path| path.is_dir()));
         }
         let Some((certificate, key)) = &self.identity else { return Ok(()) };
         load(certificate, |pem| {
