@@ -20,11 +20,11 @@ pub use crate::conversion::{Missing, find};
 
 /// The direction for records, which may be of any version of their schema.
 pub(crate) const FROM_RECORDS: Direction =
-    Direction::Read { origin: "the record's schema", missing: Missing::Null, is_loose: false };
+    Direction::Read { origin: "the record's schema", missing: Missing::Null, is_loose: false, is_inferred: false };
 
 /// The direction for files.
 pub(crate) fn from_file(missing: Missing) -> Direction {
-    Direction::Read { origin: "the file", missing, is_loose: false }
+    Direction::Read { origin: "the file", missing, is_loose: false, is_inferred: false }
 }
 
 /// The columns `read` of a `table`, from a data frame. Those that it lacks are NULL, unless it has others that may be misspelt.
@@ -34,7 +34,7 @@ pub(crate) fn from_file(missing: Missing) -> Direction {
 pub fn rows_of_frame(frame: &Batch, table: &SchemaRef, read: &SchemaRef) -> Result<Batch> {
     let fields = frame.schema_ref().fields();
     let missing = if has_other_fields(fields, with_names(table).fields()) { Missing::Refused } else { Missing::Null };
-    let direction = Direction::Read { origin: "the frame", missing, is_loose: true };
+    let direction = Direction::Read { origin: "the frame", missing, is_loose: true, is_inferred: false };
     let mapping = ColumnMapping::of_row(&Field::new_struct("", fields.clone(), true), read, direction)?;
     let columns: Vec<ArrayRef> = mapping.reads.iter().map(|column| Arc::clone(frame.column(*column))).collect();
     mapping.apply(&columns, frame.num_rows()).map_err(|bad| Error::data(format!("row {}: {}", bad.index, bad.reason)))

@@ -8,7 +8,8 @@ pub(crate) mod scalar;
 mod variants;
 
 use crate::BadRecord;
-use crate::declared::{find_field, find_name};
+use crate::declared::{self, find_field, find_name};
+use crate::scalars::exceeds_inferred;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{cast, interleave};
@@ -47,7 +48,8 @@ pub enum Missing {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Direction {
     /// From a schema to a table. Fields without a column are left out. If it `is_loose`, see [`ScalarConversion::for_frames`].
-    Read { origin: &'static str, missing: Missing, is_loose: bool },
+    /// `is_inferred` becomes true within a column whose type is inferred, where no number is rounded.
+    Read { origin: &'static str, missing: Missing, is_loose: bool, is_inferred: bool },
     /// From a table to a schema. Fields without a column are NULL, and a column without a field is refused.
     Write,
 }
@@ -59,6 +61,8 @@ pub(crate) struct Conversion {
     path: String,
     to: FieldRef,
     step: Step,
+    /// True if `to` is an inferred column, or a part of one.
+    is_inferred: bool,
 }
 
 #[derive(Debug)]
@@ -80,8 +84,12 @@ pub(crate) type IsUsed<'a> = &'a dyn Fn(usize) -> bool;
 
 impl Conversion {
     /// Chooses how values of `from` become values of `to`, which has the `path`.
-    pub(crate) fn new(from: &Field, to: &FieldRef, path: &str, direction: Direction) -> Result<Conversion> {
+    pub(crate) fn new(from: &Field, to: &FieldRef, path: &str, mut direction: Direction) -> Result<Conversion> {
         use DataType as T;
+        if let Direction::Read { is_inferred, .. } = &mut direction {
+            *is_inferred |= declared::is_inferred(to);
+        }
+        let is_inferred = matches!(direction, Direction::Read { is_inferred: true, .. });
         let element = |from: &Field, to| Conversion::new(from, to, &format!("{path}[]"), direction);
         let step = match (from.data_type(), to.data_type()) {
             (T::Null, _) => Step::Nulls,
@@ -101,19 +109,20 @@ impl Conversion {
                 Step::List(T::new_list(single.clone(), true), Box::new(element(from, to)?))
             }
             (T::Map(..), T::Map(..)) => {
-                let [from, to] = [from, to].map(|field| crate::declared::parts(field.data_type()));
+                let [from, to] = [from, to].map(|field| declared::parts(field.data_type()));
                 Step::Map(Box::new([element(from[0], to[0])?, element(from[1], to[1])?]))
             }
             (_, kind) => {
                 let scalar = match direction {
                     Direction::Read { is_loose: true, .. } => ScalarConversion::for_frames(from, kind),
+                    Direction::Read { is_inferred: true, .. } => ScalarConversion::for_inferred(from, kind),
                     Direction::Read { .. } => ScalarConversion::for_reading(from, kind),
                     Direction::Write => ScalarConversion::for_writing(from.data_type(), kind, None),
                 };
                 Step::Scalar(scalar.ok_or_else(|| mismatch(from, to, path, direction))?)
             }
         };
-        Ok(Conversion { path: path.to_owned(), to: Arc::clone(to), step })
+        Ok(Conversion { path: path.to_owned(), to: Arc::clone(to), step, is_inferred })
     }
 
     /// Returns the indexes of the source's fields that are used, ascending. From then on, the source has only these.
@@ -161,7 +170,12 @@ impl Conversion {
                     && let Some(row) = (0..column.len()).find(|row| converted.is_null(*row) && has_value(*row))
                 {
                     let kind = if self.to.metadata().contains_key(UUID) { "UUID".to_owned() } else { type_name(to) };
-                    let reason = format!("{} does not fit {kind}", display_value(column, row));
+                    let value = display_value(column, row);
+                    let reason = if self.is_inferred {
+                        exceeds_inferred(&value, to)
+                    } else {
+                        format!("{value} does not fit {kind}")
+                    };
                     return Err(self.refuse(row, &reason));
                 }
                 converted
@@ -293,7 +307,7 @@ fn match_fields(
             (Some(index), _) => return Ok((source, Conversion::new(&from[index], field, &path, direction)?)),
             (None, Direction::Read { missing: Missing::Refused, .. }) => format!("it has no column \"{path}\""),
             _ if !field.is_nullable() => format!("it has no column \"{path}\", which is NOT NULL"),
-            _ => return Ok((None, Conversion { path, to: Arc::clone(field), step: Step::Nulls })),
+            _ => return Ok((None, Conversion { path, to: Arc::clone(field), step: Step::Nulls, is_inferred: false })),
         };
         Err(Error::data(reason).help(match nearest(field.name(), names_of(from)) {
             Some(near) => format!("did you mean \"{near}\"?"),
@@ -305,14 +319,17 @@ fn match_fields(
 
 /// Chooses how each of a union's `branches` is read. None if no branch can be.
 fn match_union(branches: &Fields, to: &FieldRef, path: &str, direction: Direction) -> Option<Step> {
-    let Direction::Read { origin, is_loose, .. } = direction else { return None };
+    let Direction::Read { origin, is_loose, is_inferred, .. } = direction else { return None };
     let to = Arc::new(Field::clone(to).with_nullable(true));
     let match_branch = |branch: &FieldRef| {
         // records have fields of their own, and a STRING is the one type that scalars of all kinds have in common
         let kind = branch.data_type();
         let is_printed = to.data_type().is_string() && (kind.is_primitive() || *kind == DataType::Boolean);
-        let direction =
-            if is_printed { Direction::Write } else { Direction::Read { origin, missing: Missing::Null, is_loose } };
+        let direction = if is_printed {
+            Direction::Write
+        } else {
+            Direction::Read { origin, missing: Missing::Null, is_loose, is_inferred }
+        };
         Conversion::new(branch, &to, path, direction).map_err(|error| error.to_string())
     };
     let branches: Vec<_> = branches.iter().map(match_branch).collect();

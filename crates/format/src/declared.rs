@@ -101,7 +101,11 @@ impl DeclaredField {
             },
             other => other.clone(),
         };
-        Field::new(&self.name, data_type, field.is_nullable())
+        let mut renamed = Field::new(&self.name, data_type, field.is_nullable());
+        if is_inferred(field) {
+            mark_inferred(&mut renamed);
+        }
+        renamed
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parses numbers, dates and times from the text of CSV fields and JSON values.
 //!
-//! A DECIMAL is rounded to its scale, half away from zero, as CAST does. Nothing else is rounded, or truncated unasked: 2.75 is an error in a
+//! A declared DECIMAL is rounded to its scale, half away from zero, as CAST does. Nothing else is rounded, or truncated unasked: 2.75 is an error in a
 //! BIGINT. So is a time beyond the year 9999, which is most likely a number in another unit.
 
 use arrow::array::temporal_conversions::{date32_to_datetime, timestamp_us_to_datetime};
@@ -115,6 +115,17 @@ pub(crate) fn decimal(text: &str, precision: u8, scale: i8) -> Option<i128> {
     let exact = short_decimal(text.as_bytes(), scale);
     let value = exact.or_else(|| Some(Digits::of(text.trim_ascii())?.scaled(scale.into())?.0))?;
     fits_precision(value, precision).then_some(value)
+}
+
+/// As [`decimal`], but None for a number that would be rounded.
+pub(crate) fn exact_decimal(text: &str, precision: u8, scale: i8) -> Option<i128> {
+    let long = || Some(Digits::of(text.trim_ascii())?.scaled(scale.into()).filter(|(_, exact)| *exact)?.0);
+    short_decimal(text.as_bytes(), scale).or_else(long).filter(|value| fits_precision(*value, precision))
+}
+
+/// True if `text` is a finite number, of any size.
+pub(crate) fn is_number(text: &str) -> bool {
+    Digits::of(text.trim_ascii()).is_some()
 }
 
 /// Parses a DECIMAL of up to 18 digits that has no exponent and needs no rounding.
@@ -321,6 +332,14 @@ pub(crate) fn check_inferred(text: &str, kind: &DataType) -> Result<(), String> 
     Err(format!(
         "'{text}' would change in the inferred type {inferred}: declare the column, as {fitting} to keep the value"
     ))
+}
+
+/// The error message for a `value` that has more digits, or a greater size, than the inferred type `kind`.
+pub(crate) fn exceeds_inferred(value: &str, kind: &DataType) -> String {
+    format!(
+        "{value} does not fit the inferred type {}: declare the column, with a type that holds the value",
+        type_name(kind)
+    )
 }
 
 /// The error message for a `value` that is not of type `kind`, with advice on forms that are common elsewhere.

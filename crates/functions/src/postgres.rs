@@ -3,5 +3,6 @@
 //! No text can name these functions. The planner has checked the types of their arguments.
 
 pub mod numbers;
+pub mod numeric;
 pub mod texts;
 pub mod times;

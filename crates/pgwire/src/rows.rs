@@ -10,6 +10,7 @@ use arrow::datatypes::{
 };
 use futures_util::future::LocalBoxFuture;
 use highwater_pgtext::json::json_of;
+use highwater_pgtext::numbers::trim_places;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -119,6 +120,9 @@ fn values_of(array: &ArrayRef) -> Result<Vec<Value>> {
         (Type::BOOL, _) => each(array.as_boolean(), Value::Bool),
         (Type::INT2 | Type::INT4 | Type::INT8, _) => integers(DataType::Int64, Value::Int)?,
         (Type::FLOAT4 | Type::FLOAT8, _) => each(to(DataType::Float64)?.as_primitive::<Float64Type>(), Value::Float),
+        (_, DataType::Decimal256(..)) => {
+            each(to(DataType::Utf8)?.as_string::<i32>(), |digits| Value::Numeric(trim_places(digits).into()))
+        }
         (Type::NUMERIC, _) => each(to(DataType::Utf8)?.as_string::<i32>(), |digits| Value::Numeric(digits.into())),
         (Type::BYTEA, _) => each(to(DataType::Binary)?.as_binary::<i32>(), |bytes| Value::Bytes(bytes.into())),
         (Type::DATE, _) => integers(DataType::Date32, Value::Int)?,

@@ -216,7 +216,7 @@ impl Column {
 
     pub fn of(field: &Field) -> Column {
         let modifier = match *field.data_type() {
-            DataType::Decimal128(precision, scale @ 0..) => {
+            DataType::Decimal128(precision, scale @ 0..) | DataType::Decimal256(precision, scale @ 0..) => {
                 (i32::from(precision) << 16) + i32::from(scale) + MODIFIER_OFFSET
             }
             _ => -1,

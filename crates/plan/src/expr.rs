@@ -61,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tree::Tree;
 
-/// The name of the function that gives a key one zero and one NaN. No text can call it, or one of the next four.
+/// The name of the function that gives a key one zero and one NaN. No text can call it, or one of the next five.
 pub const NORMALIZED: &str = "normalized";
 /// The name of the function that does so for the operand of a comparison, with a NaN above all numbers.
 pub const NAN_HIGH: &str = "nan_high";
@@ -71,8 +71,10 @@ pub const NAN_LOW: &str = "nan_low";
 pub const WITHOUT_EXPONENT: &str = "without_exponent";
 /// The name of the function that declares an operation nullable, because it is NULL where it fails.
 pub const NULLABLE: &str = "nullable";
+/// The name of the function that fails for a decimal with more digits than its type has.
+pub const WITHIN_PRECISION: &str = "within_precision";
 /// Functions that are part of the operation around them. A call prints as its argument, so it is no part of a step's identity.
-pub const UNSHOWN: [&str; 4] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT, NULLABLE];
+pub const UNSHOWN: [&str; 5] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT, NULLABLE, WITHIN_PRECISION];
 /// The name of the function that fails for the second row of a key under `ON CONFLICT DO ERROR`, or of a scalar subquery.
 pub const IS_ONLY_ROW: &str = "is_only_row";
 

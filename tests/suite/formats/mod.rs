@@ -6,6 +6,7 @@ mod foreign;
 mod foreign_confluent;
 mod foreign_text;
 mod found_columns;
+mod grown_scales;
 mod json_kernels;
 mod keys_and_formats;
 mod messages;

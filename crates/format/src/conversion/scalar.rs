@@ -1,6 +1,6 @@
 //! Converts values without nested ones. The result is NULL where a value would change, with these exceptions.
 //!
-//! Reading drops the digits of a time below a microsecond, and rounds a DECIMAL to its column's scale, as CAST does. Writing drops the
+//! Reading drops the digits of a time below a microsecond, and rounds a DECIMAL to a declared scale, as CAST does. Writing drops the
 //! digits of a time beyond its column's declared precision, and rounds a fraction to the nearest floating-point number.
 
 use super::UUID;
@@ -70,6 +70,18 @@ impl ScalarConversion {
             _ => return None,
         };
         Some(ScalarConversion { to: to.clone(), method })
+    }
+
+    /// As [`ScalarConversion::for_reading`], for a column whose type is inferred. Nobody has asked for its scale, so a DECIMAL is not rounded.
+    pub(crate) fn for_inferred(from: &Field, to: &DataType) -> Option<Self> {
+        use DataType as T;
+        match (from.data_type(), to) {
+            (
+                T::Decimal32(_, given) | T::Decimal64(_, given) | T::Decimal128(_, given) | T::Decimal256(_, given),
+                T::Decimal128(_, kept),
+            ) if given > kept => Some(ScalarConversion { to: to.clone(), method: Method::Reversible }),
+            _ => ScalarConversion::for_reading(from, to),
+        }
     }
 
     /// As [`ScalarConversion::for_reading`], for values that people write and data frames hold: times and decimals as text, whole numbers

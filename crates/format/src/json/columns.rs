@@ -249,7 +249,8 @@ impl ColumnReader {
             T::Decimal128(precision, scale) => {
                 let fits = |number: &i128| scalars::fits_precision(*number, *precision);
                 let short = |value: &str| padding.decimal(value, *scale).filter(fits);
-                self.numbers::<Decimal128Type>(given, short, |text| scalars::decimal(text, *precision, *scale))
+                let read = if self.is_inferred { scalars::exact_decimal } else { scalars::decimal };
+                self.numbers::<Decimal128Type>(given, short, |text| read(text, *precision, *scale))
             }
             T::Date32 => self.times::<Date32Type>(given, scalars::date, |text, _| scalars::date_of_number(text)),
             T::Time64(_) => self.times::<Time64MicrosecondType>(given, scalars::time, scalars::time_of_number),
@@ -377,7 +378,10 @@ impl ColumnReader {
                 };
                 // of `value`, because Flink does not truncate a number in quotes
                 let truncated = || truncates.then(|| read(&scalars::truncate(value)?.to_string()))?;
-                text.and_then(|text| read(&text)).or_else(truncated).ok_or_else(|| match kind {
+                text.as_deref().and_then(&read).or_else(truncated).ok_or_else(|| match kind {
+                    DataType::Decimal128(..) if self.is_inferred && text.as_deref().is_some_and(scalars::is_number) => {
+                        scalars::exceeds_inferred(&self.decimal_text(value).unwrap_or(value.into()), kind)
+                    }
                     DataType::Decimal128(..) if wrapped::unscaled(value, 0).is_some() => {
                         format!("{}; {DECIMAL_BYTES}", unreadable(value, kind))
                     }

@@ -83,7 +83,7 @@ fn rescale(digits: &[u8], from: i64, to: i64, precision: u32) -> Result<i128, St
     });
     let most = 10_u128.pow(precision.min(38));
     scaled.filter(|scaled| scaled.unsigned_abs() < most).ok_or_else(|| {
-        format!("a decimal with {from} digits behind the point does not fit into DECIMAL({precision}, {to})")
+        format!("a decimal with {from} digits behind the point does not fit into DECIMAL({precision}, {to}): declare the column with more digits")
     })
 }
 

@@ -1,9 +1,10 @@
 //! Functions that make JSON of SQL values: `JSON_STRING`, `JSON_OBJECT` and `JSON_ARRAY`.
 
+use super::casts::convert;
 use super::text::{canonical, is_valid, quoted};
 use crate::nested::objects::attribute_names;
 use crate::rowwise::{Rowwise, type_mismatch};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StringBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Decimal256Array, StringArray, StringBuilder};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
 use arrow::json::EncoderOptions;
@@ -12,6 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use datafusion_common::{Result, exec_err, plan_err};
 use highwater_core::batch::opaque::Opaque;
+use highwater_pgtext::numbers::trim_places;
 use std::sync::Arc;
 
 pub(super) fn all() -> [Rowwise; 3] {
@@ -129,7 +131,7 @@ fn joined(items: &[(Option<&ArrayRef>, StringArray)], rows: usize, object: bool,
     let mut names = Vec::with_capacity(items.len());
     for (keys, _) in items {
         names.push(match keys {
-            Some(keys) => Some(arrow::compute::cast(keys, &DataType::Utf8)?),
+            Some(keys) => Some(arrow::compute::cast(&convert(keys, &DataType::Utf8, false)?, &DataType::Utf8)?),
             None => None,
         });
     }
@@ -202,6 +204,7 @@ impl EncoderFactory for Encoders {
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         let encoder: Box<dyn Encoder + 'a> = match array.data_type() {
             DataType::Binary => Box::new(BytesEncoder(array.as_binary())),
+            DataType::Decimal256(..) => Box::new(NumericEncoder(array.as_primitive())),
             other if Opaque::of(other) == Some(Opaque::Variant) => {
                 Box::new(VariantEncoder(array.as_struct().column(0).as_string()))
             }
@@ -242,6 +245,15 @@ impl Encoder for ObjectEncoder<'_> {
             }
         }
         out.push(b'}');
+    }
+}
+
+/// Only the PostgreSQL port has decimals of 256 bits.
+struct NumericEncoder<'a>(&'a Decimal256Array);
+
+impl Encoder for NumericEncoder<'_> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        out.extend_from_slice(trim_places(&self.0.value_as_string(row)).as_bytes());
     }
 }
 

@@ -67,7 +67,7 @@ fn converted_type(given: &DataType, wanted: &DataType) -> Result<DataType> {
     Ok(convert(&new_empty_array(given), wanted, false)?.data_type().clone())
 }
 
-fn convert(values: &ArrayRef, wanted: &DataType, is_lenient: bool) -> Result<ArrayRef> {
+pub(super) fn convert(values: &ArrayRef, wanted: &DataType, is_lenient: bool) -> Result<ArrayRef> {
     let given = values.data_type();
     let nulls = values.nulls().cloned();
     Ok(match (given, wanted) {

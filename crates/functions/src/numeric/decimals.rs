@@ -7,7 +7,8 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, i256};
 use datafusion_common::Result;
 use datafusion_expr::{Operator, ScalarUDF};
-use highwater_plan::expr::decimal::{combined, divide, narrow, scaled};
+use highwater_plan::expr::WITHIN_PRECISION;
+use highwater_plan::expr::decimal::{check_precision, combined, divide, narrow, scaled};
 use std::sync::Arc;
 
 const MOST: i32 = DECIMAL128_MAX_PRECISION as i32;
@@ -87,6 +88,13 @@ pub fn instead_of(op: Operator, left: &DataType, right: &DataType, exactly: bool
     }
     let (left, right) = (Digits::of(left)?, Digits::of(right)?);
     (exactly || needs_rescaling(op, left, right)).then(|| function(op)).flatten()
+}
+
+/// Returns its argument, and fails if that has more digits than its type. Arrow's operators check only the range of 128 bits.
+pub fn within_precision() -> Arc<ScalarUDF> {
+    let types = |given: &[DataType]| Ok((given.to_vec(), given[0].clone()));
+    let values = |columns: &[ArrayRef], _: &DataType| check_precision(Arc::clone(&columns[0]));
+    Rowwise::new(WITHIN_PRECISION, types, values).transparent().strict().planned()
 }
 
 /// The decimal type that holds all values of an integer or decimal type, as its precision and scale.

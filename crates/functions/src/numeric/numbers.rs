@@ -13,6 +13,7 @@ use datafusion_expr::{
     Volatility,
 };
 use datafusion_functions::utils::make_scalar_function;
+use highwater_plan::expr::decimal::check_precision;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -134,10 +135,10 @@ fn whole(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataT
 
 fn signs(numbers: &ArrayRef, given: &DataType) -> Result<ArrayRef> {
     Ok(match given {
-        Decimal128(precision, scale) => {
+        Decimal128(_, scale) => {
             let one = 10_i128.pow(u32::try_from(*scale).unwrap_or_default());
             let signs: Decimal128Array = numbers.as_primitive::<Decimal128Type>().unary(|number| number.signum() * one);
-            Arc::new(signs.with_precision_and_scale(*precision, *scale)?)
+            cast_digits(signs, given)?
         }
         _ if given.is_integer() => {
             let numbers = cast(numbers, &Int64)?;
@@ -172,10 +173,12 @@ fn whole_number(numbers: &ArrayRef, given: &DataType, up: bool) -> Result<ArrayR
     })
 }
 
-/// `numbers` as the DECIMAL `given`, without change.
+/// `numbers` as the DECIMAL `given`, without change. Rounding may have added a digit for which it has no room.
 fn cast_digits(numbers: Decimal128Array, given: &DataType) -> Result<ArrayRef> {
     match given {
-        Decimal128(precision, scale) => Ok(Arc::new(numbers.with_precision_and_scale(*precision, *scale)?)),
+        Decimal128(precision, scale) => {
+            check_precision(Arc::new(numbers.with_precision_and_scale(*precision, *scale)?))
+        }
         _ => type_mismatch("decimals", std::slice::from_ref(given)),
     }
 }

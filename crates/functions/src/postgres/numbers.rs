@@ -1,96 +1,49 @@
 //! Arithmetic with PostgreSQL's digits, rounding and errors.
-//!
-//! PostgreSQL's `numeric` has a scale for each value. A column here has one scale and 38 digits, so a result has PostgreSQL's value with
-//! zeros after it, and one that is too large is an error.
 
+use super::numeric;
 use crate::arguments::try_by_row;
-use crate::numeric::decimals::{computed, digits_of};
-use crate::rowwise::{Rowwise, type_mismatch};
+use crate::numeric::decimals::computed;
+use crate::rowwise::Rowwise;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, StringArray};
 use arrow::compute::cast;
-use arrow::datatypes::DataType::{self, Decimal128, Float32, Float64, Utf8};
-use arrow::datatypes::{Decimal128Type, Float64Type, i256};
+use arrow::datatypes::DataType::{self, Decimal128, Decimal256, Float32, Float64, Utf8};
+use arrow::datatypes::Float64Type;
 use datafusion_common::{Result, exec_err};
 use datafusion_expr::Operator::{self, Divide, Minus, Multiply, Plus};
 use datafusion_expr::{Expr, ScalarUDF};
-use highwater_plan::expr::decimal::{combined, narrow, quotient, scaled};
 use std::sync::Arc;
-
-/// PostgreSQL gives a quotient at least this many significant digits.
-pub const QUOTIENT_DIGITS: i8 = 16;
-
-/// The scale that PostgreSQL gives to a quotient between 0.0001 and 1.
-const FRACTION_SCALE: i8 = 20;
-
-/// If a type has more digits than this before the point, its quotients and products get fewer after it.
-const WIDE_DIGITS: i32 = 28;
 
 /// The function for `+`, `-`, `*` or `/` of decimals and integers. It also divides floating-point numbers, with an error for zero.
 ///
 /// The names are those that pipelines use for decimals, by which the planner's guards find divisions. No plan has both kinds.
 pub fn arithmetic(op: Operator) -> Arc<ScalarUDF> {
     let function = match op {
-        Plus => Rowwise::new("add", |given| types(Plus, given), |sides, result| computed(sides, result, Plus)),
-        Minus => Rowwise::new("subtract", |given| types(Minus, given), |sides, result| computed(sides, result, Minus)),
+        Plus => Rowwise::new("add", |given| types(Plus, given), |sides, result| compute(sides, result, Plus)),
+        Minus => Rowwise::new("subtract", |given| types(Minus, given), |sides, result| compute(sides, result, Minus)),
         Multiply => {
-            Rowwise::new("multiply", |given| types(Multiply, given), |sides, result| computed(sides, result, Multiply))
+            Rowwise::new("multiply", |given| types(Multiply, given), |sides, result| compute(sides, result, Multiply))
         }
-        _ => Rowwise::new("divide", |given| types(Divide, given), divide),
+        _ => Rowwise::new("divide", |given| types(Divide, given), |sides, result| compute(sides, result, Divide)),
     };
     function.planned()
 }
 
 fn types(op: Operator, given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    if given.iter().any(DataType::is_floating) {
+    if op == Divide && given.iter().any(DataType::is_floating) {
         let common = if given == [Float32, Float32] { Float32 } else { Float64 };
         return Ok((vec![common.clone(); 2], common));
     }
-    let (Some((left_precision, left_scale)), Some((right_precision, right_scale))) =
-        (digits_of(&given[0]), digits_of(&given[1]))
-    else {
-        return type_mismatch("arithmetic", given);
-    };
-    let is_wide = i32::from(left_precision) - i32::from(left_scale) > WIDE_DIGITS;
-    let least = left_scale.max(right_scale);
-    let most = least.max(if is_wide { QUOTIENT_DIGITS } else { FRACTION_SCALE });
-    let scale = match op {
-        Divide => most,
-        Multiply => most.min(left_scale + right_scale),
-        _ => least,
-    };
-    Ok((vec![Decimal128(left_precision, left_scale), Decimal128(right_precision, right_scale)], Decimal128(38, scale)))
+    numeric::types(op, given)
 }
 
-fn divide(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let Decimal128(precision, scale) = *result else {
-        return map_floats(columns, result, &|a, b| {
+fn compute(columns: &[ArrayRef], result: &DataType, op: Operator) -> Result<ArrayRef> {
+    match result {
+        Decimal128(..) => computed(columns, result, op),
+        Decimal256(..) => numeric::compute(columns, result, op),
+        _ => map_floats(columns, result, &|a, b| {
             if b == 0.0 && !a.is_nan() { exec_err!("Divide by zero error") } else { Ok(a / b) }
-        });
-    };
-    let sides = [0, 1].map(|side| columns[side].as_primitive::<Decimal128Type>());
-    let [left_scale, right_scale] = sides.map(|side| i32::from(side.scale()));
-    combined(sides, (precision, scale), Divide, |a, b| {
-        if b == 0 {
-            return exec_err!("Divide by zero error");
-        }
-        // PostgreSQL chooses the scale from an estimate of the quotient's size, in groups of four digits
-        let (left_weight, left_group) = leading_group(a, left_scale);
-        let (right_weight, right_group) = leading_group(b, right_scale);
-        let weight = left_weight - right_weight - i32::from(left_group <= right_group);
-        let digits = (i32::from(QUOTIENT_DIGITS) - 4 * weight).max(left_scale).max(right_scale).clamp(0, scale.into());
-        let rounded = quotient((i256::from_i128(a), left_scale), (i256::from_i128(b), right_scale), digits);
-        Ok(rounded.and_then(|rounded| narrow(scaled(rounded, digits, scale.into())?)))
-    })
-}
-
-/// The exponent and the value of a decimal's first digit to base 10,000.
-fn leading_group(unscaled: i128, scale: i32) -> (i32, u128) {
-    let magnitude = unscaled.unsigned_abs();
-    let Some(exponent) = magnitude.checked_ilog10() else { return (0, 0) };
-    let weight = (exponent as i32 - scale).div_euclid(4);
-    let shift = scale + 4 * weight;
-    let factor = 10_u128.pow(shift.unsigned_abs());
-    (weight, if shift < 0 { magnitude * factor } else { magnitude / factor })
+        }),
+    }
 }
 
 /// The function that replaces the mathematical function `name`. It fails where the original gives NaN or infinity for finite numbers.

@@ -12,7 +12,7 @@ use datafusion_common::{DataFusionError, Result, exec_datafusion_err};
 use datafusion_expr::{Expr, lit};
 use highwater_pgtext::arrays::join_elements;
 use highwater_pgtext::json::json_of;
-use highwater_pgtext::numbers::format_float;
+use highwater_pgtext::numbers::{format_float, trim_places};
 use highwater_pgtext::{Zone, datetime};
 use std::sync::Arc;
 
@@ -49,6 +49,9 @@ pub(crate) fn text_of(values: &ArrayRef, zone: Zone) -> Result<StringArray> {
         DataType::Boolean => each(&|row| if values.as_boolean().value(row) { "t" } else { "f" }.to_owned()),
         DataType::Float32 => each(&|row| format_float(values.as_primitive::<Float32Type>().value(row), f32::DIGITS)),
         DataType::Float64 => each(&|row| format_float(values.as_primitive::<Float64Type>().value(row), f64::DIGITS)),
+        DataType::Decimal256(..) => {
+            cast(values, &Utf8)?.as_string::<i32>().iter().map(|digits| digits.map(trim_places)).collect()
+        }
         DataType::Binary => each(&|row| format!("\\x{}", hex::encode(values.as_binary::<i32>().value(row)))),
         DataType::Duration(_) => text_of(&with_days(values)?, zone)?,
         given if *given == INTERVAL => each(&|row| {

@@ -2,7 +2,7 @@
 //! division truncates them.
 
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
-use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, FieldRef, Schema, i256};
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Decimal256Type, FieldRef, Schema, i256};
 use arrow::record_batch::RecordBatch;
 use datafusion_common::{Result, ScalarValue, exec_err};
 use datafusion_expr::{ColumnarValue, Operator};
@@ -13,7 +13,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 /// Ten to the power of `exponent`; None if it is negative or the result does not fit.
-pub(crate) fn power(exponent: i32) -> Option<i256> {
+pub fn power(exponent: i32) -> Option<i256> {
     static POWERS: LazyLock<Vec<i256>> =
         LazyLock::new(|| (0..).map_while(|exponent| i256::from_i128(10).checked_pow(exponent)).collect());
     POWERS.get(usize::try_from(exponent).ok()?).copied()
@@ -50,6 +50,32 @@ pub fn quotient(dividend: (i256, i32), divisor: (i256, i32), behind: i32) -> Opt
 pub fn narrow(value: i256) -> Option<i128> {
     let limit = power(DECIMAL128_MAX_PRECISION.into()).expect("there is room for twice as many digits");
     (value.wrapping_abs() < limit).then(|| value.to_i128()).flatten()
+}
+
+/// True unless one of `values` is a decimal with more digits than its type has.
+///
+/// Arrow's arrays hold any number of their width, and its text of such a number lacks the last digits. So each operation whose type may
+/// be too small for a result must ask this.
+pub(crate) fn fits_precision(values: &dyn Array) -> bool {
+    match *values.data_type() {
+        DataType::Decimal128(precision, _) => {
+            let limit = 10_u128.saturating_pow(precision.into());
+            let mut unscaled = values.as_primitive::<Decimal128Type>().values().iter().enumerate();
+            unscaled.all(|(row, value)| value.unsigned_abs() < limit || values.is_null(row))
+        }
+        DataType::Decimal256(precision, _) => {
+            values.as_primitive::<Decimal256Type>().validate_decimal_precision(precision).is_ok()
+        }
+        _ => true,
+    }
+}
+
+/// Returns the `results` of an operation, or an error if one has more digits than its type.
+pub fn check_precision(results: ArrayRef) -> Result<ArrayRef> {
+    if !fits_precision(&results) {
+        return exec_err!("the result is out of range for {}", type_name(results.data_type()));
+    }
+    Ok(results)
 }
 
 /// A division that rounds if both sides are decimals.

@@ -3,7 +3,7 @@
 use super::decimal::{divide, narrow, quotient};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, i256};
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Decimal256Type, DecimalType, i256};
 use datafusion_common::{DataFusionError, Result, ScalarValue, exec_err};
 use datafusion_expr::Accumulator;
 use highwater_core::batch::type_name;
@@ -13,7 +13,10 @@ use std::sync::Arc;
 pub(super) fn overflow_error(what: &str, data_type: &DataType) -> DataFusionError {
     let error = Error::data(format!("the {what} is out of range for {}", type_name(data_type)));
     let help = match data_type {
-        DataType::Decimal128(..) => "aggregate CAST(… AS DOUBLE), which has a larger range, but fewer exact digits",
+        DataType::Decimal128(..DECIMAL128_MAX_PRECISION, _) => "aggregate a CAST to a DECIMAL with 38 digits",
+        DataType::Decimal128(..) | DataType::Decimal256(..) => {
+            "aggregate CAST(… AS DOUBLE), which has a larger range, but fewer exact digits"
+        }
         _ => "aggregate CAST(… AS DECIMAL(38, 0)), which has more digits",
     };
     let or_null = if what == "sum" { "; or SET 'expression_errors' to 'null', which keeps the state" } else { "" };
@@ -111,6 +114,7 @@ impl Accumulator for SumOfFrame {
             DataType::Int64 => sum.and_then(|sum| i64::try_from(sum).ok()).map(ScalarValue::from),
             DataType::UInt64 => sum.and_then(|sum| u64::try_from(sum).ok()).map(ScalarValue::from),
             DataType::Decimal128(precision, scale) => {
+                let sum = sum.filter(|sum| Decimal128Type::is_valid_decimal_precision(*sum, *precision));
                 sum.map(|sum| ScalarValue::Decimal128(Some(sum), *precision, *scale))
             }
             _ => None,

@@ -7,10 +7,13 @@ use super::function::VALUE_OF;
 use super::guards::{COALESCE, TRUE_OR_FAILING};
 use super::negation::Negation;
 use super::tree::Tree;
-use super::{Expr, IS_ONLY_ROW, NORMALIZED, NULLABLE, SINGLE_VALUE, UNSHOWN, deep, from_datafusion, literal_text};
+use super::{
+    Expr, IS_ONLY_ROW, NORMALIZED, NULLABLE, SINGLE_VALUE, UNSHOWN, WITHIN_PRECISION, deep, from_datafusion,
+    literal_text,
+};
 use arrow::array::new_null_array;
 use arrow::compute::concat;
-use arrow::datatypes::{DataType, FieldRef, Schema};
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, FieldRef, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::ColumnarValue;
@@ -101,6 +104,7 @@ impl Expr {
             if let Some(signed) = with_failing_retraction(&part)? {
                 return Ok(Transformed::yes(signed));
             }
+            let part = with_failing_coercions(part)?;
             let is_fallible = may_fail(&part);
             let part = if is_fallible { Arc::new(NullIfFailing([part])) } else { part };
             Ok(Transformed::new_transformed(part, is_fallible))
@@ -124,6 +128,21 @@ fn with_failing_retraction(part: &Physical) -> Result<Option<Physical>, DataFusi
         return Ok(None);
     }
     Arc::clone(part).with_new_children([condition, value, bare(otherwise)].map(Arc::clone).into()).map(Some)
+}
+
+/// If `part` is `greatest` or `least`, `part` with casts to the widest decimals that still fail. They give the arguments their common type,
+/// and the function would skip a number that is NULL because it is too large for that.
+fn with_failing_coercions(part: Physical) -> Result<Physical, DataFusionError> {
+    if !part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| matches!(call.name(), "greatest" | "least")) {
+        return Ok(part);
+    }
+    let is_widest = |cast: &CastExpr| matches!(cast.cast_type(), DataType::Decimal128(DECIMAL128_MAX_PRECISION, _));
+    let argument = |given: &Physical| {
+        let is_coerced = operation(given).downcast_ref::<CastExpr>().is_some_and(is_widest);
+        Arc::clone(if is_coerced { operation(given) } else { given })
+    };
+    let arguments = part.children().into_iter().map(argument).collect();
+    part.with_new_children(arguments)
 }
 
 fn reads_weight(part: &Physical) -> bool {
@@ -160,10 +179,8 @@ fn tests_for_failure(condition: &Physical) -> bool {
 /// True for an operation that may fail by itself.
 fn may_fail(part: &Physical) -> bool {
     if let Some(call) = part.downcast_ref::<ScalarFunctionExpr>() {
-        return ![COALESCE, TRUE_OR_FAILING, NORMALIZED, IS_ONLY_ROW]
-            .iter()
-            .chain(&UNSHOWN)
-            .any(|name| call.name() == *name);
+        let is_total = [COALESCE, TRUE_OR_FAILING, NORMALIZED, IS_ONLY_ROW].contains(&call.name());
+        return call.name() == WITHIN_PRECISION || !is_total && !UNSHOWN.contains(&call.name());
     }
     part.downcast_ref::<BinaryExpr>().is_some_and(|binary| !binary.op().is_logic_operator())
         || part.is::<CastExpr>()

@@ -1,5 +1,6 @@
 //! Window functions in the form in which they are computed incrementally: a function, its argument, and a frame that only moves forward.
 
+use super::decimal::check_precision;
 use super::exact::{mean, overflow_error};
 use super::{Expr, from_datafusion};
 use arrow::array::{
@@ -261,7 +262,9 @@ impl FrameCall {
         }
         let sums = sums.ok_or_else(overflow)?;
         match self.result {
-            DataType::Decimal128(..) => Ok(Arc::new(sums.with_data_type(self.result.clone()))),
+            DataType::Decimal128(..) => {
+                check_precision(Arc::new(sums.with_data_type(self.result.clone()))).map_err(|_| overflow())
+            }
             _ => cast(&sums, &self.result).map_err(|_| overflow()),
         }
     }

@@ -1,12 +1,14 @@
-//! PostgreSQL's templates in a time zone: `to_timestamp` and `to_date` read times by them, and `to_char` writes times.
+//! PostgreSQL's templates in a time zone: `to_timestamp` and `to_date` read times by them, and `to_char` writes times and intervals.
 
 use super::{Case, DAYS, MONTHS, Name, Number, Part, reader, template};
 use crate::arguments::{coerce_arguments, texts, try_by_row, zones};
 use crate::rowwise::Rowwise;
 use crate::temporal::spans::naive;
+use crate::temporal::times::INTERVAL;
 use crate::temporal::units::{DAY, HOUR, MINUTE, SECOND, instant_type, micros_of, times_of};
-use arrow::array::{Array, ArrayRef, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType::{self, Date32, Utf8};
+use arrow::datatypes::{IntervalMonthDayNano, IntervalMonthDayNanoType};
 use chrono::{NaiveDate, NaiveTime, Weekday};
 use datafusion_common::{Result, exec_datafusion_err, exec_err};
 use datafusion_expr::{Expr, ScalarUDF, lit};
@@ -47,6 +49,27 @@ pub fn is_template(pattern: &str) -> bool {
 pub fn format_time(time: Expr, template: Expr, zone: Zone) -> Expr {
     let types = |given: &[DataType]| Ok((vec![given[0].clone(), Utf8, Utf8], Utf8));
     Rowwise::new("format_by_template", types, write_times).planned().call(vec![time, template, lit(zone.to_string())])
+}
+
+/// `to_char(interval, template)`.
+pub fn format_interval(interval: Expr, template: Expr) -> Expr {
+    let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
+        let intervals = columns[0].as_primitive::<IntervalMonthDayNanoType>();
+        let mut words = Words::default();
+        let written = try_by_row(columns, &mut |row| {
+            let template = texts(columns, 1).value(row);
+            let parts = words.of(template)?.iter().map(|word| interval_part(intervals.value(row), word));
+            parts.collect::<Option<String>>().ok_or_else(|| {
+                exec_datafusion_err!(
+                    "'{template}' is no template for an interval: use YYYY, MM, DD, HH24, MI, SS, MS and US"
+                )
+            })
+        })?;
+        Ok(Arc::new(StringArray::from(written)))
+    };
+    Rowwise::new("format_interval", |_| Ok((vec![INTERVAL, Utf8], Utf8)), values)
+        .planned()
+        .call(vec![interval, template])
 }
 
 enum Word {
@@ -121,6 +144,36 @@ fn write_times(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
         Ok(out)
     })?;
     Ok(Arc::new(StringArray::from(written)))
+}
+
+/// The text for `word`; None if it needs a date. Each part has its own sign, and hours are not carried into days.
+fn interval_part(interval: IntervalMonthDayNano, word: &Word) -> Option<String> {
+    let micros = interval.nanoseconds / 1000;
+    let (months, days) = (i64::from(interval.months), i64::from(interval.days));
+    let (number, digits) = match word {
+        Word::Part(Part::Text(text)) => return Some(text.clone()),
+        Word::Part(Part::Fraction(digits)) => {
+            return Some(format!("{:0digits$}", micros % SECOND / 10_i64.pow(6 - *digits as u32)));
+        }
+        Word::Part(Part::Number(number, digits)) => (*number, *digits),
+        _ => return None,
+    };
+    let value = match number {
+        Number::Year => months / 12,
+        Number::YearEnd(modulus) => months / 12 % i64::from(modulus),
+        Number::Month => months % 12,
+        Number::DayOfYear => return Some(format!("{:0digits$}", months * 30 + days)),
+        Number::DayOfMonth => return Some(format!("{days:0digits$}")),
+        Number::Hour => micros / HOUR,
+        Number::HourOf12 => Some(micros / HOUR % 12).filter(|hour| *hour != 0).unwrap_or(12),
+        Number::Minute => micros % HOUR / MINUTE,
+        Number::Second => micros % MINUTE / SECOND,
+        Number::SecondOfDay => micros / SECOND,
+        _ => return None,
+    };
+    // unlike in days, a minus sign does not count as a digit
+    let width = digits + usize::from(value < 0);
+    Some(format!("{value:0width$}"))
 }
 
 fn read_times(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {

@@ -1,12 +1,13 @@
 //! The state of `sum`, `min` and `max` over a type of fixed width.
 
 use super::column::{StateColumn, grow, selected_rows};
+use crate::expr::decimal::fits_precision;
 use crate::expr::exact::overflow_error;
 use crate::expr::from_datafusion;
 use arrow::array::{Array, ArrayData, ArrayRef, ArrowNativeTypeOp, AsArray, BooleanArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::compute::cast;
-use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Int64Type, i256};
+use arrow::datatypes::{DataType, Decimal128Type, Int64Type, i256};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::Result;
 use std::collections::BTreeMap;
@@ -67,15 +68,12 @@ impl Kind {
     }
 
     fn states(&self, values: Buffer, has_value: BooleanBuffer, has_wrapped: bool) -> Result<Vec<ArrayRef>> {
-        const DECIMAL_BOUND: u128 = 10_u128.pow(DECIMAL128_MAX_PRECISION as u32);
-        let has_too_many_digits = self.operation == Operation::Sum
-            && matches!(self.state, DataType::Decimal128(..))
-            && values.typed_data::<i128>().iter().any(|sum| sum.unsigned_abs() >= DECIMAL_BOUND);
-        if has_wrapped || has_too_many_digits {
+        let data = ArrayData::builder(self.state.clone()).len(has_value.len()).nulls(Some(has_value.into()));
+        let states = make_array(data.add_buffer(values).build().map_err(from_arrow)?);
+        if has_wrapped || self.operation == Operation::Sum && !fits_precision(&states) {
             return Err(from_datafusion(overflow_error("sum", &self.state)));
         }
-        let data = ArrayData::builder(self.state.clone()).len(has_value.len()).nulls(Some(has_value.into()));
-        Ok(vec![make_array(data.add_buffer(values).build().map_err(from_arrow)?)])
+        Ok(vec![states])
     }
 
     fn results(&self, states: &[ArrayRef]) -> Result<ArrayRef> {

@@ -34,6 +34,12 @@ pub(crate) fn filter(list: Expr, parameter: &str, condition: Expr) -> Expr {
     Expr::HigherOrderFunction(HigherOrderFunction::new(function("filter", Operation::Filter), vec![list, lambda]))
 }
 
+/// `transform(list, parameter -> value)`.
+pub(crate) fn transform(list: Expr, parameter: &str, value: Expr) -> Expr {
+    let lambda = Expr::Lambda(Lambda { params: vec![parameter.to_owned()], body: Box::new(value) });
+    Expr::HigherOrderFunction(HigherOrderFunction::new(function("transform", Operation::Transform), vec![list, lambda]))
+}
+
 /// The type of the elements of `list`, which is the first argument of `function`.
 pub(crate) fn element_type(function: &str, list: &DataType) -> Result<DataType> {
     match list {

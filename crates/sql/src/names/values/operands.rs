@@ -1,4 +1,5 @@
 //! Wraps the operands that Arrow would misread: floating-point numbers that are compared, and texts that are cast to DECIMAL.
+//! Also wraps the sums and products of decimals that may have more digits than their type.
 //!
 //! Plans do not show these calls, and the optimiser does not see them: only constants are wrapped before it runs, as it evaluates them.
 //!
@@ -7,15 +8,17 @@
 
 use super::simplifier::{changed, map_expressions};
 use crate::text::settings::Dialect;
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, ScalarValue};
 use datafusion_expr::expr::{Between, Case, InList};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF, TryCast};
 use highwater_functions::cast::exponents::without_exponent;
+use highwater_functions::numeric::decimals::within_precision;
 use highwater_functions::numeric::floats::{nan_high, nan_low, needs_normalizing};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
-use highwater_plan::expr::{NULLABLE, UNSHOWN};
+use highwater_plan::expr::{NULLABLE, UNSHOWN, WITHIN_PRECISION};
 use std::sync::Arc;
 
 /// Functions that compare their arguments, or the elements of these.
@@ -50,6 +53,13 @@ pub(crate) fn wrap_where(
     chosen: &dyn Fn(&Expr) -> bool,
 ) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut part| {
+        if may_exceed_precision(&part, schema) && chosen(&part) {
+            return Ok(Transformed::yes(within_precision().call(vec![part])));
+        }
+        // an earlier pass has wrapped it already
+        if let Some(inner) = checked_result(&part).filter(|inner| checked_result(inner).is_some()) {
+            return Ok(Transformed::yes(inner.clone()));
+        }
         let is_misread = !misread_operands(&mut part, schema, dialect).is_empty() && chosen(&part);
         if is_misread {
             for (operand, wrapper) in misread_operands(&mut part, schema, dialect) {
@@ -58,6 +68,23 @@ pub(crate) fn wrap_where(
         }
         Ok(Transformed::new_transformed(part, is_misread))
     })
+}
+
+/// True for `+`, `-` or `*` of decimals whose type has the maximum precision. Any other such type holds all results.
+pub(super) fn may_exceed_precision(expr: &Expr, schema: &DFSchema) -> bool {
+    let Expr::BinaryExpr(BinaryExpr { op: Operator::Plus | Operator::Minus | Operator::Multiply, right, .. }) = expr
+    else {
+        return false;
+    };
+    // in a long chain the right side is short, and its type alone rules out most cases
+    right.get_type(schema).is_ok_and(|of| of.is_decimal())
+        && matches!(expr.get_type(schema), Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, _)))
+}
+
+/// The operation inside `expr`, if that checks its precision.
+fn checked_result(expr: &Expr) -> Option<&Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    call.args.first().filter(|_| call.func.name() == WITHIN_PRECISION)
 }
 
 type Wrapper = fn() -> Arc<ScalarUDF>;

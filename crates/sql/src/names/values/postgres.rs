@@ -13,8 +13,8 @@ use datafusion_functions_nested::expr_fn::array_element;
 use highwater_core::batch::opaque::Opaque;
 use highwater_core::batch::variant::is_variant;
 use highwater_functions::json::constructors::cast_to_jsonb;
-use highwater_functions::numeric::decimals::instead_of;
-use highwater_functions::postgres::numbers::{QUOTIENT_DIGITS, arithmetic};
+use highwater_functions::postgres::numbers::arithmetic;
+use highwater_functions::postgres::numeric::{DIGITS_MAX, QUOTIENT_DIGITS, is_wide, places_of, wide_type};
 use highwater_functions::temporal::times::{INTERVAL, date_part, is_length};
 use sqlparser::ast::{BinaryOperator, DataType as SqlType, ExactNumberInfo};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) fn cast_target(sql: &SqlType) -> Option<Field> {
         SqlType::JSONB => Field::new(JSONB, Opaque::Variant.data_type(), true),
         // the port's spelling of `numeric` without a precision
         SqlType::Dec(ExactNumberInfo::PrecisionAndScale(38, 9)) => {
-            Field::new(NUMERIC, DataType::Decimal128(38, QUOTIENT_DIGITS), true)
+            Field::new(NUMERIC, wide_type(QUOTIENT_DIGITS), true)
         }
         SqlType::Timestamp(Some(digits @ ..6), _) | SqlType::Time(Some(digits @ ..6), _) => {
             Field::new(digits.to_string(), arrow_type(sql).ok()?, true)
@@ -55,13 +55,29 @@ pub(crate) fn set_parameter_type(expr: &mut Expr, data_type: &DataType) {
     }
 }
 
+/// True if `op` of these types needs [`arithmetic`]: it divides a decimal, or Arrow's decimal may have too few digits for its result.
+pub(crate) fn needs_more_digits(op: Operator, left: &DataType, right: &DataType) -> bool {
+    let Some(((left_whole, left_scale), (right_whole, right_scale))) = places_of(left).zip(places_of(right)) else {
+        return false;
+    };
+    if is_wide(left) || is_wide(right) {
+        return true;
+    }
+    let digits = match op {
+        Operator::Divide => i8::MAX,
+        Operator::Multiply => left_whole + left_scale + right_whole + right_scale,
+        _ => left_whole.max(right_whole) + 1 + left_scale.max(right_scale),
+    };
+    digits > DIGITS_MAX && (left.is_decimal() || right.is_decimal())
+}
+
 /// Plans PostgreSQL's operators.
 #[derive(Debug)]
 pub(crate) struct PostgresOperators;
 
 impl ExprPlanner for PostgresOperators {
     fn plan_binary_op(&self, mut raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        use BinaryOperator::{And, Divide, Or, StringConcat};
+        use BinaryOperator::{And, Divide, Minus, Multiply, Or, Plus, StringConcat};
         if matches!(raw.op, And | Or) {
             return Ok(PlannerResult::Original(raw));
         }
@@ -79,8 +95,16 @@ impl ExprPlanner for PostgresOperators {
             _ => {}
         }
         // VALUES casts its rows to the types that they have now
-        if raw.op == Divide && instead_of(Operator::Divide, &left, &right, true).is_some() {
-            return Ok(PlannerResult::Planned(arithmetic(Operator::Divide).call(vec![raw.left, raw.right])));
+        let operators = [
+            (Plus, Operator::Plus),
+            (Minus, Operator::Minus),
+            (Multiply, Operator::Multiply),
+            (Divide, Operator::Divide),
+        ];
+        if let Some((_, op)) = operators.into_iter().find(|(written, _)| *written == raw.op)
+            && needs_more_digits(op, &left, &right)
+        {
+            return Ok(PlannerResult::Planned(arithmetic(op).call(vec![raw.left, raw.right])));
         }
         resolve_unknown(&mut raw.left, &raw.op, &right);
         resolve_unknown(&mut raw.right, &raw.op, &left);

@@ -9,6 +9,7 @@
 //! first.
 
 use super::compile::compile;
+use super::operands::may_exceed_precision;
 use arrow::datatypes::{DataType, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, plan_err};
@@ -18,6 +19,7 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF, TryCast};
 use highwater_core::error::ErrorKind;
+use highwater_functions::numeric::decimals::within_precision;
 use highwater_functions::temporal::times;
 use highwater_functions::{Rowwise, check_constants};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
@@ -187,7 +189,9 @@ fn is_arithmetic(op: Operator) -> bool {
 fn computed(binary: BinaryExpr) -> Result<Transformed<Expr>> {
     let sides = (literal_text(&binary.left), binary.op, literal_text(&binary.right));
     let expr = Expr::BinaryExpr(binary);
-    let value = compile(&expr, &DFSchema::empty(), &Schema::empty()).and_then(|compiled| compiled.constant());
+    let needs_check = may_exceed_precision(&expr, &DFSchema::empty());
+    let checked = if needs_check { within_precision().call(vec![expr.clone()]) } else { expr.clone() };
+    let value = compile(&checked, &DFSchema::empty(), &Schema::empty()).and_then(|compiled| compiled.constant());
     match value {
         Ok(value) => Ok(Transformed::yes(Expr::Literal(value, None))),
         // a division by zero may be in a branch that no row reaches

@@ -3,6 +3,7 @@
 //! An expression whose value is right keeps its type, so `sum` of BIGINT stays a BIGINT. Its type in PostgreSQL still decides how it is
 //! divided and rounded. The pass therefore derives a [`NumberType`] for each expression and column, from the leaves of the plan up.
 
+mod aggregates;
 mod calls;
 mod casts;
 mod number_types;
@@ -20,12 +21,14 @@ use datafusion_expr::{Expr, cast};
 use highwater_pgtext::Zone;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use number_types::NumberType;
+use std::collections::HashSet;
 use std::sync::Arc;
 use types::{Context, common_type};
 
 /// Rewrites `plan`, which comes from DataFusion's planner.
 pub(super) fn rewrite_values(plan: LogicalPlan, zone: Zone) -> Result<LogicalPlan> {
-    Ok(Pass { zone, scopes: Vec::new() }.rewrite_node(plan)?.data)
+    let divided = aggregates::divided_columns(&plan)?;
+    Ok(Pass { zone, scopes: Vec::new(), divided }.rewrite_node(plan)?.data)
 }
 
 /// Makes the casts of times in `plan` use the session's zone. Its types must be coerced, so that implicit casts are among them.
@@ -62,6 +65,8 @@ fn has_keys(expr: &Expr) -> bool {
 struct Scope {
     schema: DFSchemaRef,
     types: Vec<NumberType>,
+    /// The [aggregates] that its readers must convert.
+    widened: Vec<Column>,
 }
 
 /// The innermost of `scopes` that has `column`, and its index there.
@@ -73,6 +78,8 @@ struct Pass {
     zone: Zone,
     /// The inputs of the nodes around the present one, and then its own.
     scopes: Vec<Scope>,
+    /// See [`aggregates::divided_columns`].
+    divided: HashSet<Column>,
 }
 
 impl Pass {
@@ -81,12 +88,22 @@ impl Pass {
         let outer = self.scopes.len();
         let node = node.map_children(|input| self.rewrite_node(input))?;
         let mut computed = Vec::new();
+        let given: Vec<Column> = self.scopes[outer..].iter().flat_map(|input| input.widened.clone()).collect();
+        let keeps_columns = matches!(node.data, LogicalPlan::Filter(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_));
+        let mut widened = if keeps_columns { given.clone() } else { Vec::new() };
         let mut node = node.transform_data(|node| {
             map_roots(node, &mut |expr, schema| {
                 let context = Context { schema, zone: self.zone };
                 let (relation, name) = expr.qualified_name();
-                let (expr, number_type) = self.rewrite_expr(expr, context, outer)?;
-                computed.push((Column::new(relation, name), number_type));
+                let column = Column::new(relation, name);
+                let converted = aggregates::convert_columns(expr, &given, context)?;
+                let (mut expr, number_type) = self.rewrite_expr(converted.data, context, outer, &given)?;
+                expr.transformed |= converted.transformed;
+                if aggregates::widen(&mut expr.data, number_type, self.divided.contains(&column), context) {
+                    expr.transformed = true;
+                    widened.push(column.clone());
+                }
+                computed.push((column, number_type));
                 Ok(expr)
             })
         })?;
@@ -100,19 +117,29 @@ impl Pass {
             other => Transformed::no(other),
         };
         let types = column_types(&node.data, &self.scopes.split_off(outer), &computed);
-        self.scopes.push(Scope { schema: Arc::clone(node.data.schema()), types });
+        self.scopes.push(Scope { schema: Arc::clone(node.data.schema()), types, widened });
         Ok(node)
     }
 
-    /// Rewrites `expr` from its leaves up. The first `outer` scopes are those of the queries around it.
-    fn rewrite_expr(&mut self, expr: Expr, context: Context, outer: usize) -> Result<(Transformed<Expr>, NumberType)> {
+    /// Rewrites `expr` from its leaves up. The first `outer` scopes are those of the queries around it, and `widened` is that of its inputs.
+    fn rewrite_expr(
+        &mut self,
+        expr: Expr,
+        context: Context,
+        outer: usize,
+        widened: &[Column],
+    ) -> Result<(Transformed<Expr>, NumberType)> {
+        if aggregates::wide_sum(&expr, widened).is_some() {
+            return Ok((Transformed::no(expr), NumberType::Numeric));
+        }
         let kept_type = calls::type_to_keep(&expr, context);
         let mut operands = Vec::new();
         let mut expr = expr.map_children(|operand| {
-            let (operand, number_type) = self.rewrite_expr(operand, context, outer)?;
+            let (operand, number_type) = self.rewrite_expr(operand, context, outer, widened)?;
             operands.push(number_type);
             Ok(operand)
         })?;
+        expr = expr.transform_data(|expr| aggregates::keep_sums_wide(expr, widened))?;
         if let Some(query) = subquery_mut(&mut expr.data) {
             let plan = self.rewrite_node(LogicalPlan::clone(&query.subquery))?;
             query.subquery = Arc::new(plan.data);
@@ -137,14 +164,11 @@ impl Pass {
         expr.transformed |= operators::coerce_operands(&mut expr.data, context);
         let number_type = NumberType::of_expr(&expr.data, &context.type_of(&expr.data), &operands);
         let replacement = match &expr.data {
-            Expr::Cast(written) => {
-                casts::check_elements(&context.type_of(&written.expr), written.field.data_type(), context)?;
-                casts::rewrite(written, operands[0], context)
-            }
+            Expr::Cast(written) => casts::rewrite(written, operands[0], context),
             other if let Some((left, op, right)) = operators::as_binary(other) => {
                 operators::rewrite(left, op, right, number_type, context)
             }
-            Expr::ScalarFunction(call) => calls::rewrite(call, number_type, context)?,
+            Expr::ScalarFunction(call) => calls::rewrite(call, number_type, context),
             _ => None,
         };
         if let Some(replacement) = replacement {

@@ -22,6 +22,14 @@ SELECT sum(n) / 2 FROM generate_series(1, 10) t (n)
 SELECT sum(n) / 2, sum(m) / 2 FROM (VALUES (1, 1 / 3.0), (2, 2)) t (n, m)
 SELECT tz::date, price::int, grouping(price::int) AS g, count(*) FROM sales GROUP BY CUBE (tz::date, price::int)
 SELECT city, (SELECT count(*) FROM sales b WHERE b.id < t.half) FROM (SELECT city, sum(id) / 2 AS half FROM sales GROUP BY 1) t
+-- Times in nanoseconds, and other numbers with many digits. Texts and remainders show all of them.
+WITH t AS (SELECT id + 1798761600000000000 AS ns, * FROM sales, generate_series(1, 3) g (n)) SELECT (sum(ns) / count(*))::bigint, ((min(ns) + max(ns)) / 2.0) % 1000, round(sum(ns)::numeric / 7, 2)::text, sum(ns) * 1.0 / 1e9, avg(ns), avg(ns::numeric)::bigint, avg(ns / 3.0)::bigint FROM t
+WITH t AS (SELECT id + 1798761600000000000 AS ns, * FROM sales, generate_series(1, 3) g (n)) SELECT ns > price / qty, (ns + qty / 2.0) % 1000, ns / 0.001, ns * (price / 3), ns BETWEEN qty / 2.0 AND ns / 0.5, greatest(ns, price / 3), CASE WHEN paid THEN ns ELSE price / 3 END, (sum(ns) OVER () / 15)::bigint FROM t
+WITH t AS (SELECT id + 1798761600000000000 AS ns, * FROM sales, generate_series(1, 3) g (n)) SELECT city, sum(id), sum(id) / 2, sum(ns / 7.0) / 2 FROM t GROUP BY city HAVING sum(ns) / count(*) > avg(price / 3) AND sum(id) > 5
+1.0 / 400000000000000000000; (price / 1798761600000000000)::text LIKE '%.00000000000000000%'; 1 / (1.0 / 3000000000000000000000); (price / 7) * (price / 3) * (price / 11) / (price / 13); (price / 4)::float8::text
+(weight * 1e25)::numeric; round((weight * 1e25)::numeric / 3, 1); ceil(id + 0.5); ceil(9.5); width_bucket(qty / 3.0, 0, 2, 6); 99999999999999999999999999999999999 > price / 3; price / 4 IN (2.625, 7)
+avg(price / 3); avg(DISTINCT qty / 3.0); sum(price / 3); min(price / 3); stddev(price / 3); avg(weight::numeric); percentile_cont(0.5) WITHIN GROUP (ORDER BY price / 3); avg(id::numeric(38, 0))
+avg(price / 3) OVER (ORDER BY id); sum(price / 3) OVER (ORDER BY id ROWS 1 PRECEDING); rank() OVER (ORDER BY price / 3); lag(price / 3, 1, 0) OVER (ORDER BY id)
 -- Powers, logarithms and rounding
 cents / 1024^2; qty^2; -qty^2; 2^3^2; 2 * qty^2; 2^(-1); weight^2; price^2; 2^qty; power(qty, 2) / 5; power(2, qty); power(price, 2); pow(id, 0.5); qty # 5; qty & 6 | 1; 1 << 2 + 1
 log(id); log(2, id); ln(id); log10(id); exp(qty); sqrt(id); cbrt(id); log(abs(price)); sqrt(abs(price)); pi(); degrees(weight)
@@ -33,6 +41,8 @@ round(avg(id) FILTER (WHERE id IN (1, 4))); (avg(id) FILTER (WHERE id IN (1, 4))
 weight::int; price::int; price::bigint; (qty / 2.0)::smallint; price::numeric(8, 1); weight::numeric(8, 2); paid::int; qty::boolean; (weight / 3)::numeric; price::float
 weight::text; price::text; paid::text; day::text; ts::text; tags::text; (weight * 1e20)::text; qty::numeric::text; city::varchar(2); (ts - day)::text; ts::time::text
 (' ' || qty)::int; price::text::numeric; ts::timestamp(0); ts::timestamp(3); ts::date; ts::time
+ARRAY[weight, 0.5, NULL]::int[]; ARRAY[price]::bigint[]; ARRAY[price / 3]::smallint[]; (CASE WHEN paid THEN ARRAY[weight] END)::int[]; ARRAY[tz]::date[]; ARRAY[ts]::timestamptz[]; (ARRAY[2.5, -3.5])::int[]
+! ARRAY[weight * 1e10]::int[]; to_char(ts - day, 'Mon')
 ! cents::smallint; city::int; price::text::int; price::numeric(3, 1)
 (CASE WHEN paid THEN 0 ELSE weight END)::int; coalesce(weight, 0.0)::int; weight::real / 3; trunc(price, 1)::text; floor(price)::text; round(price)::text; ARRAY[ts]::text[]; array_to_string(ARRAY[paid], ',')
 round(avg(id), 2) || '%'; round(100.0 * sum(qty) / count(*), 1) || '%'; ceil(sum(id) / 2)::text; (sum(id) / 49)::text
@@ -61,6 +71,7 @@ day - DATE '2026-01-01'; day + 1; day - qty; day + INTERVAL '1 month'; day + INT
 INTERVAL '5 minutes' * floor(weight); qty * INTERVAL '1 day'; weight * INTERVAL '1 month'; INTERVAL '1 day' / qty; (ts - day) / 2; (ts - day) * 2; ts - day > INTERVAL '30 days'; ts - day + INTERVAL '1 hour'
 ts + INTERVAL '1 day 02:03:04'; ts + INTERVAL '1.5 hours'; ts - INTERVAL '1h'; ts + INTERVAL '2 weeks ago'; ts + (qty || ' days')::interval; ts + '90'::interval; ts + INTERVAL '5m'; ts + INTERVAL '1' DAY; ts::time + INTERVAL '1 hour'
 age(ts, day); age(day, ts); age(ts, '2020-03-31 12:00'); extract(year FROM age(ts, day)); extract(month FROM age(ts, day)); extract(epoch FROM age(ts, day)); extract(epoch FROM ts - day); extract(day FROM ts - day); extract(second FROM ts - day)
+to_char(ts - day, 'DD HH24:MI:SS.MS'); to_char(day - ts, 'DD HH24 HH12 MI SS US'); to_char(age(ts, day), 'YYYY-MM-DD "or" DDD'); to_char(qty * INTERVAL '7 hours 5 months', 'YY MM FMHH24 SSSS')
 max(ts - day); avg(ts - day); extract(epoch FROM sum(ts - day)); max(ts) - min(ts)
 extract(dow FROM day); extract(isodow FROM day); extract(week FROM day); extract(isoyear FROM day); extract(doy FROM ts); extract(quarter FROM ts); extract(epoch FROM day)
 extract(second FROM ts); extract(milliseconds FROM ts); extract(microseconds FROM ts); date_part('second', ts); extract(minute FROM ts) / 7; date_part('hour', ts) / 2; extract(epoch FROM ts)::bigint

@@ -8,15 +8,16 @@ use crate::names::values::postgres::string_of;
 use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::DataType::{self, Boolean, Date32, Float64, Int32, Int64, Timestamp};
 use arrow::datatypes::TimeUnit;
-use datafusion_common::{Result, ScalarValue, plan_err};
+use datafusion_common::ScalarValue;
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::{Expr, bitwise_and, cast, lit};
 use datafusion_functions::core::nullif;
 use highwater_functions::json::constructors::{is_constructor, localize_instants};
 use highwater_functions::postgres::numbers::{checked, round_as_numeric, round_half_even};
+use highwater_functions::postgres::numeric::{DIGITS_MAX, is_wide, result_type, wide_type};
 use highwater_functions::postgres::texts::{elements_to_text, to_text};
 use highwater_functions::postgres::times::{date_trunc, instant, interval_seconds, local_time, overlaps};
-use highwater_functions::templates::format_time;
+use highwater_functions::templates::{format_interval, format_time};
 use highwater_functions::temporal::times::{date_part, is_length};
 use highwater_pgtext::Zone;
 use highwater_plan::expr::ScalarFunction as UserFunction;
@@ -29,10 +30,10 @@ pub(super) fn type_to_keep(expr: &Expr, context: Context) -> Option<DataType> {
 }
 
 /// The replacement for `call`, whose type in PostgreSQL is `result`.
-pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Context) -> Result<Option<Expr>> {
+pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Context) -> Option<Expr> {
     let ScalarFunction { func, args } = call;
     if func.inner().is::<UserFunction>() {
-        return Ok(None);
+        return None;
     }
     let types: Vec<DataType> = args.iter().map(|arg| context.type_of(arg)).collect();
     let arg = |index: usize| args[index].clone();
@@ -41,7 +42,7 @@ pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Contex
             args.iter().zip(&types).map(|(arg, given)| change(arg, given).unwrap_or_else(|| arg.clone())).collect(),
         )
     };
-    Ok(Some(match (func.name(), types.as_slice()) {
+    Some(match (func.name(), types.as_slice()) {
         (name, _) if let Some(function) = checked(name, args.len()) => function.call(args.clone()),
         ("round", [Float64, ..]) if result == NumberType::Numeric => {
             round_as_numeric(arg(0), args.get(1).cloned().unwrap_or(lit(0_i64)))
@@ -55,7 +56,25 @@ pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Contex
             func.call(vec![arg(0), lit(digits)])
         }
         // the places that these drop are not shown as zeros
-        ("floor" | "ceil" | "round" | "trunc", [DataType::Decimal128(precision, 1..)]) => {
+        ("floor" | "ceil", [DataType::Decimal128(precision, scale @ 1..)]) => {
+            // they keep the type of their argument, which has no room for the 10 of 9.5
+            let has_room = (*precision as i8) < DIGITS_MAX;
+            let roomy = if has_room { DataType::Decimal128(precision + 1, *scale) } else { wide_type(*scale) };
+            cast(func.call(vec![cast(arg(0), roomy)]), DataType::Decimal128(*precision, 0))
+        }
+        ("floor" | "ceil" | "round" | "trunc", [DataType::Decimal256(..)]) => {
+            cast(func.call(args.clone()), result_type(0))
+        }
+        ("round" | "trunc", [DataType::Decimal256(_, scale), _])
+            if let Some(ScalarValue::Int64(Some(places))) = args[1].as_literal() =>
+        {
+            cast(func.call(args.clone()), result_type((*places).clamp(0, i64::from(*scale)) as i8))
+        }
+        // it is exact only for decimals of 128 bits, and these hold any BIGINT
+        ("width_bucket", [_, _, _, _]) if types.iter().any(is_wide) => {
+            with_each(&|arg, given| is_wide(given).then(|| cast(arg.clone(), DataType::Decimal128(38, 19))))
+        }
+        ("round" | "trunc", [DataType::Decimal128(precision, 1..)]) => {
             cast(func.call(args.clone()), DataType::Decimal128(*precision, 0))
         }
         ("trunc", [DataType::Decimal128(precision, scale @ 1..), _])
@@ -84,7 +103,7 @@ pub(super) fn rewrite(call: &ScalarFunction, result: NumberType, context: Contex
             is_instant(element).then(|| localize_instants(arg.clone(), context.zone))
         }),
         _ => return rewrite_temporal(call, &types, context),
-    }))
+    })
 }
 
 /// Translates the replacement of `regexp_replace`: `\&` is the match, and `$` is plain text unless it names a group, as in a pipeline.
@@ -99,17 +118,17 @@ fn replacement(text: &str) -> String {
 }
 
 /// As [`rewrite`] for functions of times. The casts that it adds get the session's zone later, with all others.
-fn rewrite_temporal(call: &ScalarFunction, types: &[DataType], context: Context) -> Result<Option<Expr>> {
+fn rewrite_temporal(call: &ScalarFunction, types: &[DataType], context: Context) -> Option<Expr> {
     let ScalarFunction { func, args } = call;
     let arg = |index: usize| args[index].clone();
     // where a function takes both kinds of timestamps, PostgreSQL makes a date an instant
     let as_instant = |index: usize| cast(arg(index), timestamp_ltz_type());
     let needs_zone = |time: &DataType| *time == Date32 || is_instant(time) && context.zone != Zone::UTC;
-    Ok(Some(match (func.name(), types) {
+    Some(match (func.name(), types) {
         ("at_time_zone", [Timestamp(_, None), _]) => instant(arg(0), arg(1)),
         ("at_time_zone", [_, _]) => local_time(arg(0), arg(1)),
         ("date_part", [_, time]) if let Some(unit) = string_of(&args[0]) => {
-            return Ok(extract(unit, arg(1), time, context));
+            return extract(unit, arg(1), time, context);
         }
         ("date_trunc", [_, time]) if needs_zone(time) && string_of(&args[0]).is_some() => {
             date_trunc().call(vec![arg(0), as_instant(1), context.zone_name()])
@@ -141,10 +160,8 @@ fn rewrite_temporal(call: &ScalarFunction, types: &[DataType], context: Context)
             match time {
                 Timestamp(_, None) => format_time(cast(arg(0), TIMESTAMP), arg(1), context.zone),
                 Timestamp(..) | Date32 => format_time(as_instant(0), arg(1), context.zone),
-                _ if is_length(time) => {
-                    return plan_err!("to_char of an interval is not supported\ncast it to text, or use EXTRACT");
-                }
-                _ => return Ok(None),
+                _ if is_length(time) => format_interval(with_days(&args[0], context), arg(1)),
+                _ => return None,
             }
         }
         ("generate_series", [first, last, _])
@@ -155,8 +172,8 @@ fn rewrite_temporal(call: &ScalarFunction, types: &[DataType], context: Context)
             let series = func.call(vec![cast(as_instant(0), zoned.clone()), cast(as_instant(1), zoned), arg(2)]);
             cast(series, DataType::new_list(timestamp_ltz_type(), true))
         }
-        _ => return Ok(None),
-    }))
+        _ => return None,
+    })
 }
 
 /// `EXTRACT(unit FROM time)`, for a time of type `given`.

@@ -2,20 +2,26 @@
 
 use super::number_types::NumberType;
 use super::types::{Context, is_instant, is_local};
+use crate::names::values::lambdas::transform;
 use crate::names::values::postgres::{JSON, JSONB, NUMERIC};
 use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Result, ScalarValue, plan_err};
+use datafusion_expr::expr::LambdaVariable;
 use datafusion_expr::{Cast, Expr, cast, lit};
 use datafusion_functions::math::round;
 use highwater_core::batch::opaque::Opaque;
 use highwater_core::batch::variant::is_variant;
 use highwater_functions::json::constructors::{cast_to_json, cast_to_jsonb};
-use highwater_functions::numeric::decimals::digits_of;
 use highwater_functions::postgres::numbers::{round_as_numeric, round_half_even, significant_digits};
+use highwater_functions::postgres::numeric::{decimal_type, is_wide};
 use highwater_functions::postgres::texts::{elements_to_text, from_text, to_text};
 use highwater_functions::postgres::times::{as_interval, instant, local_time, round_time};
 use highwater_pgtext::Zone;
+use std::sync::Arc;
+
+/// The parameter of the lambda that casts the elements of an array.
+const ELEMENT: &str = "cast element";
 
 /// The replacement for a cast that the query has `written`, of a value whose type in PostgreSQL is `source`.
 pub(super) fn rewrite(written: &Cast, source: NumberType, context: Context) -> Option<Expr> {
@@ -26,9 +32,7 @@ pub(super) fn rewrite(written: &Cast, source: NumberType, context: Context) -> O
     let prepared = match written.field.name().as_str() {
         JSON => return Some(cast_to_json().call(vec![value()])),
         JSONB => return Some(cast_to_jsonb().call(vec![value()])),
-        NUMERIC if let Some((precision, scale)) = digits_of(&from) => {
-            return Some(cast(value(), DataType::Decimal128(precision, scale)));
-        }
+        NUMERIC if let Some(decimal) = decimal_type(&from) => return Some(cast(value(), decimal)),
         name if let Ok(digits @ ..6) = name.parse::<u32>() => {
             return Some(round_time(cast(value(), to.clone()), 10_i64.pow(6 - digits)));
         }
@@ -38,6 +42,13 @@ pub(super) fn rewrite(written: &Cast, source: NumberType, context: Context) -> O
             && to.data_type().is_string() =>
         {
             elements_to_text(value(), context.zone)
+        }
+        _ if let (DataType::List(given), DataType::List(wanted)) = (&from, to)
+            && converts_differently(&from, to, context) =>
+        {
+            let element = LambdaVariable::new(ELEMENT.to_owned(), Some(Arc::clone(given)));
+            let each = Cast::new(Box::new(Expr::LambdaVariable(element)), wanted.data_type().clone());
+            transform(value(), ELEMENT, rewrite(&each, source, context).unwrap_or(Expr::Cast(each)))
         }
         _ if is_variant(&from) && to.is_integer() => {
             round().call(vec![cast(to_text(value(), context.zone), DataType::Decimal128(38, 16))])
@@ -64,17 +75,14 @@ pub(super) fn rewrite(written: &Cast, source: NumberType, context: Context) -> O
     Some(cast(prepared, to.clone()))
 }
 
-/// Refuses a cast between arrays if Arrow would convert their elements differently from PostgreSQL.
-pub(super) fn check_elements(from: &DataType, to: &DataType, context: Context) -> Result<()> {
-    let (DataType::List(from), DataType::List(to)) = (from, to) else { return Ok(()) };
+/// True for a cast between arrays whose elements Arrow would convert differently from PostgreSQL.
+fn converts_differently(from: &DataType, to: &DataType, context: Context) -> bool {
+    let (DataType::List(from), DataType::List(to)) = (from, to) else { return false };
     let (from, to) = (from.data_type(), to.data_type());
-    let rounds = (from.is_floating() || matches!(from, DataType::Decimal128(_, 1..))) && to.is_integer();
+    let rounds = (from.is_floating() || from.is_decimal()) && to.is_integer();
     let needs_zone =
         context.zone != Zone::UTC && !from.is_null() && !to.is_string() && is_instant(from) != is_instant(to);
-    if rounds || needs_zone {
-        return plan_err!("this cast of an array is not supported\ncast its elements, for example after unnest");
-    }
-    Ok(())
+    rounds || needs_zone || is_wide(from) && !to.is_decimal() || converts_differently(from, to, context)
 }
 
 /// `value` as a text, if Arrow's cast would give another one than PostgreSQL's.
@@ -93,13 +101,16 @@ pub(super) fn as_text(value: &Expr, context: Context) -> Option<Expr> {
     differs.then(|| to_text(value.clone(), context.zone))
 }
 
-/// Rewrites `whole` if it is a cast between an instant and a local time, or of a text to a time.
+/// Rewrites `whole` if it is a cast between an instant and a local time, of a text to a time, or of a wide decimal to a text or a float.
 pub(super) fn localize(mut whole: Expr, context: Context) -> Transformed<Expr> {
     let Expr::Cast(Cast { expr, field }) = &mut whole else { return Transformed::no(whole) };
     let from = context.type_of(expr);
     let to = field.data_type();
     let converted = if from.is_string() {
         from_text(expr, to, context.zone)
+    } else if is_wide(&from) && (to.is_string() || to.is_floating()) {
+        // Arrow would divide by a power of ten that no float has exactly
+        Some(to_text(expr.as_ref().clone(), context.zone))
     } else if context.zone == Zone::UTC {
         None
     } else if is_instant(&from) && (is_local(to) || matches!(to, DataType::Time64(_))) {

@@ -3,15 +3,15 @@
 use super::casts::as_text;
 use super::number_types::NumberType;
 use super::types::{Context, TIMESTAMP, common_type, is_instant};
-use crate::names::values::postgres::{set_parameter_type, string_of};
+use crate::names::values::postgres::{needs_more_digits, set_parameter_type, string_of};
 use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::Operator::{self, Divide, Minus, Multiply, Plus, StringConcat};
 use datafusion_expr::{BinaryExpr, Expr, binary_expr, cast, lit};
 use highwater_functions::Rowwise;
-use highwater_functions::numeric::decimals::{digits_of, instead_of};
-use highwater_functions::postgres::numbers::{QUOTIENT_DIGITS, arithmetic};
+use highwater_functions::postgres::numbers::arithmetic;
+use highwater_functions::postgres::numeric::{DIGITS_MAX, QUOTIENT_DIGITS, is_wide, places_of, wide_type};
 use highwater_functions::postgres::times::{add_interval, as_interval};
 use highwater_functions::temporal::times::{INTERVAL, interval_times, is_length};
 use highwater_pgtext::Zone;
@@ -30,16 +30,26 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
         Expr::InList(test) if is_length(&context.type_of(&test.expr)) => {
             read_intervals(test.list.iter_mut().collect(), context)
         }
+        Expr::Between(range) => {
+            unify(vec![range.expr.as_mut(), range.low.as_mut(), range.high.as_mut()], is_wide, context)
+        }
+        Expr::InList(test) => unify(test.list.iter_mut().chain([test.expr.as_mut()]).collect(), is_wide, context),
         Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or | StringConcat, .. }) => false,
-        Expr::BinaryExpr(BinaryExpr { left, right, .. }) => {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             // the parameter has the type that the other side had before this pass
             if matches!(**right, Expr::Placeholder(_)) && context.type_of(right).is_integer() {
                 set_parameter_type(right, &context.type_of(left));
             }
-            unify(vec![left.as_mut(), right.as_mut()], is_instant, context)
+            // the scale of a sum, a product or a quotient follows from those of its operands
+            let is_wanted: fn(&DataType) -> bool = match op {
+                Plus | Minus | Multiply | Divide => is_instant,
+                _ => |common| is_instant(common) || is_wide(common),
+            };
+            unify(vec![left.as_mut(), right.as_mut()], is_wanted, context)
         }
         Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "greatest" | "least" | "nullif") => {
-            unify(call.args.iter_mut().collect(), |common| common.is_floating() || is_instant(common), context)
+            let is_wanted = |common: &DataType| common.is_floating() || is_instant(common) || is_wide(common);
+            unify(call.args.iter_mut().collect(), is_wanted, context)
         }
         Expr::ScalarFunction(call) => {
             type_parameters(call.func.name(), &mut call.args, context);
@@ -74,9 +84,10 @@ fn unify(mut values: Vec<&mut Expr>, is_wanted: fn(&DataType) -> bool, context: 
 fn coerce_aggregated(function: &str, args: &mut [Expr], context: Context) -> bool {
     type_parameters(function, args, context);
     let ("avg", [value]) = (function, args) else { return false };
-    let needs_digits = matches!(context.type_of(value), DataType::Decimal128(precision, scale @ 0..QUOTIENT_DIGITS)
-        if precision as i8 - scale + QUOTIENT_DIGITS <= 38);
-    needs_digits && context.convert(value, &DataType::Decimal128(38, QUOTIENT_DIGITS))
+    let given = context.type_of(value);
+    let Some((whole, 0..QUOTIENT_DIGITS)) = places_of(&given).filter(|_| given.is_decimal()) else { return false };
+    let fits = whole + QUOTIENT_DIGITS <= DIGITS_MAX;
+    context.convert(value, &if fits { DataType::Decimal128(38, QUOTIENT_DIGITS) } else { wide_type(QUOTIENT_DIGITS) })
 }
 
 /// Gives types to the parameters among the arguments of `function`. Others are texts.
@@ -171,8 +182,7 @@ fn compute(left: Expr, op: Operator, right: Expr, types: &[DataType; 2], result:
         let needs_cast = types.iter().any(|side| NumberType::of(side) == NumberType::Numeric);
         return if needs_cast { cast(left, Int64) / cast(right, Int64) } else { left / right };
     }
-    let needs_digits = op == Divide || instead_of(op, &types[0], &types[1], false).is_some();
-    if needs_digits && types.iter().all(|side| digits_of(side).is_some()) {
+    if op == Divide || needs_more_digits(op, &types[0], &types[1]) {
         arithmetic(op).call(vec![left, right])
     } else {
         binary_expr(left, op, right)

@@ -5,6 +5,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::DFSchema;
 use datafusion_expr::binary::comparison_coercion;
 use datafusion_expr::{Expr, ExprSchemable, cast, lit};
+use highwater_functions::postgres::numeric::{DIGITS_MAX, places_of, wide_type};
 use highwater_pgtext::Zone;
 
 pub(super) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
@@ -58,6 +59,11 @@ pub(super) fn common_type(types: &[DataType]) -> Option<DataType> {
         None
     } else if known().any(DataType::is_floating) && known().any(DataType::is_decimal) {
         Some(DataType::Float64)
+    } else if let Some(places) = known().map(places_of).collect::<Option<Vec<_>>>()
+        && let Some((whole, scale)) = places.into_iter().reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))
+        && whole.saturating_add(scale) > DIGITS_MAX
+    {
+        Some(wide_type(scale))
     } else {
         known().try_fold(first.clone(), |common, next| comparison_coercion(&common, next))
     }
