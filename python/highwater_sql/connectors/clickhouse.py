@@ -17,11 +17,14 @@ from clickhouse_connect.driver.binding import format_query_value, quote_identifi
 from clickhouse_connect.driver.exceptions import DatabaseError, OperationalError
 
 from .._batch import Batch
-from .._errors import TemporaryError
-from .._variants import is_variant
+from .._errors import RefusedRowsError, TemporaryError
+from ._clickhouse_types import convert, rounded, split_list, unquote
 
 # ClickHouse's codes for timeouts, network errors, too many queries or parts, a lack of memory or space, and missing replicas or Keeper.
 TEMPORARY_CODES = (159, 202, 209, 210, 241, 242, 243, 252, 285, 319, 999)
+# The number of keys in one query, which ClickHouse limits by the size of its syntax tree.
+KEYS_MAX = 1000
+VALUE_CHARACTERS_MAX = 100
 
 
 @contextmanager
@@ -54,38 +57,102 @@ class Table:
                 autogenerate_session_id=False,
             )
             self.definition = str(self.client.command(f"SHOW CREATE TABLE {self.table}"))
-            self.columns = {column[0] for column in self.client.query(f"DESCRIBE TABLE {self.table}").result_rows}
+            described = self.client.query(f"DESCRIBE TABLE {self.table}").result_rows
+            self.columns = {name: kind for name, kind, default, *_ in described if default not in ("MATERIALIZED", "ALIAS")}
+            own_row = f"database = {literal(database)} AND name = {literal(table)}"
+            [keys] = self.client.query(f"SELECT sorting_key, partition_key FROM system.tables WHERE {own_row}").result_rows
+            own_rows = f"system.columns WHERE database = {literal(database)} AND table = {literal(table)}"
+            uses = self.client.query(f"SELECT name, is_in_sorting_key, is_in_partition_key FROM {own_rows}").result_rows
+        self.order: str = keys[0]
+        self.sorting_columns = {name for name, sorts, _ in uses if sorts}
+        self.partition_columns = {name for name, _, partitions in uses if partitions}
         self.is_checked = False
+        self.rounded_columns: set[str] = set()
 
     def check(self, batch: Batch) -> None:
         # ClickHouse would silently drop such a column.
-        if missing := set(batch.arrow.column_names) - self.columns:
-            raise ValueError(f"{self.table} has no column '{min(missing)}'")
+        if missing := set(batch.arrow.column_names) - self.columns.keys():
+            raise ValueError(f"{self.table} has no column '{min(missing)}' that can be written")
         if batch.key and "ReplacingMergeTree" not in self.definition:
             raise ValueError(f"with a PRIMARY KEY, {self.table} must be a ReplacingMergeTree that is ordered by that key")
+        # With fewer columns, different keys would replace each other. With more, an update would not replace its row.
+        ordered = {unquote(re.sub(r" (ASC|DESC)$", "", part)) for part in split_list(self.order)}
+        if batch.key and not ordered >= set(batch.key) >= self.sorting_columns:
+            raise ValueError(
+                f"{self.table} keeps one row for each value of its ORDER BY ({self.order}), "
+                f"which must have the same columns as the PRIMARY KEY ({', '.join(batch.key)})"
+            )
         if not batch.key and not re.search(r"ENGINE = (Replicated|Shared)|non_replicated_deduplication_window = [1-9]", self.definition):
             message = "%s may get rows twice after a failure: give it the setting non_replicated_deduplication_window = 1000"
             logging.getLogger(__name__).warning(message, self.table)
         self.is_checked = True
 
+    def round(self, name: str, values: pa.Array) -> pa.Array:
+        """`values` with the precision of column `name`. A warning says so once."""
+        result = rounded(values, self.columns[name])
+        if name not in self.rounded_columns and convert(values, self.columns[name]) is None and not result.equals(values):
+            self.rounded_columns.add(name)
+            message = "column '%s' of %s has the type %s, so its values lose their last digits"
+            logging.getLogger(__name__).warning(message, name, self.table, self.columns[name])
+        return result
+
+    def convert(self, rows: pa.Table, key: list[str], first_index: int, refused: dict[int, str]) -> pa.Table:
+        """`rows` with the types of the table. The rows that it cannot hold are added to `refused`, counted from `first_index`."""
+        columns = []
+        for name, column in zip(rows.column_names, rows.columns):
+            kind = self.columns[name]
+            # Two keys must not become one.
+            values = column.combine_chunks() if name in key else self.round(name, column.combine_chunks())
+            converted = convert(values, kind)
+            columns.append(values if converted is None else converted)
+            for index in range(len(values)) if converted is None else ():
+                if convert(value := values.slice(index, 1), kind) is None:
+                    shown = " ".join(value.to_string().split())[2:-2][:VALUE_CHARACTERS_MAX]
+                    reason = f"column '{name}' of {self.table} has the type {' '.join(kind.split())}, which cannot hold {shown} exactly"
+                    refused.setdefault(first_index + index, reason)
+        return pa.table(columns, names=rows.column_names)
+
     def write(self, batch: Batch) -> None:
         if not self.is_checked:
             self.check(batch)
-        rows = batch.arrow
-        columns = [column.flatten()[0] if is_variant(column.type) else column for column in rows.columns]
-        # A keyed insert must take effect again, because an earlier deletion of its key may have been repeated, too.
-        token = str(uuid4()) if batch.key else batch.id
+        refused: dict[int, str] = {}
+        rows = self.convert(batch.arrow, batch.key, 0, refused)
+        deletes = self.convert(pa.Table.from_pylist(batch.deletes, batch.arrow.select(batch.key).schema), batch.key, len(rows), refused)
+        if refused:
+            raise RefusedRowsError(refused)
+
         with marking_outages():
-            if len(rows):
-                settings = {"insert_deduplication_token": token, "async_insert": 0}
-                self.client.insert_arrow(self.table, pa.table(columns, names=rows.column_names), settings=settings)
-            if batch.deletes:
-                keys = ", ".join(f"({', '.join(map(literal, key.values()))})" for key in batch.deletes)
-                statement = f"DELETE FROM {self.table} WHERE ({', '.join(map(quote_identifier, batch.key))}) IN ({keys})"
-                self.client.command(statement, settings={"max_query_size": 2 * len(statement.encode()) + 1000})
+            # A keyed insert must take effect again, because an earlier deletion of its key may have been repeated, too.
+            self.insert(rows, str(uuid4()) if batch.key else batch.id)
+            if batch.key and not self.partition_columns <= set(batch.key):
+                for start in range(0, len(rows), KEYS_MAX):
+                    self.rewrite_moved(rows.slice(start, KEYS_MAX), batch.key)
+            if len(deletes):
+                self.execute(f"DELETE FROM {self.table} WHERE {has_key(deletes)}")
+
+    def insert(self, rows: pa.Table, token: str) -> None:
+        if len(rows):
+            self.client.insert_arrow(self.table, rows, settings={"insert_deduplication_token": token, "async_insert": 0})
+
+    def rewrite_moved(self, rows: pa.Table, key: list[str]) -> None:
+        """Rows replace each other only within a partition. If an update has moved one of `rows` to another, they are written anew."""
+        source = f"FROM {self.table} WHERE {has_key(rows.select(key))}"
+        moved = f"SELECT 1 {source} GROUP BY {', '.join(map(quote_identifier, key))} HAVING uniqExact(_partition_id) > 1"
+        if int(self.execute(f"SELECT count() FROM ({moved})")):
+            self.execute(f"DELETE {source}")
+            self.insert(rows, str(uuid4()))
+
+    def execute(self, statement: str) -> Any:
+        return self.client.command(statement, settings={"max_query_size": 2 * len(statement.encode()) + 1000})
 
     def close(self) -> None:
         self.client.close()
+
+
+def has_key(keys: pa.Table) -> str:
+    """The condition for the rows with one of these `keys`."""
+    listed = ", ".join(f"({', '.join(map(literal, key.values()))})" for key in keys.to_pylist())
+    return f"({', '.join(map(quote_identifier, keys.column_names))}) IN ({listed})"
 
 
 def literal(value: Any) -> str:
