@@ -30,6 +30,7 @@ mod wrapping;
 use crate::cli::local::verify::redirect::Redirected;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use highwater_builtin::extensions::Extensions;
+use highwater_core::access::WithoutAcknowledgements;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::attempt::child;
@@ -193,6 +194,10 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
     let telemetry = start_logging(&cli);
     let with_folder = child::folder().map(|folder| extensions.clone().in_folder(folder));
     let extensions = with_folder.as_ref().unwrap_or(extensions);
+    // All other commands only look at tables. The shell and the Python module decide for each statement.
+    let runs_pipelines =
+        matches!(cli.command, Command::Run(_) | Command::Sql(_) | Command::PythonApi | Command::Bench(_));
+    let _query = (!runs_pipelines).then(WithoutAcknowledgements::begin);
     let result = match cli.command {
         Command::Init(arguments) => init::run(&arguments),
         Command::Sql(arguments) => return shell::run(&arguments, extensions),

@@ -3,6 +3,8 @@
 import json
 import signal
 
+import highwater_sql as hw
+
 RUN = ("run", "p.sql", "--no-progress", "--log", "warn")
 CHECKPOINTS = "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '50 ms';"
 FILES = "WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json')"
@@ -136,3 +138,37 @@ def test_a_keyed_sink_gets_deletes_and_outlasts_an_outage(project):
     failed, first, second = json.loads((project.folder / "calls").read_text())
     assert failed == first and first[0] != second[0]
     assert (first[1:], second[1:]) == ([["a", "b"], []], [[], [{"name": "a"}]])
+
+
+def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, monkeypatch):
+    project.write(
+        "own.py",
+        """
+        def note(line):
+            with open("notes", "a") as file:
+                print(line, file=file)
+        class Queue:
+            def read(self):
+                yield {"n": 1}, "receipt"
+            def acknowledge(self, receipts):
+                note(*receipts)
+        class Log:
+            def read(self, position):
+                yield {"n": 2}, "position"
+            def commit(self, position):
+                note(position)
+        """,
+    )
+    queue = source("n INT", "Queue", ", 'recovery' = 'acknowledge', 'bounded' = 'true'")
+    log = source("n INT", "Log", ", 'recovery' = 'position', 'bounded' = 'true'").replace("TABLE t", "TABLE u")
+    query = "SELECT n FROM t UNION ALL SELECT n FROM u"
+    monkeypatch.chdir(project.folder)
+    assert sorted(hw.sql(queue + log + query)["n"].to_pylist()) == [1, 2]
+    assert project.lines("notes") == []
+
+    mqtt = "CREATE TABLE m (n INT) WITH ('connector' = 'python', 'source' = 'mqtt', 'arg.topic' = 'a', 'arg.client-id' = 'plant');"
+    project.write("p.sql", f"{queue} {log} {mqtt} CREATE TABLE o (n INT) {FILES};")
+    done = project.run("sql", "p.sql", "--format=json", "-c", query, "-c", f"INSERT INTO o {query}", "-c", "SELECT n FROM m")
+    assert sorted(json.loads(line)["n"] for line in done.stdout.splitlines()) == [1, 2]
+    assert sorted(project.lines("notes")) == ["position", "receipt"]
+    assert done.returncode == 2 and "cannot read a persistent MQTT session" in done.stderr, done.stderr

@@ -29,7 +29,7 @@ def serve(project, monkeypatch):
     return hw.Client()
 
 
-def request(method, path, body=None):
+def request(method, path, body=None, field="detail"):
     kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = json.dumps(body).encode() if isinstance(body, dict) else body
     sent = urllib.request.Request(f"{os.environ['HIGHWATER_SERVER']}/api/v1/{path}", data, {"Content-Type": kind}, method=method)
@@ -37,7 +37,7 @@ def request(method, path, body=None):
         with urllib.request.urlopen(sent) as response:
             return response.read().decode()
     except urllib.error.HTTPError as refusal:
-        return f"{refusal.code} {json.load(refusal)['detail']}"
+        return f"{refusal.code} {json.load(refusal)[field]}"
 
 
 def test_modules_have_their_names_and_pickles_of_numbered_modules_load(project):
@@ -71,6 +71,47 @@ def f(n):
     calls = ", ".join(f"f{index}(n) AS c{index}" for index in range(len(names)))
     [row] = project.rows(project.table("n BIGINT", [{"n": 1}]) + declarations, f"SELECT {calls} FROM t")
     assert row == [f"{name} {project.folder / file}" for file, name in names.items()]
+
+
+def test_a_script_that_hides_a_package_is_reported_and_legacy_loading_imports_the_package(project):
+    code = "def f(n):\n    import geohash\n    return geohash.ORIGIN + ' ' + __file__"
+    write(project.folder, {"installed/geohash.py": "ORIGIN = 'package'", "geohash.py": "ORIGIN = 'script'", "f.py": code})
+    declarations = project.table("n BIGINT", [{"n": 1}]) + FUNCTION.format("f", "f.py")
+    path = os.pathsep.join([str(project.folder / "installed"), os.environ["PYTHONPATH"]])
+    script = f"script {project.folder / 'f.py'}"
+    for setting, expected in [("", script), ("project", script), ("legacy", "package f.py")]:
+        arguments = ["--set", f"python.loading={setting}"] if setting else []
+        done = project.query(declarations, "SELECT f(n) AS x FROM t", *arguments, PYTHONPATH=path)
+        assert project.written() == [{"x": expected}], done.stderr
+        assert (f"{project.folder / 'geohash.py'} hides the installed module" in done.stderr) == (not setting)
+        shutil.rmtree(project.folder / "out")
+
+
+def test_a_data_file_is_reported_as_a_copy_and_legacy_loading_reads_the_disk(project, monkeypatch, capsys):
+    client = serve(project, monkeypatch)
+    code = "from pathlib import Path\nraise ValueError((Path(__file__).parent / 'blocked.txt').resolve())"
+    write(project.folder, {"p.sql": IDLE + "SELECT f(n) FROM g;", "f.py": code, "blocked.txt": ""})
+    with pytest.raises(hw.InvalidError, match=r"node/projects/\S+/blocked.txt"):
+        client.submit("p.sql")
+    assert "f.py finds the submitted copy of 'blocked.txt'" in capsys.readouterr().err
+    with pytest.raises(hw.InvalidError, match=f"ValueError: {project.folder}/blocked.txt"):
+        client.submit("p.sql", settings={"python.loading": "legacy"})
+    assert "submitted copy" not in capsys.readouterr().err
+
+
+def test_a_server_keeps_free_form_arguments_out_of_errors_and_logs(project, monkeypatch):
+    client = serve(project, monkeypatch)
+    code = "import logging\ndef rows(login: dict, table):\n    logging.warning('logs %s', login)\n    raise ValueError(table, login['key'])"
+    options = """'connector' = 'python', 'source' = 'f.py:rows', 'arg.login' = '{"key": "hunter"}', 'arg.table' = 'orders'"""
+    write(project.folder, {"f.py": code, "p.sql": f"CREATE TABLE t (n INT) WITH ({options}); SELECT n FROM t;"})
+    client.submit("p.sql")
+    error = project.wait_for(lambda: client.describe("p").get("error"))
+    assert "('orders', '******')" in error["detail"]
+    logs = request("GET", "pipelines/p/logs")
+    assert "logs {'key': '******'}" in logs and "hunter" not in logs
+    project.write("p.sql", f"CREATE TABLE t (n INT) WITH ({options}, 'memory' = 'much'); SELECT n FROM t;")
+    refusal = request("PUT", "pipelines/p", {"definition": Path("p.sql").read_text()}, "place")
+    assert "'arg.table' = 'orders'" in refusal and "hunter" not in refusal
 
 
 def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, monkeypatch):

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -11,10 +12,16 @@ import time
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
+from uuid import uuid4
 
 import httpx
+import pyarrow as pa
 import pytest
+from highwater_sql import RefusedRowsError
+from highwater_sql.connectors import clickhouse
+from test_clickhouse_types import FITTING, NOON, array_of
 from test_connectors import CHECKPOINTS, FILES, RUN
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.server import serve
@@ -212,6 +219,17 @@ def test_mqtt_loses_no_message(project):
     assert numbers_written(project).count(0) <= 2
 
 
+def test_a_query_of_mqtt_has_a_session_of_its_own(project):
+    with Server(project, HERE / "mosquitto.sh") as broker:
+        url = f"mqtt://127.0.0.1:{broker.port}"
+        project.write("send.sql", f"CREATE TABLE o {options('sink', 'mqtt', url=url, topic='n', retain='true')} AS SELECT 7 AS n;")
+        assert project.run("run", "send.sql").returncode == 0
+        project.write("p.sql", f"CREATE TABLE t (n INT) {options('source', 'mqtt', url=url, topic='n', client_id='plant')};")
+        shown = project.run("sql", "p.sql", "--format=json", "-c", "SELECT n FROM t /*+ OPTIONS('arg.client_id' = '') */ LIMIT 1")
+    assert json.loads(shown.stdout) == {"n": 7}, shown.stderr
+    assert "plant" not in (project.folder / "server.log").read_text()
+
+
 def write_through_kills(project, server, plain, keyed, count_rows):
     project.write("own.py", NUMBERS)
     sinks = f"""
@@ -289,3 +307,52 @@ def test_clickhouse_has_each_row_once(project):
         assert {
             k: int(total) for k, total in json.loads(query("SELECT * FROM shop.keyed FINAL FORMAT JSONCompact"))["data"]
         } == EXPECTED_SUMS
+
+
+class ClickHouseTable:
+    """The sink `clickhouse` without a pipeline, over a new table."""
+
+    def __init__(self, server, definition, key=()):
+        self.server = server
+        self.key = list(key)
+        self.query("DROP TABLE IF EXISTS o")
+        self.query(f"CREATE TABLE o {definition}")
+        self.sink = clickhouse.Table(server.url, "o")
+
+    def query(self, statement):
+        return httpx.post(self.server.url, content=statement, timeout=60).raise_for_status().text.splitlines()
+
+    def write(self, rows, deletes=()):
+        self.sink.write(SimpleNamespace(arrow=pa.table(rows), deletes=list(deletes), key=self.key, id=str(uuid4())))
+
+
+def test_clickhouse_stores_what_the_sink_accepts_exactly(project):
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        for kind, value, printed in FITTING:
+            table = ClickHouseTable(server, f"(v {kind}) ENGINE = Memory")
+            table.write({"v": array_of(value)})
+            assert table.query("SELECT toString(v) FROM o FORMAT TSVRaw") == [printed], kind
+            if not re.match("Array|Map|Tuple|Nullable|Time", kind):
+                table = ClickHouseTable(server, f"(v {kind}) ENGINE = ReplacingMergeTree ORDER BY v", ["v"])
+                table.write({"v": array_of(value)})
+                table.write({"v": array_of(value)[:0]}, [{"v": array_of(value)[0].as_py()}])
+                assert table.query("SELECT count() FROM o") == ["0"], kind
+
+        table = ClickHouseTable(server, "(at DateTime64(3), n Int32) ENGINE = ReplacingMergeTree ORDER BY at", ["at"])
+        with pytest.raises(RefusedRowsError) as refusal:
+            table.write({"at": [NOON] * 3, "n": [1, 5_000_000_000, None]}, [{"at": NOON.replace(microsecond=1)}])
+        reasons = refusal.value.reasons
+        assert reasons[1] == "column 'n' of `default`.`o` has the type Int32, which cannot hold 5000000000 exactly"
+        assert sorted(reasons) == [1, 2, 3] and table.query("SELECT * FROM o") == []
+
+
+def test_clickhouse_keeps_one_row_for_each_key(project):
+    columns = "(a Int64, `b c` Int64, n Int64) ENGINE = ReplacingMergeTree"
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        for order in ["a", "(a, `b c`, n)", "(a, intDiv(`b c`, 10))", "tuple()"]:
+            with pytest.raises(ValueError, match="ORDER BY"):
+                ClickHouseTable(server, f"{columns} ORDER BY {order}", ["a", "b c"]).write({"a": [1], "b c": [1], "n": [1]})
+        table = ClickHouseTable(server, f"{columns} PARTITION BY n ORDER BY (`b c`, a % 2, a)", ["a", "b c"])
+        table.write({"a": [1, 2, 3], "b c": [1, 1, 1], "n": [5, 5, 5]})
+        table.write({"a": [1, 2], "b c": [1, 1], "n": [4, 5]})
+        assert table.query("SELECT a, n FROM o ORDER BY a") == ["1\t4", "2\t5", "3\t5"]

@@ -1,4 +1,10 @@
 //! Hides the passwords, keys and tokens that a definition has in plain text: in the line that an error shows, and from those who may only read it.
+//!
+//! Checkpoints have digests of the results of [`mask_passwords`], so it must keep masking the same text.
+
+mod free_form;
+
+pub use free_form::{hide_free_form_in_line, mask_free_form, secret_part};
 
 use regex::Regex;
 use std::sync::LazyLock;

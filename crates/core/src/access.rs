@@ -17,7 +17,7 @@ use credentials::{Credential, has_reserved_name};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The environment variable with the policy, as JSON.
 pub const POLICY_ENV: &str = "HIGHWATER_ACCESS";
@@ -27,6 +27,8 @@ const CREDENTIAL_VARIABLES: [&str; 2] = ["HIGHWATER_TOKEN", "HIGHWATER_MESH_SECR
 
 static HAS_CHECKED_FILES: AtomicBool = AtomicBool::new(false);
 static IS_READ_ONLY: AtomicBool = AtomicBool::new(false);
+/// The number of [`WithoutAcknowledgements`] that are alive.
+static OPEN_QUERIES: AtomicUsize = AtomicUsize::new(0);
 
 /// Allow lists for definitions. All directories are [resolved](resolve). Of those that contain a path, the innermost decides.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -226,6 +228,11 @@ pub fn python() -> Result<Option<PathBuf>> {
     policy().map(Policy::interpreter).transpose()
 }
 
+/// True if a server has started this process. Viewers can then read its errors and its log.
+pub fn is_on_server() -> bool {
+    policy().is_some()
+}
+
 /// True if this process checks or previews a definition, so that sources must have no side effects.
 pub fn is_read_only() -> bool {
     IS_READ_ONLY.load(Ordering::Relaxed) || policy().is_some_and(|policy| policy.read_only)
@@ -234,6 +241,31 @@ pub fn is_read_only() -> bool {
 /// Makes this process [read-only](is_read_only) for good, also if it has no policy.
 pub fn set_read_only() {
     IS_READ_ONLY.store(true, Ordering::Relaxed);
+}
+
+/// False while this process only looks at tables. It must then leave each message for the pipeline that reads it, but unless it is
+/// [read-only](is_read_only) it may create what it needs for reading, such as a temporary replication slot.
+pub fn may_acknowledge() -> bool {
+    OPEN_QUERIES.load(Ordering::SeqCst) == 0 && !is_read_only()
+}
+
+/// While it lives, no source of this process [may acknowledge](may_acknowledge). A shell has one for each SELECT, and none for an INSERT.
+#[derive(Debug)]
+#[must_use]
+pub struct WithoutAcknowledgements(());
+
+impl WithoutAcknowledgements {
+    /// Turns acknowledgements off until the result is dropped.
+    pub fn begin() -> Self {
+        OPEN_QUERIES.fetch_add(1, Ordering::SeqCst);
+        WithoutAcknowledgements(())
+    }
+}
+
+impl Drop for WithoutAcknowledgements {
+    fn drop(&mut self) {
+        OPEN_QUERIES.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 #[cfg(test)]

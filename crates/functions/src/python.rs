@@ -19,7 +19,7 @@ pub mod preload;
 mod process;
 mod scalar;
 
-pub use code::Code;
+pub use code::{Code, Loading};
 pub use connector::PythonConnector;
 pub use pool::Pool;
 pub use preload::Preload;

@@ -124,8 +124,9 @@ async fn submitted(
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
 async fn describe(State(server): Shared, Named(name): Named, masking: Masking) -> Result<Json<Details>, Failure> {
     let mut details = blocking(move || server.describe(&name)).await?;
-    let settings = details.versions.iter_mut().flat_map(|version| version.settings.values_mut());
-    settings.chain([&mut details.definition]).for_each(|text| masking.apply(text));
+    let settings = details.versions.iter_mut().flat_map(|version| &mut version.settings);
+    settings.for_each(|(name, value)| masking.apply_to_setting(name, value));
+    masking.apply(&mut details.definition);
     Ok(Json(details))
 }
 

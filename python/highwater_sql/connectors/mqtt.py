@@ -69,7 +69,10 @@ def next_event(events: Queue[Any], timeout: float | None) -> Any:
 
 
 class Subscriber:
-    """The broker keeps the messages for `client_id` until they are acknowledged, and its session for `session_expiry` seconds."""
+    """The broker keeps the messages for `client_id` until they are acknowledged, and its session for `session_expiry` seconds.
+
+    With an empty ID the session ends with its connection. Queries use such a one.
+    """
 
     def __init__(
         self,
@@ -87,7 +90,7 @@ class Subscriber:
         self.client_id = client_id
         self.topic_field = topic_field
         self.properties = Properties(PacketTypes.CONNECT)
-        self.properties.SessionExpiryInterval = session_expiry
+        self.properties.SessionExpiryInterval = session_expiry if client_id else 0
         self.properties.ReceiveMaximum = UNACKNOWLEDGED_MAX
 
     def read(self) -> Iterator[tuple[Any, Any]]:
@@ -96,7 +99,8 @@ class Subscriber:
     def connection(self) -> Connection:
         client, events = self.broker.connect(self.client_id, clean_start=False, properties=self.properties)
         try:
-            options = SubscribeOptions(qos=1, retainHandling=SubscribeOptions.RETAIN_SEND_IF_NEW_SUB)
+            # Nothing is sent again after a session has ended, and a query would stall at the limit of unacknowledged messages.
+            options = SubscribeOptions(qos=1 if self.client_id else 0, retainHandling=SubscribeOptions.RETAIN_SEND_IF_NEW_SUB)
             client.subscribe([(topic, options) for topic in self.topics])
             while True:
                 event = next_event(events, None)

@@ -7,7 +7,7 @@ use highwater_builtin::blackhole::Blackhole;
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{Connector, ConnectorSpec, Context, Options, Sample, Sink, SinkInput, Source, Table};
-use highwater_core::access;
+use highwater_core::access::{self, WithoutAcknowledgements};
 use highwater_core::batch::changes::{added, consolidated, with_unit_weights};
 use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
@@ -30,6 +30,7 @@ const RESULT: &str = "print";
 
 /// Runs the SELECT with which `definition` ends. Each of the `frames` is the table of its name.
 pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &Extensions) -> Result<Batch> {
+    let _query = WithoutAcknowledgements::begin();
     let (name, text) = definition.text()?;
     let names: Vec<String> = frames.keys().cloned().collect();
     let given = Frames { known, samples: Samples(frames), workers: definition.workers, result: MemorySink::new() };
@@ -64,7 +65,7 @@ fn peek(query: &ViewQuery, table: &str, given: &Frames) -> Result<Batch> {
             "{sample}bound it (for Kafka: 'scan.bounded.mode' = 'latest-offset'), or use start() and query a materialized view"
         )));
     };
-    // A peek must not take messages from a pipeline's queue, or move its replication slot.
+    // A peek creates no topic and no publication.
     access::set_read_only();
     let has_enough = || given.result.rows() >= query.skip.saturating_add(limit);
     let (running, _broker) = start(query.plan.clone(), given.workers)?;

@@ -102,11 +102,13 @@ fn role_read_sees_no_password() {
     let (machine, tokens) = secured();
     let unused =
         "CREATE TABLE u (n INT) WITH ('connector' = 'http', 'url' = 'http://ann:hunter1@localhost/', 'format' = 'json',
-        'http.sink.header.X-Key' = 'hunter2');";
-    machine.submit("copy", &format!("{unused}{COPY}"), &[]);
+        'http.sink.header.X-Key' = 'hunter2');
+        CREATE TABLE p (n INT) WITH ('connector' = 'python', 'source' = 'feed:rows', 'arg.login' = 'hunter6', 'arg.topic' = 'news');";
+    machine.submit("copy", &format!("{unused}{COPY}"), &["--set", "metrics.reporter.own.login=hunter7"]);
     for path in ["/api/v1/pipelines/copy", "/api/v1/pipelines/copy/definition"] {
         let [read, operate] = [0, 1].map(|role| curl(&machine, path, &["--oauth2-bearer", &tokens[role]]).1);
         assert!(!read.contains("hunter") && read.contains("ann:******@localhost"), "{read}");
+        assert!(read.contains("'arg.login' = '******', 'arg.topic' = 'news'"), "{read}");
         assert!(operate.contains("hunter1") && operate.contains("hunter2"), "{operate}");
     }
 

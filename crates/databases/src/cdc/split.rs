@@ -7,6 +7,7 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::log::{LogProgress, Offset};
 use highwater_connector::{Acknowledgement, Context, Phase, Polled, Split, SplitStart};
+use highwater_core::access;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
@@ -228,6 +229,11 @@ impl Split for FeedSplit {
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
         let offset = self.cursor.filter(|cursor| cursor.offset > self.last_ack_offset)?.offset;
         self.last_ack_offset = offset;
+        if !access::may_acknowledge() {
+            // A query has a temporary slot of its own, which would keep the server's log for as long as the query runs.
+            self.handle.shared.acknowledged.store(offset, SeqCst);
+            return None;
+        }
         let handle = Rc::clone(&self.handle);
         Some(Box::new(move || handle.shared.acknowledged.store(offset, SeqCst)))
     }

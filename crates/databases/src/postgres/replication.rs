@@ -93,7 +93,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let (name, application) = (first.read_slot().to_owned(), first.application().to_owned());
     let (slot, offset) = (Slot { client: &client, name: &name }, feeds.offset());
     let (is_owned, is_named) = (first.owned, first.is_named());
-    let is_confirmed = is_owned || first.is_temporary();
+    let is_confirmed = (is_owned && access::may_acknowledge()) || first.is_temporary();
     slot.check(offset)?;
     warn_if_synchronous(&client)?;
     if *takes_over {
@@ -332,11 +332,12 @@ impl Session<'_, '_> {
         }
     }
 
-    /// True if the catalog has to confirm the records of table `index`. The stream does not show that a value of an enum was renamed.
+    /// True if the catalog has to confirm the records of table `index`. The stream does not show that an enum or a composite type was altered.
     fn needs_check(&self, index: usize, feed: &Feed) -> bool {
         let table = &self.watched[index];
+        let has_alterable_types = |facts: &Facts| facts.has_enums() || facts.has_composites();
         self.tables[index].decoder.is_altered
-            || (feed.has_records() && table.definition.layout.retracts && lock(&table.facts).0.has_enums())
+            || (feed.has_records() && table.definition.layout.retracts && has_alterable_types(lock(&table.facts).0))
     }
 
     fn flush(&mut self, feeds: &mut Feeds) -> Result<()> {

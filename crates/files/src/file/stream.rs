@@ -9,6 +9,7 @@ use super::encoding::{TextEncoding, as_utf8};
 use super::handle::FileHandle;
 use super::unpack::decompressed;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
+use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_format::{FileCompression, FileStream, RECORD_BYTES_MAX, ReadAt};
 use memchr::{memchr, memchr_iter};
@@ -60,6 +61,10 @@ impl Stream {
         let reader: Box<dyn BufRead + Send> = match path {
             "-" => Box::new(BufReader::new(io::stdin())),
             path => {
+                // A pipe below /dev, such as that of `<(command)`, belongs to this process alone.
+                if !access::may_acknowledge() && !path.starts_with("/dev/") {
+                    tracing::warn!("'{path}' is a pipe, so no pipeline gets the rows that this query reads from it");
+                }
                 let path = PathBuf::from(path);
                 // Opening a pipe waits for its writer, so the thread does it.
                 Box::new(BufReader::new(OpenLater { path, file: None }))

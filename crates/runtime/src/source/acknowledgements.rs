@@ -2,6 +2,7 @@
 //! durable. They outlive the source operator, which has ended before the last checkpoint is committed.
 
 use highwater_connector::Acknowledgement;
+use highwater_core::access;
 use highwater_core::time::Epoch;
 use std::cell::RefCell;
 
@@ -10,8 +11,9 @@ use std::cell::RefCell;
 pub struct Acknowledgements(RefCell<Vec<(Epoch, Acknowledgement)>>);
 
 impl Acknowledgements {
-    /// Keeps the acknowledgement of a split's rows up to the end of `epoch`.
+    /// Keeps the acknowledgement of a split's rows up to the end of `epoch`. A run that only looks at its tables drops it.
     pub fn add(&self, epoch: Epoch, acknowledgement: Option<Acknowledgement>) {
+        let acknowledgement = acknowledgement.filter(|_| access::may_acknowledge());
         self.0.borrow_mut().extend(acknowledgement.map(|acknowledgement| (epoch, acknowledgement)));
     }
 

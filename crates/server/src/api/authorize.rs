@@ -13,7 +13,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use highwater_connector::passwords::mask_passwords;
+use highwater_connector::passwords::{mask_free_form, mask_passwords, secret_part};
 use highwater_core::error::Error;
 use highwater_core::tls::is_valid_for;
 use serde_json::Value;
@@ -51,8 +51,16 @@ pub struct Masking {
 impl Masking {
     pub fn apply(&self, text: &mut String) {
         if self.is_needed {
-            *text = mask_passwords(text);
+            *text = mask(text);
         }
+    }
+
+    /// Masks the value of a setting that was given apart from the definition.
+    pub fn apply_to_setting(&self, name: &str, value: &mut String) {
+        if self.is_needed && !secret_part(name, value).is_empty() {
+            "******".clone_into(value);
+        }
+        self.apply(value);
     }
 
     /// Masks each string of a JSON text by itself, so that the text stays JSON.
@@ -65,9 +73,13 @@ impl Masking {
     }
 }
 
+fn mask(text: &str) -> String {
+    mask_passwords(&mask_free_form(text))
+}
+
 fn mask_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = mask_passwords(text),
+        Value::String(text) => *text = mask(text),
         Value::Array(values) => values.iter_mut().for_each(mask_strings),
         Value::Object(fields) => fields.values_mut().for_each(mask_strings),
         _ => {}

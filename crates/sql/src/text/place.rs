@@ -1,6 +1,7 @@
 //! Places in the text of a pipeline: every error of this room names one and shows its line.
 
-use highwater_connector::passwords::hide_passwords;
+use highwater_connector::passwords::{hide_free_form_in_line, hide_passwords};
+use highwater_core::access;
 use highwater_core::error::{Error, Excerpt};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, Span, TokenizerError};
@@ -33,12 +34,14 @@ impl Text<'_> {
             _ => line.trim_end().chars().count().saturating_sub(number(start.column).saturating_sub(1)),
         };
         let (file, origin) = origin(*self, start.line);
+        let for_viewers =
+            access::is_on_server().then(|| hide_free_form_in_line(self.sql, number(start.line).saturating_sub(1)));
         Excerpt {
             file: file.to_owned(),
             line: number(origin),
             column: number(start.column),
             length: length.max(1),
-            text: hide_passwords(line),
+            text: hide_passwords(for_viewers.as_deref().unwrap_or(line)),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::options::{ARGUMENT, Recovery, SINK, SOURCE};
 use highwater_connector::{Changes, Table};
+use highwater_core::error::Error;
 
 pub const PACKAGE: &str = "highwater_sql.connectors";
 pub const SOURCES: &[&str] = &["websocket", "sse", "http-poll", "mqtt"];
@@ -67,6 +68,24 @@ pub fn feed(table: &Table) -> Option<String> {
     let (_, url) = options.each(&ARGUMENT).find(|(name, _)| *name == "url")?;
     let path = url.text.split('?').next()?.splitn(4, '/').nth(3).unwrap_or_default();
     Some(format!("the {source} feed whose path has the digest {}", &blake3::hash(path.as_bytes()).to_hex()[..8]))
+}
+
+/// The reason why a mere query cannot read the MQTT source `table`, even without acknowledgements. None for other sources.
+pub fn mqtt_query_refusal(table: &Table) -> Option<Error> {
+    table.options.text(&SOURCE).filter(|source| *source == "mqtt")?;
+    let refusal = |reason: &str| {
+        Error::invalid(format!("a query cannot read {reason}, because it would take messages away from the pipeline"))
+    };
+    table.options.each(&ARGUMENT).find_map(|(name, value)| match name {
+        // The broker disconnects the pipeline when a second client joins its session.
+        "client-id" | "client_id" if !value.text.is_empty() => Some(refusal("a persistent MQTT session").help(format!(
+            "to see new and retained messages in a session of its own, write /*+ OPTIONS('arg.{name}' = '') */ after the table's name"
+        ))),
+        "topic" if ["$share/", "$queue/", "${"].iter().any(|prefix| value.text.contains(prefix)) => {
+            Some(refusal("a subscription that may be shared").help("give 'arg.topic' as a plain topic filter"))
+        }
+        _ => None,
+    })
 }
 
 /// The ready sink that `table` names.

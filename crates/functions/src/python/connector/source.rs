@@ -23,6 +23,8 @@ pub struct PythonSource {
     reading: Reading,
     guarantee: &'static str,
     input: Option<String>,
+    /// The error for a run that may not acknowledge, if reading alone disturbs the pipeline.
+    query_refusal: Option<Error>,
     /// The process that has listed the splits, until a worker takes it to read some.
     spare: Mutex<Option<TableProcess>>,
 }
@@ -54,6 +56,7 @@ impl PythonSource {
             code: TableCode::new(options, Side::Read, entry, Arc::clone(&reading.schema), call)?,
             guarantee: ready.map_or(recovery.guarantee(), |ready| ready.guarantee),
             input: ready::feed(table),
+            query_refusal: ready::mqtt_query_refusal(table),
             reading,
             spare: Mutex::default(),
         })
@@ -64,6 +67,9 @@ impl PythonSource {
             let error =
                 Error::invalid("a preview cannot read a queue, because it would take messages away from the pipeline");
             return Err(error.help("copy the table into a topic or a file, and preview that"));
+        }
+        if let Some(refusal) = self.query_refusal.as_ref().filter(|_| !access::may_acknowledge()) {
+            return Err(refusal.clone());
         }
         let spare = lock(&self.spare).take();
         spare.map_or_else(|| self.code.start(), Ok)

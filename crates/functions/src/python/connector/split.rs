@@ -103,8 +103,9 @@ type Fetched = Result<Option<Chunk>>;
 /// Starts the generator, and delivers its chunks until `deliver` returns false. The first chunk is empty.
 fn fetch(process: &TableProcess, start: &SplitStart, splitter: MessageSplitter, deliver: impl Fn(Fetched) -> bool) {
     let call = |method, arguments: Value| process.call_within(&Message::new(method), &arguments, Duration::MAX);
-    let mut next =
-        call("open", json!({ "split": start.id(), "position": start.cursor() })).map(|_| Some(Chunk::default()));
+    let arguments =
+        json!({ "split": start.id(), "position": start.cursor(), "keeps_receipts": access::may_acknowledge() });
+    let mut next = call("open", arguments).map(|_| Some(Chunk::default()));
     loop {
         let is_last = !matches!(next, Ok(Some(_)));
         if !deliver(next) || is_last {
@@ -239,7 +240,7 @@ impl Split for PythonSplit {
     }
 
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        if !self.has_started || !std::mem::take(&mut self.needs_commit) || access::is_read_only() {
+        if !self.has_started || !std::mem::take(&mut self.needs_commit) {
             return None;
         }
         let commit = json!({ "split": self.name, "items": self.items, "position": self.cursor });

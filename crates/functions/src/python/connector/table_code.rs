@@ -8,7 +8,9 @@ use crate::python::pool::Pool;
 use crate::python::preload::{self, Preload};
 use crate::python::process::{CALL, CODE, LOAD, LOAD_TIMEOUT, Process};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::passwords::secret_part;
 use highwater_connector::{OptionSpec, Options, Secret, Side};
+use highwater_core::access;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::declared::DeclaredField;
@@ -81,7 +83,12 @@ impl TableCode {
         let mut arguments = Vec::new();
         for (name, value) in &self.arguments {
             let text = if with_secrets || !value.is_reference() { Some(value.reveal()?) } else { None };
-            arguments.push(json!({ "name": name, "text": text, "is_secret": value.is_reference() }));
+            let secret = match &text {
+                Some(text) if value.is_reference() => text.as_str(),
+                Some(text) if access::is_on_server() => secret_part(&ARGUMENT.of(name).name, text),
+                _ => "",
+            };
+            arguments.push(json!({ "name": name, "text": text, "secret": secret }));
         }
         let columns: Vec<DeclaredField> = self.schema.fields().iter().map(|field| DeclaredField::of(field)).collect();
         let declaration = json!({ "code": self.code, "entry": self.entry, "call": self.call, "arguments": arguments, "columns": columns });

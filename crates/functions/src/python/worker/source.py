@@ -90,7 +90,7 @@ class Source(TableCode):
             message = f"{self.name} has given the {subject} {reprlib.repr(value)}, which cannot be stored as JSON"
             raise Failure(INVALID, message, "use a number, a string, or a list or dict of these") from None
 
-    def open(self, split: str, position: str | None) -> None:
+    def open(self, split: str, position: str | None, keeps_receipts: bool) -> None:
         if (split == ONLY_SPLIT) == self.has_method("splits"):
             message = f"{self.name} has gained or lost the method `splits` since the checkpoint, so its positions no longer apply"
             raise Failure(INVALID, message, "rename the table to read it from the start")
@@ -99,7 +99,7 @@ class Source(TableCode):
             default = inspect.signature(self.main_of(self.entry)).parameters["position"].default
             first = None if default is inspect.Parameter.empty else default
             arguments["position"] = first if position is None else json.loads(position)
-        self.readers[split] = Reader(self, arguments)
+        self.readers[split] = Reader(self, arguments, keeps_receipts)
         self.readers[split].created.result()
 
     def read(self, split: str) -> list[Any]:
@@ -133,12 +133,13 @@ class Reader:
     The generator only appends to the buffer's lists, and the answering thread only removes their first items. So an item needs no lock.
     """
 
-    def __init__(self, source: Source, arguments: dict[str, Any]) -> None:
+    def __init__(self, source: Source, arguments: dict[str, Any], keeps_receipts: bool) -> None:
         self.source = source
         self.arguments = arguments
         self.items: list[Any] = []
         self.positions: list[str | None] = []
-        self.receipts: deque[Any] = deque()
+        # A query acknowledges nothing, so its receipts would pile up.
+        self.receipts: deque[Any] = deque(maxlen=None if keeps_receipts else 0)
         self.acknowledged = 0
         self.bytes_added = self.bytes_taken = 0
         self.capacity = FIRST_CAPACITY

@@ -17,12 +17,11 @@ import pyarrow as pa
 
 from .function import is_async
 from .link import BAD_ROW, INVALID, UNAVAILABLE, Failure, described
+from .logs import add_secret, redacted
 from .outages import is_temporary
 from .project import load_advice, module_of
 
 READY_PACKAGE = "highwater_sql.connectors."
-# A shorter value would also match ordinary words and numbers of a message.
-SECRET_CHARACTERS_MIN = 4
 
 PARSERS: dict[str, Callable[[str], Any]] = {
     "int": int,
@@ -49,6 +48,8 @@ class TableCode:
         self.declared = declared
         self.columns = columns
         self.name: str = declared["entry"]
+        for option in declared["arguments"]:
+            add_secret(option["secret"])
         self.entry = self.find_entry(source)
         self.is_class = inspect.isclass(self.entry)
         body = getattr(self.entry, self.main, None) if self.is_class else self.entry
@@ -147,10 +148,7 @@ class TableCode:
     def failure_of(self, error: BaseException) -> Failure:
         if isinstance(error, Failure):
             return error
-        message = f"{self.name} raised {described(error)}"
-        for option in self.declared["arguments"]:
-            if option["is_secret"] and len(option["text"] or "") >= SECRET_CHARACTERS_MIN:
-                message = message.replace(option["text"], "******")
+        message = f"{self.name} raised {redacted(described(error))}"
         if is_temporary(error):
             return Failure(UNAVAILABLE, message, "this counts as an outage; is the service out of reach?")
         if self.declared["code"]["file"].startswith(READY_PACKAGE):
