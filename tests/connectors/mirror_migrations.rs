@@ -1,9 +1,12 @@
 //! Migrations under a mirror, for PostgreSQL and MySQL. The copies are in the same database, and the oracle is the text of its rows.
+//!
+//! The work is bounded, too: a table that a step does not touch gets no snapshot and no write.
 
 use crate::migrations::Database;
 use crate::support::sources::{Program, folder_with};
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The table that each migration begins with.
@@ -31,6 +34,75 @@ const MIGRATIONS: [&str; 17] = [
     "CREATE TABLE x$t (id int PRIMARY KEY, n int); INSERT INTO x$t VALUES (2, 2), (7, 7); \
      ALTER TABLE $t RENAME TO y$t; ALTER TABLE x$t RENAME TO $t",
 ];
+
+/// What a mirror has done for one table so far.
+#[derive(Debug, PartialEq)]
+struct Work {
+    /// The snapshots after the first one.
+    snapshots: usize,
+    /// A text that changes with each write to the copy, also with one that changes no value.
+    writes: String,
+}
+
+/// The work for the tables of the mirror in `folder`, as of the last step. Each table has a column `n`.
+struct Ledger<'a> {
+    database: &'a Database<'a>,
+    folder: &'a Path,
+    prefix: &'a str,
+    tables: BTreeMap<String, Work>,
+}
+
+impl<'a> Ledger<'a> {
+    /// Waits for the first copies. One must be that of a table `PREFIX_clock`, which shows how far the mirror has come.
+    #[track_caller]
+    fn open(database: &'a Database<'a>, folder: &'a Path, prefix: &'a str, run: &mut Program) -> Self {
+        let mut ledger = Ledger { database, folder, prefix, tables: BTreeMap::new() };
+        database.await_copies(run, &format!("{prefix}%"));
+        ledger.check_step(run, &[]);
+        ledger
+    }
+
+    /// Waits until the mirror has done all its work for the `touched` tables, and checks that it has done none for the others.
+    #[track_caller]
+    fn check_step(&mut self, run: &mut Program, touched: &[String]) {
+        let database = self.database;
+        let pattern = format!("{}%", self.prefix);
+        let clock = format!("{}_clock", self.prefix);
+        let tables = database.tables(&pattern);
+        let (changed, others): (Vec<_>, Vec<_>) =
+            tables.iter().partition(|table| touched.contains(table) || **table == clock);
+
+        // A copy can be equal before its snapshot is taken, but a later change arrives only with or after the snapshot.
+        for table in &changed {
+            database.await_copies(run, table);
+            (database.query)(&format!("UPDATE {table} SET n = n + 1000"));
+        }
+        changed.iter().for_each(|table| database.await_copies(run, table));
+
+        let logs = self.folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+        let logs = logs.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+        let log = String::from_iter(logs.map(|path| std::fs::read_to_string(path).unwrap()));
+        let measure = |table: &String| (table.clone(), database.work(table, &log));
+        let now = BTreeMap::from_iter(tables.iter().map(measure));
+        for table in others.into_iter().filter(|table| self.tables.contains_key(*table)) {
+            assert_eq!(now[table], self.tables[table], "{table} is not among {touched:?}");
+        }
+        if let Some(before) = self.tables.get(&clock) {
+            assert_eq!(now[&clock].snapshots, before.snapshots, "{clock} was only updated");
+            assert_ne!(now[&clock].writes, before.writes, "writes are not noticed");
+        }
+        self.tables = now;
+    }
+
+    /// Checks that a restart without a migration costs no table anything.
+    #[track_caller]
+    fn check_restart(&mut self, run: Program) {
+        run.stop();
+        let mut run = supervised(self.folder, "");
+        self.check_step(&mut run, &[]);
+        run.stop();
+    }
+}
 
 impl Database<'_> {
     fn is_postgres(&self) -> bool {
@@ -65,20 +137,53 @@ impl Database<'_> {
         ))
     }
 
+    /// The columns of `table` that are not generated.
     fn columns(&self, table: &str) -> Vec<String> {
         (self.query)(&format!(
-            "SELECT column_name FROM information_schema.columns WHERE table_name = '{table}' ORDER BY ordinal_position"
+            "SELECT column_name FROM information_schema.columns WHERE table_name = '{table}' \
+             AND coalesce(generation_expression, '') = '' ORDER BY ordinal_position"
         ))
+    }
+
+    /// The tables that match the LIKE `pattern`.
+    fn tables(&self, pattern: &str) -> Vec<String> {
+        (self.query)(&format!("SELECT table_name FROM information_schema.tables WHERE table_name LIKE '{pattern}'"))
+    }
+
+    fn work(&self, table: &str, log: &str) -> Work {
+        let end = format!("_{table}\"");
+        let snapshots = log.lines().filter(|line| line.contains("takes a new snapshot") && line.contains(&end));
+        Work { snapshots: snapshots.count(), writes: self.writes(&format!("copy_{table}")) }
+    }
+
+    /// See [`Work::writes`]. In MySQL, triggers count them from the first call on.
+    fn writes(&self, copy: &str) -> String {
+        if self.is_postgres() {
+            return (self.query)(&format!("SELECT xmin::text FROM {copy} ORDER BY 1")).join(" ");
+        }
+        (self.query)("CREATE TABLE IF NOT EXISTS counted_writes (name text)");
+        let triggers =
+            format!("SELECT trigger_name FROM information_schema.triggers WHERE event_object_table = '{copy}'");
+        if (self.query)(&triggers).is_empty() {
+            for event in ["INSERT", "UPDATE", "DELETE"] {
+                (self.query)(&format!(
+                    "CREATE TRIGGER {copy}_{event} BEFORE {event} ON {copy} FOR EACH ROW INSERT INTO counted_writes VALUES ('{copy}')"
+                ));
+            }
+        }
+        // The triggers of a renamed copy count under its former name.
+        let count =
+            format!("SELECT concat(count(*), '') FROM counted_writes WHERE concat(name, '_INSERT') IN ({triggers})");
+        (self.query)(&count).concat()
     }
 
     /// Waits until each table that matches the LIKE `pattern` equals its copy.
     #[track_caller]
     fn await_copies(&self, run: &mut Program, pattern: &str) {
-        for table in
-            (self.query)(&format!("SELECT table_name FROM information_schema.tables WHERE table_name LIKE '{pattern}'"))
-        {
+        for table in self.tables(pattern) {
             let columns = self.columns(&table);
-            let values = columns.join(", '|', ");
+            let values = columns.iter().map(|name| format!("{name}, CASE WHEN {name} IS NULL THEN 'NULL' END"));
+            let values = Vec::from_iter(values).join(", '|', ");
             let rows = |table: &str| {
                 let mut rows = (self.query)(&format!("SELECT concat_ws('', {values}) FROM {table}"));
                 rows.sort();
@@ -88,9 +193,12 @@ impl Database<'_> {
             let expected = rows(&table);
             println!("waiting for {copy}: {expected:?}");
             run.until(|_| {
-                std::thread::sleep(std::time::Duration::from_millis(100));
                 let copied = self.columns(&copy);
-                columns.iter().all(|name| copied.contains(name)) && rows(&copy) == expected
+                let is_equal = columns.iter().all(|name| copied.contains(name)) && rows(&copy) == expected;
+                if !is_equal {
+                    std::thread::sleep(std::time::Duration::from_millis(200));
+                }
+                is_equal
             });
         }
     }
@@ -104,10 +212,11 @@ impl Database<'_> {
         let migrations = &migrations[..count.min(migrations.len())];
         println!("seed {seed}: {migrations:#?}");
         (0..migrations.len()).for_each(|number| self.migrate(&format!("{prefix}{number}"), CREATE));
+        self.migrate(&format!("{prefix}_clock"), CREATE);
         let folder = self.mirror(prefix, [""; 3]);
-        let all = format!("{prefix}%");
         let mut run = supervised(folder.path(), "");
-        self.await_copies(&mut run, &all);
+        let mut ledger = Ledger::open(self, folder.path(), prefix, &mut run);
+        let mut touched = Vec::new();
         for (number, migration) in migrations.iter().enumerate() {
             let table = format!("{prefix}{number}");
             if random.random_ratio(1, 4) {
@@ -117,12 +226,86 @@ impl Database<'_> {
             } else {
                 self.migrate(&table, migration);
             }
+            touched.extend([format!("{table}_renamed"), table]);
             if random.random_ratio(1, 3) {
-                self.await_copies(&mut run, &all);
+                ledger.check_step(&mut run, &std::mem::take(&mut touched));
             }
         }
-        self.await_copies(&mut run, &all);
-        run.stop();
+        ledger.check_step(&mut run, &touched);
+        self.await_copies(&mut run, &format!("{prefix}%"));
+        ledger.check_restart(run);
+    }
+
+    /// Makes migrations that log no rows. Each has a table of its own, and comes with the number of snapshots that it may cost.
+    pub fn check_cost_of_migrations(&self) {
+        const GENERATED: &str = "ALTER TABLE $t DROP price, ADD price int GENERATED ALWAYS AS (n * 2) STORED";
+        let mut steps = vec![
+            ("renamed", "", "ALTER TABLE $t RENAME COLUMN v TO w", 1),
+            ("generated", "", GENERATED, usize::from(!self.is_postgres())),
+        ];
+        if self.is_postgres() {
+            steps.extend([
+                (
+                    "attribute",
+                    "CREATE TYPE place AS (street text, zip int); ALTER TABLE $t ADD home place DEFAULT '(main,1)'",
+                    "ALTER TYPE place ADD ATTRIBUTE country text",
+                    1,
+                ),
+                ("attribute", "", "ALTER TYPE place RENAME ATTRIBUTE zip TO code", 0),
+                (
+                    "inner",
+                    "CREATE TYPE mood AS ENUM ('low'); CREATE TYPE day AS (mood mood, hours int); \
+                     ALTER TABLE $t ADD week day[] DEFAULT ARRAY['(low,8)'::day]",
+                    "ALTER TYPE mood ADD VALUE 'high'",
+                    0,
+                ),
+                ("inner", "", "ALTER TYPE mood RENAME VALUE 'low' TO 'calm'", 1),
+                ("inner", "", "ALTER TYPE day DROP ATTRIBUTE hours", 1),
+            ]);
+        } else {
+            // Without a space after the semicolon, both statements run in one session.
+            steps.extend([
+                (
+                    "lax",
+                    "UPDATE $t SET v = NULL WHERE id = 1",
+                    "SET sql_mode = '';ALTER TABLE $t MODIFY v varchar(5) NOT NULL",
+                    1,
+                ),
+                (
+                    "lax",
+                    "UPDATE $t SET v = 'long' WHERE id = 2",
+                    "SET sql_mode = '';ALTER TABLE $t MODIFY v varchar(2) NOT NULL",
+                    1,
+                ),
+                ("lax", "", "ALTER TABLE $t MODIFY v varchar(40) NOT NULL", 0),
+                ("generated", "", "ALTER TABLE $t MODIFY price int", 1),
+            ]);
+        }
+        for (name, preparation, ..) in [("clock", "", "", 0)].iter().chain(&steps) {
+            let table = format!("cost_{name}");
+            if self.tables(&table).is_empty() {
+                self.migrate(&table, CREATE);
+            }
+            if !preparation.is_empty() {
+                self.migrate(&table, preparation);
+            }
+        }
+
+        let folder = self.mirror("cost", [""; 3]);
+        let mut run = supervised(folder.path(), "");
+        let mut ledger = Ledger::open(self, folder.path(), "cost", &mut run);
+        for (name, _, migration, snapshots) in steps {
+            let table = format!("cost_{name}");
+            let before = ledger.tables[&table].snapshots;
+            self.migrate(&table, migration);
+            ledger.check_step(&mut run, std::slice::from_ref(&table));
+            assert_eq!(ledger.tables[&table].snapshots - before, snapshots, "{migration}");
+            if migration == GENERATED {
+                assert_eq!((self.query)("SELECT concat(count(price), '') FROM copy_cost_generated"), ["0"]);
+                assert!(run.log().contains("cost_generated is now generated"), "{}", run.log());
+            }
+        }
+        ledger.check_restart(run);
     }
 
     /// Makes each migration under a query that sums a column, and crashes between the changes of the copies.
@@ -172,6 +355,9 @@ impl Database<'_> {
         self.migrate("life", "ALTER TABLE $t $drop_key");
         run.until(|run| run.log().contains("is no longer copied"));
         run.until(|_| !self.is_postgres() || (self.query)("SELECT pubname FROM pg_publication").is_empty());
+        self.migrate("life_beside", CREATE);
+        self.await_copies(&mut run, "life_beside");
+        let before = self.work("life_beside", &run.log());
         for (migration, table, columns) in [
             ("DELETE FROM $t WHERE id = 1; ALTER TABLE $t ADD PRIMARY KEY (id)", "life", "id v"),
             ("ALTER TABLE $t RENAME COLUMN v TO w; UPDATE $t SET w = 5", "life", "id w"),
@@ -181,6 +367,7 @@ impl Database<'_> {
             self.migrate("life", migration);
             self.await_copies(&mut run, table);
             assert_eq!(self.columns(&format!("copy_{table}")).join(" "), columns, "{}", run.log());
+            assert_eq!(self.work("life_beside", &run.log()), before, "{migration}");
         }
         assert!(self.columns("copy_life").is_empty());
         self.migrate("life2", "DROP TABLE $t");

@@ -38,6 +38,9 @@ pub struct StoredCopy {
     pub former_columns: BTreeSet<String>,
     /// The changes that the target may still lack.
     pub pending: BTreeSet<SchemaChange>,
+    /// Those of `former_columns` that the table has again as generated ones, until their values are cleared in the target.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stale_columns: BTreeSet<String>,
     /// The generation that found the last change. Its checkpoints and all later ones have the rows of `schema`.
     pub changed_in: u64,
     /// The correction that the checkpoints from generation `resync_from` up to `changed_in` need.
@@ -47,6 +50,14 @@ pub struct StoredCopy {
     /// True if that correction is a rewrite which checkpoints do not wait for. A checkpoint in which the table is absent still needs it.
     #[serde(default)]
     pub is_rewritten_later: bool,
+}
+
+impl StoredCopy {
+    /// All changes that the target may still lack, in the order in which they are applied.
+    pub fn pending_changes(&self) -> Vec<SchemaChange> {
+        let cleared = self.stale_columns.iter().cloned().map(SchemaChange::ClearColumn);
+        self.pending.iter().cloned().chain(cleared).collect()
+    }
 }
 
 /// See [`StoredCopy::status`].

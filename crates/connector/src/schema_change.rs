@@ -21,6 +21,9 @@ pub struct TableSchema {
     pub id: Option<u64>,
     /// The columns that are copied.
     pub columns: Vec<ColumnSchema>,
+    /// The names of the generated columns that are not copied.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub generated_columns: Vec<String>,
     /// The highest id that any column of the table has had.
     pub last_column_id: Option<u32>,
     /// The names of the key's columns.
@@ -88,6 +91,9 @@ pub enum SchemaChange {
     AllowNull(String),
     /// The column is dropped. Only on the user's request.
     DropColumn(String),
+    /// The column loses its values, because the table now has a generated column of this name. It is never stored as pending, since
+    /// 0.4.0 could not read it.
+    ClearColumn(String),
     /// Another copy of the same mirror, the target with this name, is dropped. Only on the user's request.
     DropTable(String),
 }
@@ -160,7 +166,8 @@ impl Difference {
                     difference.compare_column(old, new, now);
                 }
                 None if !before.has_column(name) => {
-                    let is_new = new.id.is_none() || new.id > before.last_column_id;
+                    let was_generated = before.generated_columns.iter().any(|old| present_name(old) == *name);
+                    let is_new = !was_generated && (new.id.is_none() || new.id > before.last_column_id);
                     let is_null = new.began_as_null && is_new && !is_rewritten;
                     let resync = if is_null { Resync::None } else { Resync::Compare };
                     difference.add(SchemaChange::AddColumn(name.clone()), resync);

@@ -466,6 +466,12 @@ fn a_mirror_follows_some_random_migrations() {
 }
 
 #[test]
+#[ignore = "needs MySQL"]
+fn a_migration_that_logs_no_rows_reaches_the_copy_by_at_most_one_snapshot() {
+    with_database(|database| database.check_cost_of_migrations());
+}
+
+#[test]
 #[ignore = "slow, needs MySQL"]
 fn a_mirror_follows_all_migrations_in_a_random_order() {
     with_database(|database| database.check_random_migrations("many", usize::MAX));

@@ -104,6 +104,19 @@ fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn staged_rows_bring_no_values_into_a_column_that_has_become_generated() {
+    let from = database("staged_twice", "CREATE TABLE t (id int PRIMARY KEY, twice int); INSERT INTO t VALUES (1, 7)");
+    let into = database("staged_twice_copy", "SELECT");
+    let folder = folder_with(&documented(&from, &into));
+    Program::run(folder.path(), "", Some("publish.begun@1:kill")).dies();
+    sql(&from, "ALTER TABLE t DROP twice, ADD twice int GENERATED ALWAYS AS (id * 2) STORED; INSERT INTO t VALUES (2)");
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| is_mirrored(&from, &into));
+    assert_eq!(sql(&into, "TABLE shop.t ORDER BY id"), "1|NULL\n2|NULL");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catalog() {
     let url = database(
         "unmirrored",
@@ -124,8 +137,9 @@ fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catal
         let said = refusal(folder.path(), "check pipeline.sql");
         assert!(said.contains(expected), "{said}");
     }
+    sql(&url, "CREATE TYPE pair AS (x int); ALTER TABLE a ADD p pair");
     let folder = folder_with(&format!(
-        "CREATE TABLE a WITH {}; CREATE TABLE b WITH {}; INSERT INTO b SELECT id, upper(v) FROM a;",
+        "CREATE TABLE a WITH {}; CREATE TABLE b WITH {}; INSERT INTO b SELECT id, concat(upper(v), p) FROM a;",
         side("a"),
         side("b")
     ));
@@ -134,6 +148,10 @@ fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catal
     run.until(|_| sql(&url, "TABLE b") == "1|X");
     sql(&url, "UPDATE a SET id = 2");
     run.until(|_| sql(&url, "TABLE b") == "2|X");
+
+    // Outside a mirror, a changed composite type only gets a warning.
+    sql(&url, "ALTER TYPE pair ADD ATTRIBUTE y int; UPDATE a SET id = 3");
+    run.until(|run| sql(&url, "TABLE b") == "3|X" && run.log().contains("an attribute was added or dropped"));
 }
 
 #[test]
@@ -199,6 +217,12 @@ fn a_mirror_follows_some_random_migrations() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
+fn a_migration_that_logs_no_rows_reaches_the_copy_by_at_most_one_snapshot() {
+    with_database("mirror_cost", |database| database.check_cost_of_migrations());
+}
+
+#[test]
 #[ignore = "slow, needs PostgreSQL"]
 fn a_mirror_follows_all_migrations_in_a_random_order() {
     with_database("mirror_many", |database| database.check_random_migrations("many", usize::MAX));
@@ -232,24 +256,29 @@ fn only_migrations_that_change_rows_outside_the_log_take_a_snapshot() {
     );
     let into = database("unlogged_changes_copy", "SELECT");
     let folder = folder_with(&documented(&from, &into));
-    for (migration, takes_snapshot) in [
-        ("INSERT INTO p VALUES (1)", false),
+    for (migration, snapshots) in [
+        ("INSERT INTO p VALUES (1)", ""),
         (
             "ALTER TABLE t ADD a int, ALTER v TYPE text, DROP old, ALTER n SET NOT NULL; UPDATE t SET a = 1, v = 'a longer text'; \
              CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (2)",
-            false,
+            "",
         ),
         (
             "ALTER TABLE t ALTER n TYPE int USING n * 100; CREATE TABLE p3 (LIKE p INCLUDING ALL); INSERT INTO p3 VALUES (3); \
              ALTER TABLE p ATTACH PARTITION p3 FOR VALUES IN (3)",
-            true,
+            "p t",
         ),
-        ("ALTER TABLE p DETACH PARTITION p1", true),
+        ("ALTER TABLE p DETACH PARTITION p1", "p"),
+        ("UPDATE t SET a = 2", ""),
     ] {
         sql(&from, migration);
         let mut run = Program::run(folder.path(), "", None);
         run.until(|_| is_mirrored(&from, &into));
-        assert_eq!(run.log().contains("new snapshot"), takes_snapshot, "{}", run.log());
+        let log = run.log();
+        let has_snapshot = |table: &&str| {
+            log.lines().any(|line| line.contains("new snapshot") && line.contains(&format!("shop_from_public_{table}")))
+        };
+        assert_eq!(Vec::from_iter(["p", "t"].into_iter().filter(has_snapshot)).join(" "), snapshots, "{log}");
         run.stop();
     }
 }

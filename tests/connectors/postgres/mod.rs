@@ -14,6 +14,7 @@ mod lakes;
 mod leftovers;
 mod lookup;
 mod mirror;
+mod mirror_names;
 mod outages;
 mod pipeline;
 mod publish;

@@ -100,6 +100,7 @@ impl Alteration<'_> {
             _ if self.existing.is_empty() => Ok(()),
             SchemaChange::DeleteRows => self.run(format!("DELETE FROM {}", self.ddl.quote_table(self.table)?)),
             SchemaChange::ChangeKey => self.change_key(),
+            SchemaChange::ClearColumn(name) => self.clear_column(name),
             // The type of a column may depend on whether it is in the key, so both change together.
             SchemaChange::ChangeType(_) | SchemaChange::WidenColumn(_)
                 if self.changes.contains(&SchemaChange::ChangeKey) =>
@@ -154,6 +155,14 @@ impl Alteration<'_> {
             }
             altered => altered,
         }
+    }
+
+    /// Gives all rows the value that new rows get. Unlike NULL, DEFAULT is also accepted if the copy generates the column itself.
+    fn clear_column(&mut self, name: &str) -> Result<()> {
+        let Some(column) = self.find(name).filter(|_| self.wanted.type_of(name).is_none()) else { return Ok(()) };
+        let column = self.ddl.quote_column(&column.name);
+        let table = self.ddl.quote_table(self.table)?;
+        self.run(format!("UPDATE {table} SET {column} = DEFAULT WHERE {column} IS NOT NULL"))
     }
 
     fn change_key(&mut self) -> Result<()> {

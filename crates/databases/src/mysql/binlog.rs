@@ -17,9 +17,9 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Micros;
 use highwater_format::change::event::Operation;
 use highwater_format::declared::same_name;
-use mysql::binlog::EventType;
-use mysql::binlog::events::{Event, EventData, RotateEvent, RowsEventData, TableMapEvent};
-use mysql::consts::ColumnType;
+use mysql::binlog::events::{Event, EventData, RotateEvent, RowsEventData, StatusVarVal, StatusVars, TableMapEvent};
+use mysql::binlog::{EventType, StatusVarKey};
+use mysql::consts::{ColumnType, SqlMode};
 use mysql::prelude::Queryable;
 use mysql::{BinlogRequest, Conn, Value};
 use std::cell::RefCell;
@@ -292,10 +292,11 @@ impl Decoder<'_> {
             }
             EventData::QueryEvent(statement) if statement.query_raw() != b"BEGIN" => {
                 self.in_xa |= statement.query_raw().starts_with(b"XA START");
-                self.on_statement(&Statement::parse(&statement.query(), &statement.schema()), feed)
+                let is_strict = is_strict(statement.status_vars());
+                self.on_statement(&Statement::parse(&statement.query(), &statement.schema()), is_strict, feed)
             }
             EventData::ExecuteLoadQueryEvent(load) => {
-                self.on_statement(&Statement::parse(&load.query(), &load.schema()), feed)
+                self.on_statement(&Statement::parse(&load.query(), &load.schema()), is_strict(load.status_vars()), feed)
             }
             EventData::IncidentEvent(_) => {
                 Err(Error::gap("the binary log has an incident event: changes are missing from it").help(START_OVER))
@@ -371,7 +372,7 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    fn on_statement(&mut self, statement: &Statement, feed: &mut Feed) -> Result<()> {
+    fn on_statement(&mut self, statement: &Statement, is_strict: bool, feed: &mut Feed) -> Result<()> {
         match statement.effect(self.target()) {
             Some(Effect::Truncates) => {
                 self.table.child_rows().into_iter().for_each(|rows| rows.clear());
@@ -386,7 +387,7 @@ impl Decoder<'_> {
             Some(Effect::Alters(_))
                 if self.table.layout.snapshots_after_gap
                     && self.table.layout.version.is_some()
-                    && statement.may_change_values() =>
+                    && statement.may_change_values(is_strict) =>
             {
                 Err(unlogged("the table was altered"))
             }
@@ -459,6 +460,13 @@ impl Decoder<'_> {
         }
         Ok(())
     }
+}
+
+/// True if the statement that was logged with `variables` ran in a strict `sql_mode`.
+fn is_strict<'a>(variables: &'a StatusVars<'a>) -> bool {
+    let Some(variable) = variables.get_status_var(StatusVarKey::SqlMode) else { return false };
+    let strict = SqlMode::MODE_STRICT_TRANS_TABLES | SqlMode::MODE_STRICT_ALL_TABLES;
+    matches!(variable.get_value(), Ok(StatusVarVal::SqlMode(mode)) if mode.get().intersects(strict))
 }
 
 fn logged_without(setting: &str) -> Error {

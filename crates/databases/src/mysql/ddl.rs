@@ -11,7 +11,8 @@ use crate::database::mapping::{Column, Storage};
 use arrow::datatypes::{DataType, TimeUnit};
 use highwater_connector::catalog::{CatalogColumn, CatalogTable};
 use highwater_connector::{Context, Options};
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
+use highwater_format::declared::same_name;
 use std::collections::BTreeMap;
 use tracing::info;
 
@@ -29,6 +30,9 @@ const EXACT_COLLATION: &str = "SELECT collation_name FROM information_schema.col
 
 /// The characters that the columns of a key have together: 3072 bytes.
 const KEY_CHARACTERS: usize = 768;
+
+/// The longest name of a table or a column.
+const NAME_CHARACTERS: usize = 64;
 
 /// The code of the error that a column exists already.
 const DUPLICATE_COLUMN: u16 = 1060;
@@ -122,6 +126,27 @@ pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
         _ => "longtext",
     }
     .into()
+}
+
+/// Refuses the names that the server cannot give to `table` or its columns.
+pub(super) fn check_names(table: &str, creation: &Creation) -> Result<()> {
+    let is_refused = |name: &&str| {
+        name.chars().count() > NAME_CHARACTERS
+            || name.ends_with(|letter: char| letter.is_ascii_whitespace())
+            || name.contains(|letter: char| letter.len_utf8() > 3)
+    };
+    if let Some(name) = creation.names().chain([table]).find(is_refused) {
+        return Err(Error::invalid(format!("MySQL does not accept the name \"{name}\"")).help(format!(
+            "a name has at most {NAME_CHARACTERS} characters, none beyond U+FFFF, and no space at its end"
+        )));
+    }
+    for (index, name) in creation.names().enumerate() {
+        if let Some(other) = creation.names().take(index).find(|other| same_name(other, name)) {
+            return Err(Error::invalid(format!("MySQL cannot tell the columns \"{other}\" and \"{name}\" apart"))
+                .help("give one of them another name"));
+        }
+    }
+    Ok(())
 }
 
 /// Creates `tables`, each of which comes with its name.

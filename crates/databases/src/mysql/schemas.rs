@@ -170,7 +170,9 @@ impl MysqlCatalog {
                 altered_by: String::new(),
             })
         };
+        let generated = columns.iter().filter(|(column, _)| column.is_generated && !key.contains(&column.name));
         let schema = TableSchema {
+            generated_columns: generated.map(|(column, _)| column.name.clone()).collect(),
             columns: table.columns.iter().filter_map(describe).collect(),
             key: key.clone(),
             ..TableSchema::default()

@@ -45,6 +45,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let server = Arc::new(Server::read(options)?);
     let name = options.required(&TABLE_NAME)?.to_owned();
     let creation = Creation::of(table, ddl::type_of)?;
+    creation.iter().try_for_each(|creation| ddl::check_names(&name, creation))?;
     let has_rows = has_rows(Arc::clone(&server), name.clone());
     let connect = move || {
         let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;

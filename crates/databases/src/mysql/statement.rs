@@ -128,21 +128,26 @@ impl<'a> Statement<'a> {
         is_altered.then_some(Effect::Alters(removed))
     }
 
-    /// True if this ALTER TABLE may give existing rows other values: by a new column that is not NULL, or by a conversion.
-    pub(super) fn may_change_values(&self) -> bool {
+    /// True if this ALTER TABLE may give existing rows other values: by a new column that is not NULL, or by a conversion. Unless it ran in a
+    /// session that `is_strict`, MySQL also replaces the texts and NULLs that do not fit a column, where it would otherwise fail.
+    pub(super) fn may_change_values(&self, is_strict: bool) -> bool {
         let is_any = |at: usize, words: &[&str]| {
             self.word(at).is_some_and(|word| words.iter().any(|other| same_name(word, other)))
         };
-        let keeps_values = |at: usize| is_any(at, &["varchar", "text", "mediumtext", "longtext", "enum"]);
+        let keeps_values = |at: usize| is_strict && is_any(at, &["varchar", "text", "mediumtext", "longtext", "enum"]);
         self.clauses().into_iter().any(|clause| {
             let words = &self.keywords[clause.clone()];
             let column = clause.start + 1 + usize::from(words.get(1) == Some(&COLUMN));
             match words {
                 [ADD, INDEX | KEY | UNIQUE | PRIMARY | FOREIGN | CHECK | CONSTRAINT | PARTITION, ..] => false,
                 [ADD, ..] => {
+                    // A later MODIFY can make a stored generated column an ordinary one, which keeps its values.
                     words.contains(&AUTO_INCREMENT)
+                        || (words.contains(&AS) && words.contains(&STORED))
                         || words.windows(2).any(|two| two == [NOT, NULL] || (two[0] == DEFAULT && two[1] != NULL))
                 }
+                [MODIFY | CHANGE, ..] if words.contains(&AS) => true,
+                [CONVERT, ..] => !is_strict,
                 [MODIFY, ..] => !keeps_values(column + 1),
                 [CHANGE, ..] => !keeps_values(column + 2),
                 _ => is_any(clause.start, &["import"]),

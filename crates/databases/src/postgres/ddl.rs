@@ -25,6 +25,8 @@ WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgene
 /// The server cuts longer names, so two could become one.
 const NAME_BYTES: usize = 63;
 
+const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"];
+
 /// The table that `options` name.
 pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable> {
     let name = TableName::read(options, &TABLE_NAME)?;
@@ -114,25 +116,34 @@ pub(super) fn type_of(data_type: &DataType, _key_columns: usize) -> String {
     }
 }
 
-/// The statement that creates table `name`, or adds the columns that are not among its `existing` ones. None if nothing is missing.
-pub(super) fn creation_statement(name: &TableName, creation: &Creation, existing: &[String]) -> Result<Option<String>> {
+/// Refuses the names that the server cannot give to table `name` or its columns.
+pub(super) fn check_names(name: &TableName, creation: &Creation) -> Result<()> {
     let mut names = name.schema().into_iter().chain([name.table()]).chain(creation.names());
     if let Some(long) = names.find(|name| name.len() > NAME_BYTES) {
         return Err(Error::invalid(format!("PostgreSQL would cut the name \"{long}\" to {NAME_BYTES} bytes"))
-            .help("choose a shorter name, or exclude the table from the mirror with '!' in 'table-name'"));
+            .help("choose a shorter name"));
     }
+    if let Some(column) = creation.names().find(|column| SYSTEM_COLUMNS.contains(column)) {
+        return Err(Error::invalid(format!("\"{column}\" is the name of a system column in PostgreSQL"))
+            .help("give the column another name"));
+    }
+    Ok(())
+}
+
+/// The statement that creates table `name`, or adds the columns that are not among its `existing` ones. None if nothing is missing.
+pub(super) fn creation_statement(name: &TableName, creation: &Creation, existing: &[String]) -> Option<String> {
     let table = name.sql();
     if existing.is_empty() {
         info!(table, "creating the table");
-        return Ok(Some(format!("CREATE TABLE IF NOT EXISTS {table} {}", creation.elements(quoted))));
+        return Some(format!("CREATE TABLE IF NOT EXISTS {table} {}", creation.elements(quoted)));
     }
     let missing = creation.missing(existing, quoted);
     if missing.is_empty() {
-        return Ok(None);
+        return None;
     }
     info!(table, columns = missing.join(", "), "adding columns");
     let clauses = Vec::from_iter(missing.iter().map(|column| format!("ADD COLUMN IF NOT EXISTS {column}")));
-    Ok(Some(format!("ALTER TABLE {table} {}", clauses.join(", "))))
+    Some(format!("ALTER TABLE {table} {}", clauses.join(", ")))
 }
 
 /// Runs the [creation statements](creation_statement) of `tables`, and creates their schemas.

@@ -12,11 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio_postgres::types::Type;
 use tracing::warn;
 
-/// The columns `$2` of table `$1`, with the values of their enums, also of those in domains and arrays.
+/// The columns `$2` of table `$1`, with the values of their enums and the attributes of their composite types, also of those within domains,
+/// arrays, ranges and other composite types. A dropped attribute stays in the catalog, and the name of one is not a part of any value.
 const COLUMNS: &str = "\
-WITH RECURSIVE used(attnum, type) AS (SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attname::text = ANY ($2) \
-  UNION SELECT u.attnum, greatest(t.typbasetype, t.typelem) FROM used u JOIN pg_type t ON t.oid = u.type) \
-SELECT a.attname::text, a.attnum, a.atttypid, a.atttypmod, e.oid, e.enumlabel::text \
+WITH RECURSIVE used(attnum, type, is_inner) AS ( \
+  SELECT attnum, atttypid, false FROM pg_attribute WHERE attrelid = $1 AND attname::text = ANY ($2) \
+  UNION SELECT u.attnum, part.type, u.is_inner OR t.typtype NOT IN ('b', 'd') FROM used u JOIN pg_type t ON t.oid = u.type CROSS JOIN LATERAL ( \
+    SELECT refobjid FROM pg_depend WHERE classid = 'pg_type'::regclass AND objid = t.oid AND refclassid = classid UNION ALL \
+    SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid AND attnum > 0) part(type)) \
+SELECT a.attname::text, a.attnum, a.atttypid, a.atttypmod, e.oid, e.enumlabel::text, u.is_inner, u.type, \
+  (SELECT ARRAY(SELECT f.atttypid FROM pg_attribute f WHERE f.attrelid = t.typrelid AND f.attnum > 0 ORDER BY f.attnum)::text \
+    FROM pg_type t WHERE t.oid = u.type AND t.typtype = 'c') \
 FROM used u JOIN pg_attribute a ON a.attrelid = $1 AND a.attnum = u.attnum LEFT JOIN pg_enum e ON e.enumtypid = u.type ORDER BY e.oid";
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -39,6 +45,25 @@ struct Column {
     type_oid: u32,
     digits: Option<i32>,
     labels: Option<Digest>,
+    /// The types of the attributes of each composite type in it, by that type's oid. Empty in the facts of 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    composites: Entries,
+    /// In place of `labels`, if the enums are within composite types or ranges. 0.4.0 does not find these, and would take them for renamed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inner_labels: Option<Digest>,
+}
+
+impl Column {
+    /// Describes a change within a composite type or a range that has changed the text of values. `labels` are those of the column `now`.
+    fn find_inner_change(&self, now: &Column, labels: &Entries) -> Option<&'static str> {
+        if self.type_oid != now.type_oid {
+            return None;
+        }
+        if !self.composites.is_empty() && self.composites != now.composites {
+            return Some("an attribute was added or dropped");
+        }
+        self.inner_labels.as_ref().filter(|before| !before.is_kept_in(labels)).map(|_| "a value of an enum was renamed")
+    }
 }
 
 /// Rows of the catalog in the order of their oids, each with a text.
@@ -127,6 +152,17 @@ impl Facts {
                     if is_renamed && before.type_oid == now.type_oid {
                         return Err(unlogged(&format!("a value of the enum of column \"{name}\" was renamed")));
                     }
+                    if let Some(change) = before.find_inner_change(&now, &labels) {
+                        let change = format!("within the type of column \"{name}\", {change}");
+                        if layout.expects_exact_rows() {
+                            return Err(unlogged(&change));
+                        }
+                        // Earlier releases went on, so other tables only get a warning.
+                        warn!(
+                            table = relation.name,
+                            "{change}, and the rows that were read keep their old values: {START_OVER}"
+                        );
+                    }
                 }
                 _ => {}
             }
@@ -136,7 +172,11 @@ impl Facts {
     }
 
     pub(super) fn has_enums(&self) -> bool {
-        self.columns.values().any(|column| column.labels.is_some())
+        self.columns.values().any(|column| column.labels.is_some() || column.inner_labels.is_some())
+    }
+
+    pub(super) fn has_composites(&self) -> bool {
+        self.columns.values().any(|column| !column.composites.is_empty())
     }
 
     /// True if the publication was dropped and created again.
@@ -149,14 +189,25 @@ impl Facts {
 /// The columns that are read, with the values of their enums.
 fn columns(client: &Client, relation: &Relation) -> Result<BTreeMap<String, (Column, Entries)>> {
     let mut columns = BTreeMap::new();
+    let mut with_inner_types = BTreeSet::<String>::new();
     for row in client.query(COLUMNS, &[&relation.oid, &relation.column_names()])? {
-        let column =
-            Column { number: row.get(1), type_oid: row.get(2), digits: digits(row.get(2), row.get(3)), labels: None };
-        let (_, labels) = columns.entry(row.get(0)).or_insert((column, Entries::new()));
+        let column = Column {
+            number: row.get(1),
+            type_oid: row.get(2),
+            digits: digits(row.get(2), row.get(3)),
+            labels: None,
+            composites: Entries::new(),
+            inner_labels: None,
+        };
+        let (column, labels) = columns.entry(row.get::<_, String>(0)).or_insert((column, Entries::new()));
         labels.extend(row.get::<_, Option<u32>>(4).map(|oid| (oid, row.get(5))));
+        with_inner_types.extend(row.get::<_, bool>(6).then(|| row.get::<_, String>(0)));
+        column.composites.extend(row.get::<_, Option<String>>(8).map(|attributes| (row.get(7), attributes)));
     }
-    for (column, labels) in columns.values_mut() {
-        column.labels = (!labels.is_empty()).then(|| Digest::of(labels));
+    for (name, (column, labels)) in &mut columns {
+        column.composites.sort();
+        let digest = if with_inner_types.contains(name) { &mut column.inner_labels } else { &mut column.labels };
+        *digest = (!labels.is_empty()).then(|| Digest::of(labels));
     }
     Ok(columns)
 }

@@ -60,8 +60,10 @@ pub(super) struct Watched<'a> {
 }
 
 impl Watched<'_> {
+    /// A stamp does not cover the attributes of composite types.
     fn needs_check(&self, stamp: &Stamp) -> bool {
-        stamp.is_none() || lock(&self.facts).1 != *stamp
+        let (facts, checked) = &*lock(&self.facts);
+        stamp.is_none() || checked != stamp || facts.has_composites()
     }
 
     /// Compares the catalog with the facts.
@@ -73,7 +75,8 @@ impl Watched<'_> {
     }
 
     fn needs_guard(&self, stamp: &Stamp) -> bool {
-        stamp.is_none() || lock(&self.guard).1 != *stamp
+        let is_guarded = lock(&self.guard).1 == *stamp;
+        !is_guarded || self.needs_check(stamp)
     }
 
     /// Does the checks that need not come before any record is handed over.

@@ -44,7 +44,8 @@ CASE WHEN c.relpersistence <> 'p' THEN 'unlogged' \
 /// The columns of table `$1`. A column that was added with a constant default has a "missing" value, in each partition.
 const COLUMNS: &str = "\
 SELECT a.attname::text, a.attnum, format_type(a.atttypid, a.atttypmod), NOT a.attnotnull, a.xmin::text, \
-  NOT EXISTS (SELECT FROM pg_attribute m WHERE m.attrelid = ANY ($2) AND m.attname = a.attname AND m.atthasmissing) \
+  NOT EXISTS (SELECT FROM pg_attribute m WHERE m.attrelid = ANY ($2) AND m.attname = a.attname AND m.atthasmissing), \
+  a.attgenerated <> '' AND NOT a.attisdropped \
 FROM pg_attribute a WHERE a.attrelid = $1 AND a.attnum > 0";
 
 /// The partitions of table `$1`, and whether each began empty. ATTACH PARTITION updates all columns, so a partition was created as
@@ -169,6 +170,7 @@ impl PostgresCatalog {
         let schema = TableSchema {
             id: Some(listed.oid.into()),
             columns: table.columns.iter().filter_map(column).collect(),
+            generated_columns: rows.iter().filter(|row| row.get(6)).map(|row| row.get(0)).collect(),
             last_column_id: rows.iter().map(id_of).max(),
             key: table.key.clone(),
             storage: listed.file.clone(),

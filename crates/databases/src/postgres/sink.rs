@@ -25,6 +25,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let progress = options.text(&PROGRESS_TABLE);
     progress.map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
     let creation = Creation::of(table, ddl::type_of)?;
+    creation.iter().try_for_each(|creation| ddl::check_names(&name, creation))?;
     let has_rows = has_rows(server.clone(), name.clone());
     let connect = move || {
         let client = server.connect(&name.display())?;
@@ -113,8 +114,7 @@ impl Connection for SinkConnection {
             };
             let name = TableName::parse(&table.name)?;
             let existing: Vec<String> = rows.iter().map(|row| row.get(2)).collect();
-            let statement =
-                ddl::creation_statement(&name, creation, &existing).map_err(|error| error.within(name.display()))?;
+            let statement = ddl::creation_statement(&name, creation, &existing);
             statements.extend(statement.map(|statement| (name, statement)));
         }
         if !statements.is_empty() {

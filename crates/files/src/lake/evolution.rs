@@ -194,7 +194,7 @@ impl DeclaredTable {
                         schema.allow_null(column);
                     }
                 }
-                SchemaChange::DropColumn(name) if find(declared, name).is_none() => {
+                SchemaChange::DropColumn(name) | SchemaChange::ClearColumn(name) if find(declared, name).is_none() => {
                     stored(name).map_or(Ok(()), |column| schema.remove(column))?;
                 }
                 _ => {}

@@ -14,10 +14,11 @@ use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
 use highwater_checkpoint::store::Store;
 use highwater_connector::catalog::Rename;
-use highwater_connector::schema_change::{Difference, Resync, SchemaChange, TableSchema};
+use highwater_connector::schema_change::{ColumnSchema, Difference, Resync, SchemaChange, TableSchema};
 use highwater_connector::{Sink, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
+use highwater_core::time::Watermark;
 use highwater_plan::mirrors::Mirror;
 use highwater_plan::{Plan, SinkStep, SourceStep};
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +123,10 @@ impl ChangedSchemas {
     /// The logged renames since the checkpoint. The log is read only if a name has disappeared.
     fn read_renames(&self, mirror: &Mirror, manifest: Option<&Manifest>) -> Result<Vec<Rename>> {
         let has_lost_name = |copy: &&StoredCopy| {
-            let lacks_column = |now: &TableSchema| copy.schema.columns.iter().any(|old| !now.has_column(&old.name));
+            let lacks_column = |now: &TableSchema| {
+                copy.schema.columns.iter().any(|old| !now.has_column(&old.name))
+                    || copy.schema.generated_columns.iter().any(|old| !now.generated_columns.contains(old))
+            };
             mirror.declares(&copy.source) && mirror.schemas.get(&copy.source).is_none_or(lacks_column)
         };
         let affected = self.before.copies.values().filter(has_lost_name);
@@ -213,6 +217,7 @@ impl ChangedSchemas {
         copy.pending.extend(changes);
         copy.former_columns.extend(stored.schema.columns.iter().map(|column| column.name.clone()));
         copy.former_columns.retain(|name| !table.schema.has_column(name));
+        note_stale_columns(&mut copy, &stored.schema, table);
         if let Some(step) = &former_step {
             copy.pending.insert(SchemaChange::RenameTable(stored.table_name.clone()));
             self.now.copies.entry(step.clone()).and_modify(|former| former.status = CopyStatus::Gone);
@@ -271,7 +276,14 @@ impl ChangedSchemas {
 
     /// True if no copy has to be altered or written again.
     pub fn are_none(&self) -> bool {
-        self.now == self.before && self.now.copies.values().all(|copy| copy.pending.is_empty())
+        // 0.4.0 has not stored the generated columns, and learning of them alters no copy.
+        let without_generated = |stored: &StoredCopies| {
+            let mut stored = stored.clone();
+            stored.copies.values_mut().for_each(|copy| copy.schema.generated_columns.clear());
+            stored
+        };
+        without_generated(&self.now) == without_generated(&self.before)
+            && self.now.copies.values().all(|copy| copy.pending_changes().is_empty())
     }
 
     /// Stores the schemas, and alters the copies.
@@ -291,8 +303,8 @@ impl ChangedSchemas {
         let mut refused = Vec::new();
         for (id, sink) in plan.sinks() {
             let copy = self.now.copies.get_mut(&plan.steps[id].name);
-            let Some(copy) = copy.filter(|copy| !copy.pending.is_empty()) else { continue };
-            let changes = Vec::from_iter(copy.pending.iter().cloned());
+            let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
+            let changes = copy.pending_changes();
             fail::point("schemas.stored")?;
             let is_comparable =
                 plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());
@@ -304,6 +316,7 @@ impl ChangedSchemas {
                         Repair::request(store, vec![sink.table.clone()], "it has followed a migration late")?;
                     }
                     copy.pending.clear();
+                    copy.stale_columns.clear();
                 }
                 // The publisher sets the copy aside if rows do not fit it.
                 Err(error) if error.kind() != ErrorKind::Unavailable && (is_comparable || is_harmless) => {
@@ -346,7 +359,24 @@ fn retry_in_background(refused: Vec<(Arc<dyn Sink>, Vec<SchemaChange>)>, local: 
 /// True if a copy that lacks `change` gets no wrong values.
 fn can_wait(change: &SchemaChange) -> bool {
     use SchemaChange::*;
-    matches!(change, AddColumn(_) | WidenColumn(_) | AllowNull(_) | DropColumn(_))
+    matches!(change, AddColumn(_) | WidenColumn(_) | AllowNull(_) | DropColumn(_) | ClearColumn(_))
+}
+
+/// Notes the former columns of `copy` that have become generated ones since the schema `before`. Their values in the copy would pass for
+/// those of the table.
+fn note_stale_columns(copy: &mut StoredCopy, before: &TableSchema, table: &Planned) {
+    copy.stale_columns.retain(|name| copy.former_columns.contains(name));
+    for name in &table.schema.generated_columns {
+        if copy.former_columns.contains(name) && !before.generated_columns.contains(name) {
+            let is_altered = table.sink.sink.evolution().is_some();
+            let effect = if is_altered { "loses its earlier values" } else { "may keep values that are out of date" };
+            let (schema, table) = &table.table;
+            warn!(
+                "column \"{name}\" of table {schema}.{table} is now generated, so it is no longer copied, and the copy {effect}"
+            );
+            copy.stale_columns.insert(name.clone());
+        }
+    }
 }
 
 /// The changes of `table` since `stored`, as far as its mirror applies them.
@@ -367,6 +397,15 @@ fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename]) -> 
         {
             difference.replace_column(&new.name, table.schema);
         }
+    }
+    // MySQL, whose columns have no ids, may replace NULLs when a column becomes NOT NULL. Only a source that takes a snapshot after a gap
+    // looks for that in its log.
+    let has_lost_nulls = |new: &ColumnSchema| {
+        let was_nullable = before.columns.iter().any(|old| old.name == new.name && old.is_nullable);
+        new.id.is_none() && was_nullable && !new.is_nullable
+    };
+    if !table.source.source.snapshots_after_gap() && table.schema.columns.iter().any(has_lost_nulls) {
+        difference.resync = difference.resync.max(Resync::Compare);
     }
     let permit = |change: SchemaChange| match change {
         SchemaChange::DropColumn(_) if !table.mirror.drops => None,
@@ -404,9 +443,11 @@ fn follow_renames(renames: &[Rename], table: &str, column: &str) -> (String, Str
     (table, column)
 }
 
+/// The splits of `table` that have not ended. A manifest also keeps the ended ones, such as that of a snapshot which was awaited.
 fn splits_of(manifest: Option<&Manifest>, table: &str) -> Vec<SplitStart> {
     let saved = manifest.iter().flat_map(|manifest| &manifest.sources).filter(|saved| saved.table == table);
-    saved.flat_map(|saved| &saved.splits).map(|split| split.start.clone()).collect()
+    let open = saved.flat_map(|saved| &saved.splits).filter(|split| split.watermark != Watermark::END);
+    open.map(|split| split.start.clone()).collect()
 }
 
 /// Makes the sink of `table` a new one, which gets all rows.

@@ -35,7 +35,7 @@ impl Session<'_> {
         }
         if rules.has(Old::PartialFlinkDialect) {
             (parsed, self.mirrors) =
-                mirrors::expand(self.text, statements::parse_by(self.text, rules), mode, connectors);
+                mirrors::expand(self.text, statements::parse_by(self.text, rules), mode, &self.choices, connectors);
         }
         let is_printed = |kind: &Kind| matches!(kind, Kind::Insert(insert) if insert.table.is_none());
         let mut printed = parsed.iter().filter(|statement| is_printed(&statement.kind)).count();

@@ -2,6 +2,9 @@
 //! and an INSERT. The catalog is read whenever the pipeline is planned, so each start finds the tables and columns that exist then.
 
 mod patterns;
+mod placeholders;
+mod targets;
+mod trial;
 
 use super::tables::check_options;
 use crate::text::create_mirror::CreateMirror;
@@ -23,11 +26,12 @@ use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options, P
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::mirrors::{Mirror as FollowedMirror, SharedFilter};
-use highwater_plan::{Connectors, Plan};
+use highwater_plan::{Choices, Connectors, Plan};
 use patterns::{ColumnPattern, TablePatterns};
 use sqlparser::ast::Ident;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use trial::Trial;
 
 type SharedCatalog = Arc<dyn Catalog>;
 type OptionTexts = BTreeMap<String, OptionText>;
@@ -37,6 +41,10 @@ const STARTUP_MODE: &str = "scan.startup.mode";
 
 /// The table in which sinks keep their markers. It is never copied.
 const PROGRESS_TABLE: &str = "highwater_progress";
+
+/// The advice for a table whose name does not fit the options after INTO.
+const NAME_ADVICE: &str =
+    "rename it, or leave it out with '!' in 'table-name' and copy it by a second mirror that names its target";
 
 /// The option after FROM that names the columns to read as texts.
 const TEXT_COLUMNS: &str = "text-columns";
@@ -62,6 +70,8 @@ pub(crate) struct Expanded {
     pub copies: Vec<MirrorCopy>,
     pub set_aside: Vec<TableStatus>,
     pub warnings: Vec<String>,
+    /// See [`Choices::mirrored_tables`].
+    mirrored_tables: BTreeSet<String>,
 }
 
 impl Expanded {
@@ -74,6 +84,7 @@ impl Expanded {
 
     pub fn add_to(self, mut plan: Plan) -> Plan {
         plan.warnings.extend(self.warnings);
+        plan.choices.mirrored_tables = self.mirrored_tables;
         Plan { mirrors: self.mirrors, copies: self.copies, set_aside: self.set_aside, ..plan }
     }
 }
@@ -83,12 +94,14 @@ pub(crate) fn expand(
     text: Text,
     statements: Vec<Statement>,
     mode: Mode,
+    choices: &Choices,
     connectors: &dyn Connectors,
 ) -> (Vec<Statement>, Expanded) {
     let mut expanded = Expanded::default();
     let expand_one = |statement: Statement| match &statement.kind {
         Kind::CreateMirror(mirror) => {
-            let found = Mirror::new(text, mirror, connectors).and_then(|mirror| mirror.statements(mode, &mut expanded));
+            let found = Mirror::new(text, mirror, connectors)
+                .and_then(|mirror| mirror.statements(mode, choices, &mut expanded));
             found.unwrap_or_else(|error| {
                 let error = if error.excerpt().is_some() { error } else { text.error_over(error, mirror.name.span) };
                 vec![Statement { start: statement.start, kind: Kind::Wrong(error, None) }]
@@ -127,7 +140,7 @@ impl<'a> Mirror<'a> {
         Ok(Mirror { text, statement, connectors, from: from.options, into: into.options })
     }
 
-    fn statements(&self, mode: Mode, expanded: &mut Expanded) -> Result<Vec<Statement>> {
+    fn statements(&self, mode: Mode, choices: &Choices, expanded: &mut Expanded) -> Result<Vec<Statement>> {
         self.check_path()?;
         let drops = Options::new(self.statement.into.clone()).choice(&ON_DROP)? == "drop";
         if mode == Mode::WithoutTables {
@@ -150,9 +163,17 @@ impl<'a> Mirror<'a> {
             let error = Error::invalid(format!("no table matches '{given}'")).external();
             unmatched = vec![error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'")];
         }
+
+        let mut trial = Trial::new(self);
+        for table in &mut tables {
+            let unreadable = table.obstacle.take().filter(|_| catalog.is_some());
+            table.obstacle = self.find_obstacle(table).or(unreadable).or_else(|| trial.check_names(&table.table).err());
+        }
+        self.assign_targets(&mut tables, choices, expanded)?;
+
         if catalog.is_none() {
             // The run would never take these tables up.
-            let refusal = |table: &DescribedTable| Some(self.find_obstacle(table)?.about(&table.table.option_value));
+            let refusal = |table: &DescribedTable| Some(table.obstacle.clone()?.about(&table.table.option_value));
             let advise_store = |error: Error| match error.advice().map(str::to_owned) {
                 Some(advice) if self.follows_migrations() && mode == Mode::Fixed => {
                     error.help(format!("{advice}; or SET 'checkpoint_store', and the mirror starts without it"))
@@ -164,16 +185,16 @@ impl<'a> Mirror<'a> {
         } else {
             expanded.warnings.extend(unmatched.iter().map(|error| format!("mirror {}: {error} yet", self.name())));
             tables.retain(|table| {
-                let obstacle = self.find_obstacle(table).or_else(|| table.obstacle.clone());
-                obstacle.inspect(|error| expanded.set_aside(&table.table.option_value, error)).is_none()
+                table.obstacle.as_ref().inspect(|error| expanded.set_aside(&table.table.option_value, error)).is_none()
             });
         }
-        self.check_copies(&tables, &patterns)?;
+        tables.iter().try_for_each(|table| self.check_copy_is_not_read(&table.table, &patterns))?;
+
         let mut statements = if tables.is_empty() { self.placeholder()? } else { Vec::new() };
         let mut schemas = BTreeMap::new();
         for DescribedTable { table, schema, version, .. } in tables {
             let from = self.source_options(&table, catalog.is_some().then_some(version.as_str()));
-            let into = self.copy_options(&table);
+            let into = self.copy_options(&table)?;
             statements.extend(self.copy_statements(&table, from.clone(), into.clone())?);
             let [source, sink] = ["from", "into"].map(|side| self.declared_name(&table, side));
             schemas.insert(source.clone(), schema);
@@ -290,11 +311,9 @@ impl<'a> Mirror<'a> {
         if table.columns.is_empty() || !table.key.iter().all(is_copied) {
             return Some(Error::invalid("it has no columns or a generated key, which its log lacks").help(leave_out));
         }
-        let only_adds =
-            text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot";
         let connector = text_of(&self.into, CONNECTOR.name);
         let applies_changes = self.takes(&self.into, &AUTO_CREATE);
-        let needs_key = connector == "upsert-kafka" || (applies_changes && !only_adds);
+        let needs_key = connector == "upsert-kafka" || (applies_changes && !self.only_adds());
         (table.key.is_empty() && needs_key).then(|| {
             Error::invalid("it has no primary key, so its changes cannot be applied").help(format!(
                 "add one, or {leave_out}; a second mirror with 'scan.changes' = 'inserts' copies its new rows"
@@ -302,32 +321,9 @@ impl<'a> Mirror<'a> {
         })
     }
 
-    /// Refuses two tables with one copy or one name in SQL, and a copy that would be copied in its turn.
-    fn check_copies(&self, tables: &[DescribedTable], patterns: &TablePatterns) -> Result<()> {
-        let (mut copies, mut names) = (BTreeMap::new(), BTreeMap::new());
-        for DescribedTable { table, .. } in tables {
-            let options = self.with_names(table);
-            let texts = Vec::from_iter(options.values().map(|option| option.text.clone()));
-            if let Some(other) = copies.insert(texts, &table.option_value) {
-                let error = Error::invalid(format!("{other} and {} would have the same copy", table.option_value));
-                return Err(error.help("put {table} into the 'table-name', 'topic' or 'path' after INTO, and {schema} too if several schemas are mirrored"));
-            }
-            let name = self.declared_name(table, "from");
-            if let Some(other) = names.insert(name.clone(), &table.option_value) {
-                let error = Error::invalid(format!("{other} and {} would both be read as {name}", table.option_value));
-                return Err(error.help("leave one out, and copy it by a second mirror"));
-            }
-            let copy = text_of(&options, TABLE_NAME).replace('"', "");
-            let is_read = match copy.split_once('.') {
-                Some((schema, name)) => patterns.matches(schema, name, schema == table.schema),
-                None => patterns.matches(&table.schema, &copy, true),
-            };
-            if is_read && text_of(&self.from, "url") == text_of(&self.into, "url") {
-                let error = Error::invalid(format!("the copy {copy} is one of the tables that the mirror reads"));
-                return Err(error.help("write into another schema or database"));
-            }
-        }
-        Ok(())
+    /// True if no updates or deletions are read.
+    fn only_adds(&self) -> bool {
+        text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot"
     }
 
     /// True if the connector in `options` has `option`.
@@ -349,20 +345,27 @@ impl<'a> Mirror<'a> {
     }
 
     /// The options after INTO, with the names of `table` in place of `{schema}` and `{table}`.
-    fn with_names(&self, table: &CatalogTable) -> OptionTexts {
+    fn with_names(&self, table: &CatalogTable) -> Result<OptionTexts> {
         let mut options = self.statement.into.clone();
         options.remove(ON_DROP.name);
         let connector = self.connectors.find(text_of(&self.into, CONNECTOR.name));
+        let quote = |name: &str| connector.as_ref().map_or(name.to_owned(), |connector| connector.quoted_name(name));
         for (name, option) in &mut options {
-            let quoting = connector.as_ref().filter(|_| name == TABLE_NAME && !option.text.contains('"'));
-            let part = |part: &str| quoting.map_or(part.to_owned(), |connector| connector.quoted_name(part));
-            option.text = option.text.replace("{schema}", &part(&table.schema)).replace("{table}", &part(&table.name));
+            option.text = placeholders::fill(name, &option.text, [&table.schema, &table.name], &quote)?;
         }
-        options
+        // Connector 'filesystem' takes a path for a directory unless it has a wildcard, which a name may contain.
+        if let Some(path) = options.get_mut("path")
+            && text_of(&self.into, "path").ends_with('/')
+            && !path.text.ends_with('/')
+            && path.text.contains(['*', '?', '['])
+        {
+            path.text.push('/');
+        }
+        Ok(options)
     }
 
-    fn copy_options(&self, table: &CatalogTable) -> OptionTexts {
-        let mut options = self.with_names(table);
+    fn copy_options(&self, table: &CatalogTable) -> Result<OptionTexts> {
+        let mut options = self.with_names(table)?;
         let differs_by_table = |(name, option): (&String, &OptionText)| {
             (name.starts_with("sink.") || name.starts_with("properties."))
                 && options.get(name).is_some_and(|own| own.text != option.text)
@@ -371,7 +374,7 @@ impl<'a> Mirror<'a> {
             options.entry(PRODUCER_GROUP.name.into()).or_insert(normal(&self.statement.name).as_str().into());
         }
         if !self.takes(&self.into, &AUTO_CREATE) {
-            return options;
+            return Ok(options);
         }
         let creates = options.entry(AUTO_CREATE.name.into()).or_insert("true".into()).text == "true";
         if creates && text_of(&self.into, CONNECTOR.name) == text_of(&self.from, CONNECTOR.name) {
@@ -381,15 +384,19 @@ impl<'a> Mirror<'a> {
                 options.entry(CREATED_TYPE.of(&column.name).name.into_owned()).or_insert(native_type.as_str().into());
             }
         }
-        options
+        Ok(options)
     }
 
     fn create_table(&self, name: &str, table: &CatalogTable, options: OptionTexts) -> Result<Statement> {
-        let span = self.statement.name.span;
-        let mut declared = CreateTable::new(Ident::with_quote_and_span('"', span, name));
+        let declared = self.declare(name, table, options)?;
+        Ok(Statement { start: self.statement.name.span.start, kind: Kind::CreateTable(Box::new(declared)) })
+    }
+
+    fn declare(&self, name: &str, table: &CatalogTable, options: OptionTexts) -> Result<CreateTable> {
+        let mut declared = CreateTable::new(Ident::with_quote_and_span('"', self.statement.name.span, name));
         declared.add_catalog_table(table)?;
         declared.options = options;
-        Ok(Statement { start: span.start, kind: Kind::CreateTable(Box::new(declared)) })
+        Ok(declared)
     }
 
     fn parse(&self, sql: &str) -> Result<Statement> {
