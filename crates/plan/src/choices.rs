@@ -31,6 +31,9 @@ pub struct Choices {
     /// A digest of the definition, if it has mirrors. If the same text has an error later, a migration is the cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror_definition: Option<String>,
+    /// The tables that mirrors have given a target, each after its mirror's name. They keep it if a later table would get the same one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mirrored_tables: BTreeSet<String>,
     /// True if mirrors get no tables, and the queries over these are left out. Such a plan needs no catalog, and must not run.
     #[serde(skip)]
     pub omits_mirrored_tables: bool,
@@ -65,6 +68,9 @@ pub struct InferredColumns {
     pub input: String,
     /// For each column, the nodes of its type in preorder. A flat list has no limit of nesting in JSON.
     pub columns: Vec<Vec<TypeNode>>,
+    /// False if 0.4.0 inferred them. The state of such a table's queries has that release's meaning of two `AT TIME ZONE` in a row.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_0_4: bool,
 }
 
 /// A column, or a nested part of its type.
@@ -81,6 +87,9 @@ pub struct TypeNode {
     /// True for a NOT NULL column.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub required: bool,
+    /// True for a `Variant` that is written as a STRING, except into JSON. 0.4.0 inferred none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub untyped: bool,
 }
 
 impl Choices {

@@ -112,8 +112,21 @@ pub fn plan_with(
 /// # Errors
 /// As [`plan`].
 pub fn plan_last_statement(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
-    let choices = Choices::default();
-    let script = nesting::with_stack(|| planned(text, Scope::LastStatement, overrides, &choices, connectors))?;
+    plan_shell_input(text, overrides, false, connectors)
+}
+
+/// As [`plan_last_statement`]. If the shell `prints_json`, a SELECT gives the untyped fields of inferred tables as JSON values.
+///
+/// # Errors
+/// As [`plan`].
+pub fn plan_shell_input(
+    text: Text,
+    overrides: &[(String, String)],
+    prints_json: bool,
+    connectors: &dyn Connectors,
+) -> Result<Plan> {
+    let scope = Scope::LastStatement { prints_json };
+    let script = nesting::with_stack(|| planned(text, scope, overrides, &Choices::default(), connectors))?;
     script.plan.ok_or_else(|| nothing_written(text))
 }
 
@@ -160,7 +173,7 @@ pub fn script(text: Text, overrides: &[(String, String)], connectors: &dyn Conne
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Definition,
-    LastStatement,
+    LastStatement { prints_json: bool },
 }
 
 fn planned(
@@ -192,16 +205,17 @@ fn plan_statements(
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
     let mut statements = statements::parse(text);
-    if scope == Scope::LastStatement {
+    if scope != Scope::Definition {
         statements::remove_earlier_fills(&mut statements);
     }
     let mode = mirror_mode(text, &statements, overrides, choices, connectors);
-    let (statements, expanded) = mirrors::expand(text, statements, mode, connectors);
+    let (statements, expanded) = mirrors::expand(text, statements, mode, choices, connectors);
     let mut session = Session::new(text, &statements, connectors);
     let mut dependents = Dependents::new(text, mode, &expanded, choices);
     session.mirrors = expanded;
     session.choices.clone_from(choices);
     session.choices.columns.clear();
+    session.prints_json = scope == Scope::LastStatement { prints_json: true };
     session.samples.clone_from(samples);
     session.warnings.extend(Surprises::of(text.sql).warnings(text));
     let mut wrong = session.set(&statements, overrides);
@@ -226,6 +240,7 @@ fn plan_statements(
         session.catalog.set_rules(session.rules_of(&statement.kind, printed));
         session.choose_meaning_of_clock(&statement.kind);
         session.check_lookup_hints(&statement.kind);
+        session.warn_of_other_types(&statement.kind, start);
         let declared_name = statement.kind.declared_name();
         let is_view = matches!(statement.kind, Kind::CreateView(_));
         let outcome = match statement.kind {

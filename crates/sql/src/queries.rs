@@ -85,6 +85,17 @@ impl<'a> Queries<'a> {
 
     /// Plans an expression of CREATE TABLE over `schema`, with coerced types.
     pub fn value(&self, value: &ast::Expr, schema: &DFSchema, at: Location) -> Result<Expr> {
+        self.value_with(value, schema, at, &mut Ok)
+    }
+
+    /// As [`Queries::value`]. `on_bound` can change the expression before its types are coerced.
+    pub fn value_with(
+        &self,
+        value: &ast::Expr,
+        schema: &DFSchema,
+        at: Location,
+        on_bound: &mut dyn FnMut(Expr) -> datafusion_common::Result<Expr>,
+    ) -> Result<Expr> {
         let mut value = value.clone();
         syntax_passes::rewrite_value(&mut value, self.catalog);
         if let Some((error, span)) = refuse::refuse(&value, self.catalog, self.text) {
@@ -92,7 +103,7 @@ impl<'a> Queries<'a> {
         }
         let speller = self.catalog.spellings.speller(&value, None);
         let value = mark_operands(value, schema.fields(), self.catalog);
-        let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new());
+        let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new()).and_then(on_bound);
         let value = value.and_then(|value| Ok(spell_keys_in_value(value, schema, &[], &speller, self.catalog)?.data));
         let value = value.and_then(|value| value_passes::rewrite_value(value, schema, self.catalog));
         value.map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))

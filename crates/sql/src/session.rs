@@ -74,10 +74,12 @@ pub(crate) struct Session<'a> {
     pub mirrors: mirrors::Expanded,
     /// Tables, views and functions whose statements have errors, by the names that [`Kind::declared_name`] gives them.
     pub broken: BTreeSet<String>,
+    /// True if a SELECT without an INSERT is printed as JSON.
+    pub prints_json: bool,
+    /// The last value that a SET or an override gives each setting, by its name in lower case.
+    given_settings: BTreeMap<String, String>,
     /// True if a SET names `idle_timeout`.
     is_idle_timeout_set: bool,
-    /// True if a SET names `expression_errors`, even with its default.
-    is_expression_errors_set: bool,
     /// The names that queries with a hint STATE_TTL read, also through views.
     hinted: BTreeSet<String>,
     clock_views: temporal_filters::ClockViews,
@@ -137,7 +139,8 @@ impl<'a> Session<'a> {
             mirrors: mirrors::Expanded::default(),
             broken: BTreeSet::new(),
             is_idle_timeout_set: false,
-            is_expression_errors_set: false,
+            prints_json: false,
+            given_settings: BTreeMap::new(),
             hinted: BTreeSet::new(),
             clock_views: Default::default(),
             views_with_fixed_join_order: BTreeSet::new(),
@@ -159,7 +162,7 @@ impl<'a> Session<'a> {
         let texts = texts.chain(overrides.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         settings::set_dialect_defaults(&mut self.settings, texts.clone());
         self.is_idle_timeout_set |= texts.clone().any(|(key, _)| settings::names_idle_timeout(key));
-        self.is_expression_errors_set |= texts.clone().any(|(key, _)| key.eq_ignore_ascii_case("expression_errors"));
+        self.given_settings.extend(texts.clone().map(|(key, value)| (key.to_lowercase(), value.to_owned())));
         let mut dialect = Dialect::default();
         let set = |(key, value): (&String, &OptionText)| {
             settings::set(&mut self.settings, &mut dialect, key, value.clone()).err()
@@ -181,6 +184,11 @@ impl<'a> Session<'a> {
             self.settings.unbounded_state = true;
         }
         wrong
+    }
+
+    /// The value that the definition gives the setting `name`, even if that is its default.
+    fn given_setting(&self, name: &str) -> Option<&str> {
+        self.given_settings.get(name).map(String::as_str)
     }
 
     /// True if `query`, or a view that it reads, has the hint that fixes the order of joins.

@@ -242,6 +242,7 @@ impl Session<'_> {
     /// Declares the view `name` as a table of the session.
     fn declare_view(&mut self, name: &str, schema: &SchemaRef) {
         self.catalog.spellings.note_served_view(name, schema);
+        self.note_served_texts(name, schema);
         let schema = &Arc::new(Schema::new(schema.fields().clone()));
         let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from(VIEWS))]);
         let definition = connector::Table {
@@ -324,6 +325,7 @@ impl Session<'_> {
         if has_order_or_limit(query) {
             (plan, arrangement) = SortAndLimit::split_off(plan).map_err(locate)?;
         }
+        let plan = self.with_untyped_as_text(plan).map_err(locate)?;
         let width = plan.schema().fields().len() - arrangement.sorted.len();
         let mut casing = self.casing.clone();
         casing.note_query(query);

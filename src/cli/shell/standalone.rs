@@ -17,6 +17,7 @@ use crate::cli::print_line;
 use highwater_broker::{self as broker, Broker};
 use highwater_builtin::extensions::Extensions;
 use highwater_builtin::print::Style;
+use highwater_core::access::WithoutAcknowledgements;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::terminal::visible;
@@ -313,6 +314,7 @@ impl Standalone {
         if limit == Some(0) {
             return Ok(());
         }
+        let _query = WithoutAcknowledgements::begin();
         let printed = Arc::new(AtomicU64::new(0));
         let sample = Sample {
             connectors: self.connectors.clone(),
@@ -321,7 +323,12 @@ impl Standalone {
             printed: Arc::clone(&printed),
             names: Mutex::default(),
         };
-        let plan = sql::plan_last_statement(Text { name: self.name, sql: text }, &without_store(), &sample)?;
+        let plan = sql::plan_shell_input(
+            Text { name: self.name, sql: text },
+            &without_store(),
+            format == Format::Json,
+            &sample,
+        )?;
         if self.interactive && limit.is_none() && plan.sources().any(|(_, source)| !source.source.bounded()) {
             eprintln!("this query does not end by itself; Ctrl-C stops it");
         }

@@ -196,10 +196,15 @@ fn only_views_that_no_insert_reads_follow_the_clock_without_the_setting() {
     );
     let without = plan(&with_tables(&statements), &Builtin::default());
     assert_eq!(following(&without), [("above", true), ("n", true), ("o", false), ("written", false)].into());
-    assert_eq!(without.warnings.len(), 3, "{:?}", without.warnings);
-    for (warning, subject) in without.warnings.iter().zip(["view 'shared'", "view 'written'", "the query of 'o'"]) {
+    let (moving, on_arrival): (Vec<_>, Vec<_>) = without.warnings.iter().partition(|warning| warning.contains("0.3.0"));
+    assert!(moving.len() == 1 && moving[0].contains("rows enter and leave view 'n'"), "{moving:?}");
+    assert_eq!(on_arrival.len(), 3, "{on_arrival:?}");
+    for (warning, subject) in on_arrival.iter().zip(["view 'shared'", "view 'written'", "the query of 'o'"]) {
         assert!(warning.starts_with(subject) && warning.contains("SET 'temporal_filters' = 'true'"), "{warning}");
     }
+    let never = plan(&with_tables(&format!("SET 'temporal_filters' = 'never'; {statements}")), &Builtin::default());
+    assert!(following(&never).values().all(|follows| !follows));
+    assert_eq!(never.warnings, [""; 0]);
     let with = plan(&with_tables(&format!("SET 'temporal_filters' = 'true'; {statements}")), &Builtin::default());
     assert!(following(&with).values().all(|follows| *follows));
     assert_eq!(with.warnings, [""; 0]);
@@ -213,7 +218,7 @@ fn a_view_that_cannot_have_a_temporal_filter_runs_as_before() {
          CREATE MATERIALIZED VIEW two AS SELECT count(*) AS n FROM a WHERE {RECENT} OR ts < now() - INTERVAL '1' DAY;
          CREATE MATERIALIZED VIEW hours AS SELECT count(*) AS n FROM a WHERE k > extract(hour FROM now())"
     );
-    let plan = plan(&with_tables(&statements), &Builtin::default());
+    let plan = plan(&with_tables(&format!("SET 'temporal_filters' = 'false'; {statements}")), &Builtin::default());
     assert_eq!(following(&plan), [("bounded", true), ("hours", false), ("random", false), ("two", false)].into());
     assert_eq!(plan.warnings.len(), 3, "{:?}", plan.warnings);
     assert!(plan.warnings[0].contains("random() cannot be called over updating rows"), "{:?}", plan.warnings);

@@ -540,6 +540,7 @@ fn every_setting_is_walked_or_changes_no_result() {
         "schema_inference",
         "inference_sample",
         "python.files",
+        "python.loading",
         "python.requirements",
     ];
     let known = [&walked[..], &of_epochs_and_resources, &of_checkpoints, &with_tests_of_their_own].concat();

@@ -12,6 +12,7 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::{MemorySink, MemorySource};
 use highwater::connector::{ConnectorSpec, Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::{Error, Result};
+use highwater::plan::Plan;
 use highwater::runtime::{self, Workers, replay};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub struct Database {
     definition: String,
-    rows: BTreeMap<String, Vec<Batch>>,
+    pub(super) rows: BTreeMap<String, Vec<Batch>>,
 }
 
 /// Tables that hold what was inserted; whatever is written goes to one sink.
@@ -62,25 +63,33 @@ impl Database {
         let sql = format!("{}{statement};", self.definition);
         let settings = [("tick".to_owned(), tick.to_owned())];
         let plan = sql::plan(Text { name: "slt", sql: &sql }, &settings, &memory)?;
-        let written = replay::written(&plan).remove(0);
-        runtime::start(plan, Workers::Threads(workers), None, Arc::new(SystemClock::default()))?.wait().1?;
-        let batches = sink.batches();
-        let width = written.schema.fields().len();
-        let mut sums: BTreeMap<Vec<String>, i64> = BTreeMap::new();
-        for batch in &batches {
-            let weights = written.updating.then(|| batch.column(width).as_primitive::<Int64Type>());
-            for (row, cells) in texts(batch, width).into_iter().enumerate() {
-                *sums.entry(cells).or_default() += weights.map_or(1, |weights| weights.value(row));
-            }
-        }
-        let mut rows = Vec::new();
-        for (row, count) in sums {
-            let count =
-                usize::try_from(count).map_err(|_| Error::internal(format!("{row:?} is there {count} times")))?;
-            rows.extend(std::iter::repeat_n(row, count));
-        }
-        Ok((written.schema.as_ref().clone(), rows, batches))
+        run_into(plan, &sink, workers)
     }
+}
+
+/// Runs `plan`, which writes to `sink`. The result is that of [`Database::write`].
+pub(super) fn run_into(
+    plan: Plan,
+    sink: &MemorySink,
+    workers: usize,
+) -> Result<(Schema, Vec<Vec<String>>, Vec<Batch>)> {
+    let written = replay::written(&plan).remove(0);
+    runtime::start(plan, Workers::Threads(workers), None, Arc::new(SystemClock::default()))?.wait().1?;
+    let batches = sink.batches();
+    let width = written.schema.fields().len();
+    let mut sums: BTreeMap<Vec<String>, i64> = BTreeMap::new();
+    for batch in &batches {
+        let weights = written.updating.then(|| batch.column(width).as_primitive::<Int64Type>());
+        for (row, cells) in texts(batch, width).into_iter().enumerate() {
+            *sums.entry(cells).or_default() += weights.map_or(1, |weights| weights.value(row));
+        }
+    }
+    let mut rows = Vec::new();
+    for (row, count) in sums {
+        let count = usize::try_from(count).map_err(|_| Error::internal(format!("{row:?} is there {count} times")))?;
+        rows.extend(std::iter::repeat_n(row, count));
+    }
+    Ok((written.schema.as_ref().clone(), rows, batches))
 }
 
 fn texts(batch: &Batch, width: usize) -> Vec<Vec<String>> {

@@ -51,6 +51,8 @@ pub enum Kind {
     Mixed,
     /// Any values of JSON, which are kept as they are.
     Variant,
+    /// No value, or scalars of several types. They are kept as they are in JSON, and are texts elsewhere.
+    Untyped,
     /// Times that no timestamp holds exactly: some have nanoseconds, or only some have an offset. They are read as this kind.
     InexactTime(Box<Kind>),
     /// Arrays with elements of this kind.

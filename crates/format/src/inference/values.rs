@@ -122,7 +122,8 @@ impl<'a> ValueInference<'a> {
         match all {
             _ if is_inexact_time => Kind::InexactTime(Box::new(if is_computed { all } else { Kind::Text })),
             _ if usage.has_parquet && values.iter().any(|value| exceeds_decimal(value)) => all,
-            Kind::Null | Kind::Mixed | Kind::HugeInteger => Kind::Variant,
+            Kind::Mixed if values.iter().any(|value| value.starts_with(['[', '{'])) => Kind::Variant,
+            Kind::Null | Kind::Mixed | Kind::HugeInteger => Kind::Untyped,
             Kind::RoundedDouble if !is_computed => Kind::Variant,
             _ => all,
         }

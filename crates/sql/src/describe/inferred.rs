@@ -16,7 +16,8 @@ pub fn json_columns(records: &[Vec<u8>]) -> Option<(Vec<(String, String)>, &'sta
     let inferred =
         Inferred::from_records(records, &Format::named(format).ok()?, Mode::Lossless(&Usage::default())).ok()?;
     inferred.log_warnings("the topic");
-    let columns = schema_columns(&fields::of_kinds(&inferred.columns, true).into()).ok()?;
+    let fields = fields::of_kinds(&inferred.columns, true);
+    let columns = schema_columns(&fields.iter().map(fields::with_untyped_as_text).collect()).ok()?;
     (!columns.is_empty()).then_some((columns, format))
 }
 
@@ -64,7 +65,7 @@ mod tests {
         check(&[r#"{"at": "2026-01-01T12:00:00Z"}"#, r#"{"at": "soon"}"#], "json: at STRING");
         check(
             &[r#"{"items": [{"sku": "a"}, {"sku": "b", "Price": 2}], "tags": [], "more": {}}"#],
-            "json: items ARRAY<ROW<sku STRING, Price BIGINT>>, tags ARRAY<VARIANT>, more VARIANT",
+            "json: items ARRAY<ROW<sku STRING, Price BIGINT>>, tags ARRAY<STRING>, more VARIANT",
         );
         check(&[r#"{"before": null, "after": {"id": 1}, "op": "c"}"#], "debezium-json: id BIGINT");
         check(&[r#"{"payload": {"before": {"id": 1}, "after": null, "op": "d"}}"#], "debezium-json: id BIGINT");

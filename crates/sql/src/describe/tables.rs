@@ -1,6 +1,7 @@
 //! Descriptions of the tables and views that a text declares.
 
 use super::declaration::declaration;
+use crate::session::schema_inference::untyped::text_type;
 use crate::session::schema_inference::{SharedSamples, plan_with_samples};
 use crate::session::{Session, mirrors};
 use crate::text::create_table::{ColumnKind, CreateTable};
@@ -91,7 +92,8 @@ pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation
 fn declared(text: Text, samples: &SharedSamples, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let (statements, _) = mirrors::expand(text, statements::parse(text), mirrors::Mode::Following, connectors);
+    let (statements, _) =
+        mirrors::expand(text, statements::parse(text), mirrors::Mode::Following, &Default::default(), connectors);
     let mut session = Session::new(text, &statements, connectors);
     session.samples.clone_from(samples);
     // the dialect decides functions and types; a wrong setting does not keep tables from being described
@@ -105,7 +107,7 @@ fn declared(text: Text, samples: &SharedSamples, connectors: &dyn Connectors) ->
             Kind::Wrong(error, _) => return Err(error),
             Kind::CreateTable(mut table) => {
                 session.infer_columns(&mut table, connectors)?;
-                let facts = Facts::of(&table);
+                let facts = Facts::as_written(&mut table, &session);
                 session.create_table(*table, connectors)?;
                 if !relations.iter().any(|relation| relation.name == facts.name) {
                     relations.push(facts.relation(&session, text.place(statement.start)));
@@ -162,9 +164,23 @@ impl Facts {
         }
     }
 
+    /// As [`Facts::of`], with STRING for untyped fields, because a declared VARIANT would be written with quotes.
+    fn as_written(table: &mut CreateTable, session: &Session) -> Self {
+        let others = session.catalog.inferred_types.kept.of_relation(&normal(&table.name));
+        let planned = table.columns.clone();
+        for column in &mut table.columns {
+            if let ColumnKind::Physical { data_type, .. } = &mut column.kind {
+                *data_type = text_type(&others, &normal(&column.name), data_type);
+            }
+        }
+        let facts = Facts::of(table);
+        table.columns = planned;
+        facts
+    }
+
     /// Describes the table, which must be in `session` and is declared at `place`.
     pub fn relation(self, session: &Session, place: String) -> Relation {
-        let mut columns = columns(&session.catalog.tables[&self.name].schema);
+        let mut columns = columns(&session.described_schema(&self.name, &session.catalog.tables[&self.name].schema));
         for (column, (computed, metadata)) in columns.iter_mut().zip(self.origins) {
             (column.computed, column.metadata) = (computed, metadata);
         }
@@ -188,7 +204,7 @@ pub(crate) fn view_relation(session: &Session, name: String, kind: RelationKind,
     Relation {
         kind,
         connector: None,
-        columns: columns(&session.catalog.views[&name].schema),
+        columns: columns(&session.described_schema(&name, &session.catalog.views[&name].schema)),
         watermark: None,
         primary_key: Vec::new(),
         read: false,

@@ -51,11 +51,14 @@ const SETTING_FIELDS: &[Field] = &[
     setting(17),
     setting(18),
     setting(19),
+    setting(20),
 ];
 
 /// Field for a setting of SQL, by its index. SQL calls the first one `pipeline.name`.
 const fn setting(position: usize) -> Field {
     let shape = match SETTINGS[position].takes {
+        // YAML reads `true` as a boolean, which is no word.
+        Takes::Choice([first, ..]) if matches!(first.as_bytes(), b"true") => Shape::Scalar,
         Takes::Choice(words) => Shape::Choice(words),
         Takes::Duration => Shape::Duration,
         _ => Shape::Scalar,

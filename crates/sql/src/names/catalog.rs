@@ -10,6 +10,7 @@ use super::values::external_aggregates::ExternalAggregate;
 use super::values::flink::Precisions;
 use super::values::flink_casts;
 use super::values::lambdas;
+use super::values::other_types::InferredTypes;
 use super::values::postgres::{self, PostgresOperators};
 use super::values::variant_origins::InferredTables;
 use super::values::variants::VariantOperators;
@@ -81,6 +82,7 @@ pub(crate) struct Catalog {
     /// The tables with computed columns for which a bad record ends the run.
     pub failing_tables: BTreeSet<String>,
     pub inferred_tables: InferredTables,
+    pub inferred_types: InferredTypes,
 }
 
 /// Plans `array_agg(…)[n]` as an element of a list. DataFusion would plan it as `nth_value`, which needs sorted input.
@@ -195,6 +197,7 @@ impl Catalog {
             spellings: Spellings::default(),
             failing_tables: BTreeSet::new(),
             inferred_tables: InferredTables::new(),
+            inferred_types: InferredTypes::default(),
         };
         let scalars = datafusion_functions::all_default_functions()
             .into_iter()

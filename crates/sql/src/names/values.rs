@@ -11,6 +11,7 @@ pub(crate) mod flink;
 pub(crate) mod flink_casts;
 pub(crate) mod lambdas;
 pub(crate) mod operands;
+pub(crate) mod other_types;
 pub(crate) mod postgres;
 pub(crate) mod rounding;
 pub(crate) mod row_key;

@@ -14,6 +14,7 @@ pub(crate) mod external_calls;
 mod grouping_sets;
 mod guarded_subqueries;
 mod guards;
+pub(crate) mod inferred_types;
 mod join_keys;
 pub(super) mod json_keys;
 mod lateral_aggregates;
@@ -62,6 +63,8 @@ pub(super) fn complete_plan(plan: LogicalPlan, speller: &Speller, catalog: &Cata
     let plan = json_keys::spell_keys(plan, speller, catalog)?;
     // ARRAY(SELECT …) becomes a scalar subquery. Before the passes that would take its query for one.
     let plan = simplifier::map_expressions(plan, array_queries::aggregate_arrays)?;
+    // Calls over inferred columns keep the meaning of earlier releases. Before the passes that read types, as it changes some.
+    let plan = inferred_types::rewrite_calls(plan, &catalog.inferred_types)?;
     // Operators, casts and calls get PostgreSQL's results. Before the passes that read types, some of which it changes.
     let plan = if let Dialect::Postgres(zone) = dialect { postgres::rewrite_values(plan, zone)? } else { plan };
     // typeof(x) becomes a constant; a cast from or to a BITMAP or VARIANT becomes a call.

@@ -58,7 +58,8 @@ impl Session<'_> {
         let (plan, table) = match &insert.table {
             Some(name) => self.cast_to_table(plan, name, insert)?,
             None => {
-                let plan = by_type::printable(plan).map_err(from_datafusion)?;
+                let plan = if self.prints_json { Ok(plan) } else { self.with_untyped_as_text(plan) };
+                let plan = plan.and_then(by_type::printable).map_err(from_datafusion)?;
                 let mut casing = self.casing.clone();
                 casing.note_query(&insert.query);
                 let mut table = printed(&plan, number, &casing);
@@ -235,7 +236,7 @@ impl Session<'_> {
     }
 
     /// The columns that the query of `insert` fills, by index in the table's schema: those that it names, else all but those of PARTITION.
-    fn named_columns(&self, insert: &Insert, table: &Schema) -> Result<Vec<usize>> {
+    pub(super) fn named_columns(&self, insert: &Insert, table: &Schema) -> Result<Vec<usize>> {
         let mut named = Vec::new();
         for column in insert.partition.iter().map(|(column, _)| column).chain(&insert.columns) {
             let error = match table.index_of(&normal(column)) {

@@ -3,10 +3,11 @@
 use super::Session;
 use crate::text::create_function::{Body, CreateFunction};
 use crate::text::dialect::normal;
+use crate::text::settings::PYTHON_LOADING;
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
-use highwater_functions::python::{Code, Kind, Pool, PythonFunction};
+use highwater_functions::python::{Code, Kind, Loading, Pool, PythonFunction};
 use highwater_plan::{Connectors, ExpressionErrors};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl Session<'_> {
             code: self.python_code(&function, connectors)?,
             entry: function.entry().to_owned(),
             is_tolerant: self.settings.expression_errors != ExpressionErrors::Fail,
-            detects_outages: !self.is_expression_errors_set,
+            detects_outages: self.given_setting("expression_errors").is_none(),
             name,
             kind,
             timeout,
@@ -105,7 +106,7 @@ impl Session<'_> {
             let message = format!("the code of {}() has more than {} MiB", function.name, CODE_BYTES_MAX >> 20);
             return Err(refuse(message, "let it read its data from a file"));
         }
-        Ok(code)
+        Ok(code.of_function(self.given_setting(PYTHON_LOADING.name).map(Loading::from)))
     }
 }
 

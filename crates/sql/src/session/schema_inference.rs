@@ -4,10 +4,12 @@
 //! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns. They
 //! are among the plan's choices, so a restart does not sample again.
 
+mod conflicts;
 mod fallback;
 pub(crate) mod fields;
 mod stored;
 mod targets;
+pub(crate) mod untyped;
 mod usage;
 
 pub(crate) use fallback::{SharedSamples, plan_with_samples};
@@ -57,6 +59,12 @@ impl Session<'_> {
             let own = std::mem::take(&mut table.columns);
             let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
             table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
+            let types = &mut self.catalog.inferred_types;
+            for others in [&mut types.kept, &mut types.of_0_3] {
+                let mut inherited = others.of_relation(table.inherits_from.as_deref().unwrap_or_default());
+                inherited.retain(|column, _| own.iter().all(|own| normal(&own.name) != *column));
+                others.set(&normal(&table.name), inherited);
+            }
             if let Some(base) = table.inherits_from.as_ref().and_then(|base| self.definitions.get(base)) {
                 let names = with_names(&base.schema);
                 table.take_catalog_key(&Vec::from_iter(
@@ -71,9 +79,9 @@ impl Session<'_> {
         let options = self.valid_options(table, connectors);
         let (name, at) = (normal(&table.name), table.name.span.start);
         if let Some(query) = &table.query {
-            let mut columns = self.columns_of_query(query, at)?;
+            let (mut columns, text_types) = self.columns_of_query(query, at)?;
             if let Some(options) = &options {
-                self.keep_target_types(&name, &mut columns, options, connectors)?;
+                self.choose_target_types(&name, &mut columns, text_types, options, connectors)?;
             }
             return self.declare(table, columns, false);
         }
@@ -121,6 +129,7 @@ impl Session<'_> {
             self.store_columns(&name);
         }
         self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
+        self.note_other_types(&name, &options, at);
         table.take_catalog_key(&Vec::from_iter(key.lines()));
         table.columns_inferred = true;
         let origin = if table.catalog.is_some() {
@@ -176,7 +185,7 @@ impl Session<'_> {
             return Ok(chosen);
         }
         let encode = |columns: &[Field]| {
-            stored::encode(columns).map(|columns| InferredColumns { input: input.to_owned(), columns })
+            stored::encode(columns).map(|columns| InferredColumns { input: input.to_owned(), columns, after_0_4: true })
         };
         let mut samples = self.samples.borrow_mut();
         samples.chosen.insert(name.to_owned(), encode(&columns)?);
@@ -221,8 +230,8 @@ impl Session<'_> {
         Ok((columns, legacy.map(|(columns, _)| columns)))
     }
 
-    /// The columns that `query`, which fills a table at `start`, gives.
-    fn columns_of_query(&self, query: &Query, start: Location) -> Result<Columns> {
+    /// The columns that `query`, which fills a table at `start`, gives, and their [types as text](Session::text_types).
+    fn columns_of_query(&self, query: &Query, start: Location) -> Result<(Columns, Vec<DataType>)> {
         // the INSERT optimises the query, and so checks it
         match self.queries().plan_unchecked(query, start).map(|plan| self.columns_of_plan(query, plan)) {
             Some(Ok(columns)) => Ok(columns),
@@ -230,7 +239,7 @@ impl Session<'_> {
         }
     }
 
-    fn columns_of_plan(&self, query: &Query, plan: LogicalPlan) -> Result<Columns> {
+    fn columns_of_plan(&self, query: &Query, plan: LogicalPlan) -> Result<(Columns, Vec<DataType>)> {
         let mut casing = self.casing.clone();
         casing.note_query(query);
         let speller = self.catalog.spellings.speller(query, Some(&plan));
@@ -245,7 +254,7 @@ impl Session<'_> {
         for (own, (distinct, field)) in columns.iter_mut().zip(names) {
             own.set_name(format!("{}{}", own.name(), &distinct[field.name().len()..]));
         }
-        Ok(columns)
+        Ok((columns, self.text_types(&plan)))
     }
 
     /// Adds `columns` before those of `table`.

@@ -6,6 +6,7 @@ use crate::names::spelling::spelled_type;
 use crate::names::tables::{ColumnDef, TableDef};
 use crate::names::time::{clock, time_zone};
 use crate::names::values::flink::Precisions;
+use crate::queries::plan_passes::inferred_types::{keep_local_times, pass_untyped_as_text};
 use crate::text::create_catalog::CatalogEntry;
 use crate::text::create_table::{ColumnKind, CreateTable, WatermarkText};
 use crate::text::dialect::normal;
@@ -214,7 +215,7 @@ impl Session<'_> {
     }
 
     /// Resolves the columns of a table and its event time.
-    fn columns(&self, table: &CreateTable, physical: &Schema) -> Result<Columns> {
+    fn columns(&mut self, table: &CreateTable, physical: &Schema) -> Result<Columns> {
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut columns = Vec::new();
         let mut seen = physical.fields().to_vec();
@@ -228,7 +229,7 @@ impl Session<'_> {
                     columns.push(ColumnDef::Physical(index));
                 }
                 ColumnKind::Computed { value, at } => {
-                    let (value, field) = self.computed(value, &name, &seen, *at)?;
+                    let (value, field) = self.computed(&normal(&table.name), value, &name, &seen, *at)?;
                     let value = value.transform_up(|part| match &part {
                         Expr::Column(column) => match computed.get(column.name()) {
                             Some(inner) if nondeterministic_function(inner).is_some() => {
@@ -285,13 +286,20 @@ impl Session<'_> {
         find().map_err(|error| self.text.error_at(error, at))
     }
 
-    /// Plans a computed column over `fields`: its expression and its field.
-    fn computed(&self, value: &ast::Expr, name: &str, fields: &[FieldRef], at: Location) -> Result<(Expr, FieldRef)> {
+    /// Plans a computed column of `table` over `fields`: its expression and its field.
+    fn computed(
+        &mut self,
+        table: &str,
+        value: &ast::Expr,
+        name: &str,
+        fields: &[FieldRef],
+        at: Location,
+    ) -> Result<(Expr, FieldRef)> {
         let schema =
             DFSchema::from_unqualified_fields(fields.to_vec().into(), Default::default()).map_err(from_datafusion)?;
         let mut value = value.clone();
         clock::replace_clock_calls(&mut value, self.catalog.rules);
-        let value = self.queries().value(&value, &schema, at)?;
+        let value = self.value_of_table(table, name, &value, &schema, at)?;
         let data_type =
             value.get_type(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;
         let value = match data_type {
@@ -305,6 +313,37 @@ impl Session<'_> {
             value.to_field(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;
         let value = clock::as_column(value).map_err(from_datafusion)?;
         Ok((value, Arc::new(field.as_ref().clone().with_name(name))))
+    }
+
+    /// Plans `value`, the column `name` of `table`, and derives its other types from those of the inferred columns that it reads.
+    fn value_of_table(
+        &mut self,
+        table: &str,
+        name: &str,
+        value: &ast::Expr,
+        schema: &DFSchema,
+        at: Location,
+    ) -> Result<Expr> {
+        let types = &self.catalog.inferred_types;
+        let mut columns = [types.of_0_3.of_relation(table), types.kept.of_relation(table)];
+        if columns.iter().all(|others| others.is_empty()) {
+            return self.queries().value(value, schema, at);
+        }
+        let rows = [&types.of_0_3.of_row(schema, &columns[0]), &types.kept.of_row(schema, &columns[1])];
+        let mut warnings = Vec::new();
+        let value = self.queries().value_with(value, schema, at, &mut |bound| {
+            warnings = self.conflicts_in(&bound, schema, rows, at);
+            let bound = pass_untyped_as_text(keep_local_times(bound, rows[1])?.data, rows[1])?.data;
+            for (others, row) in columns.iter_mut().zip(rows) {
+                others.extend(row.difference(&bound).map(|(_, other)| (name.to_owned(), other)));
+            }
+            Ok(bound)
+        })?;
+        let [of_0_3, kept] = columns;
+        self.catalog.inferred_types.of_0_3.set(table, of_0_3);
+        self.catalog.inferred_types.kept.set(table, kept);
+        self.add_warnings(warnings);
+        Ok(value)
     }
 
     fn watermark(&self, watermark: &WatermarkText, schema: &Schema) -> Result<(usize, Expr)> {

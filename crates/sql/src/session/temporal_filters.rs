@@ -64,6 +64,7 @@ pub(crate) struct ClockViews {
 impl Session<'_> {
     /// Finds the views among `statements` that have temporal filters without the setting.
     pub fn find_clock_views(&mut self, statements: &[Statement], attempt: &mut Attempt) {
+        let may_follow = !self.settings.temporal_filters && self.given_setting("temporal_filters") != Some("never");
         let mut views = ClockViews { excluded: attempt.excluded.clone(), ..ClockViews::default() };
         let mut inserted = BTreeSet::new();
         // a statement reads only what is declared before it
@@ -86,7 +87,7 @@ impl Session<'_> {
             }
             let name = normal(&view.name);
             views.all.insert(name.clone());
-            if !self.settings.temporal_filters && !inserted.contains(&name) && !views.excluded.contains_key(&name) {
+            if may_follow && !inserted.contains(&name) && !views.excluded.contains_key(&name) {
                 attempt.candidates.extend(view.materialized.then(|| name.clone()));
                 views.following.insert(name);
             }
@@ -125,6 +126,17 @@ impl Session<'_> {
         }
     }
 
+    /// Warns if the `plan` of the view `name` has a temporal filter that no setting asks for, because 0.3.0 had none.
+    pub(super) fn warn_of_temporal_filter(&mut self, name: &str, plan: &LogicalPlan, start: Location) {
+        if self.given_setting("temporal_filters").is_none() && has_expression(plan, has_temporal_filter) {
+            self.warnings.push(format!(
+                "{}: rows enter and leave view '{name}' as now() moves, and 0.3.0 compared each row once, on arrival. \
+                 SET 'temporal_filters' = 'never' for the result of 0.3.0, or 'false' to keep this one without the warning",
+                self.text.place(start)
+            ));
+        }
+    }
+
     /// The plan of `query` with its calls of the clock, if it may depend on `now()` and is valid.
     fn bind_with_clock(&self, query: &ast::Query) -> Option<LogicalPlan> {
         let mut views = relations_in(query);
@@ -132,7 +144,12 @@ impl Session<'_> {
         if views.is_empty() && !clock::calls_now(query) {
             return None;
         }
-        // these views are scanned instead of inlined, because their plans no longer tell now() from PROCTIME()
+        // the plans of these views no longer tell now() from PROCTIME()
+        self.bind_scanning(query, &views)
+    }
+
+    /// The bound plan of `query`, if it is valid. It scans `views` instead of inlining them.
+    pub(super) fn bind_scanning(&self, query: &ast::Query, views: &BTreeSet<String>) -> Option<LogicalPlan> {
         let mut catalog = self.catalog.clone();
         let versions = catalog.views.iter_mut().chain(&mut catalog.current_views).chain(&mut catalog.temporal_views);
         for (_, view) in versions.filter(|(name, _)| views.contains(*name)) {
@@ -156,7 +173,7 @@ impl Session<'_> {
             self.clock_views.columns.retain(|_, columns| !columns.is_empty());
         }
         let clauses = if self.catalog.has_temporal_filters() { &unsupported } else { &written.clauses };
-        if clauses.is_empty() {
+        if clauses.is_empty() || self.given_setting("temporal_filters") == Some("never") {
             return;
         }
         let clauses = Vec::from_iter(clauses.iter().copied()).join(" and in ");

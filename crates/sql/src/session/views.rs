@@ -3,6 +3,7 @@
 use super::Session;
 use super::casing::NameCasing;
 use super::inserts::printed;
+use super::schema_inference::untyped::with_served_texts;
 use crate::names::from::keyed::KeyedCall;
 use crate::names::from::temporal;
 use crate::names::tables::ViewDef;
@@ -67,6 +68,11 @@ impl Session<'_> {
         let keeps_values = shared
             && !self.catalog.rules.has(Old::RepeatedRandomCalls)
             && (has_random_values(&plan) || calls_external(&plan));
+        if view.materialized || shared {
+            self.warn_of_temporal_filter(&name, &plan, start);
+        }
+        self.catalog.inferred_types.kept.add_view(&name, &plan);
+        self.catalog.inferred_types.of_0_3.add_view(&name, &plan);
         self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
         if self.has_fixed_join_order(&view.query) {
             self.views_with_fixed_join_order.insert(name.clone());
@@ -123,11 +129,13 @@ impl Session<'_> {
             .queries()
             .sql()
             .sql_statement_to_plan(ast::Statement::Query(query))
+            .and_then(|plan| self.with_untyped_as_text(plan))
             .and_then(|plan| time_zone::localize_results(plan, self.catalog.options()))
             .and_then(|plan| self.queries().optimize(plan));
         let plan = plan.map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
         let table = printed(&plan, 0, &NameCasing::default());
         let schema = self.catalog.spellings.served_schema(&table.schema, &self.catalog.views[&name].plan);
+        let schema = with_served_texts(schema, &self.catalog.views[&name].schema);
         let table = connector::Table { name, schema, ..table };
         Ok(Some(Query { serves: true, printed: false, emit_final: false, ..Query::at_end(plan, table, start) }))
     }

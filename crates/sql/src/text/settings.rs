@@ -86,15 +86,15 @@ const UNBOUNDED_STATE: OptionSpec = OptionSpec::both(
 );
 const TEMPORAL_FILTERS: OptionSpec = OptionSpec::both(
     "temporal_filters",
-    Takes::Flag,
+    Takes::Choice(&["true", "false", "never"]),
     Preset::Is("false"),
-    "whether comparisons with `now()` follow the clock in all queries, and not only in materialized views that no `INSERT` reads",
+    "whether comparisons with `now()` follow the clock in all queries, and not only in materialized views that no `INSERT` reads; with `never` they follow it nowhere",
 );
 const SCHEMA_INFERENCE: OptionSpec = OptionSpec::both(
     "schema_inference",
-    Takes::Choice(&["lossless", "legacy"]),
-    Preset::Is("lossless"),
-    "the types for tables that declare no columns; `legacy` infers those of 0.3.0, without instants, maps and variants",
+    Takes::Choice(&["auto", "lossless", "legacy"]),
+    Preset::Is("auto"),
+    "the types for tables that declare no columns; with `lossless` an untyped field is a `VARIANT` everywhere, and `legacy` infers no instants, maps and variants",
 );
 const INFERENCE_SAMPLE: OptionSpec = OptionSpec::both(
     "inference_sample",
@@ -134,6 +134,12 @@ pub(crate) const PYTHON_FILES: OptionSpec = OptionSpec::both(
     Takes::Text,
     Preset::None("the folder of the definition"),
     "the files, folders and patterns that `submit` sends as the Python project, separated by commas",
+);
+pub(crate) const PYTHON_LOADING: OptionSpec = OptionSpec::both(
+    "python.loading",
+    Takes::Choice(&["project", "legacy"]),
+    Preset::None("`project`, with a warning where the two differ"),
+    "how functions are loaded; with `legacy`, as in 0.3.0, they import only installed packages and read their data from the disk",
 );
 pub(crate) const PYTHON_REQUIREMENTS: OptionSpec = OptionSpec::both(
     "python.requirements",
@@ -185,6 +191,7 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &PLAN_REVISION,
     &TEMPORAL_FILTERS,
     &PYTHON_FILES,
+    &PYTHON_LOADING,
     &PYTHON_REQUIREMENTS,
     &SCHEMA_INFERENCE,
     &INFERENCE_SAMPLE,
@@ -317,6 +324,8 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(file) = given.text_if_given(&PYTHON_REQUIREMENTS) {
         settings.python_requirements = (!file.is_empty()).then(|| file.to_owned());
     }
+    // The session reads it where it declares a function.
+    given.if_given(&PYTHON_LOADING, Options::choice)?;
     if let Some(store) = given.text_if_given(&CHECKPOINT_STORE) {
         settings.checkpoint_store = (!store.is_empty()).then(|| store.to_owned());
     }
@@ -339,8 +348,8 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(records) = given.if_given(&INFERENCE_SAMPLE, Options::whole)? {
         settings.inference_sample = Some(records);
     }
-    if let Some(everywhere) = given.if_given(&TEMPORAL_FILTERS, Options::flag)? {
-        settings.temporal_filters = everywhere;
+    if let Some(scope) = given.if_given(&TEMPORAL_FILTERS, Options::choice)? {
+        settings.temporal_filters = scope == "true";
     }
     Ok(())
 }

@@ -68,6 +68,129 @@ fn an_existing_target_keeps_its_types() {
     assert_eq!(types[0], types[1]);
 }
 
+/// After a sample of one record, `coupon` and `r.note` have texts, an object and a number, and `tags` has elements.
+fn untyped_fields() -> Files {
+    Files::new(&[[
+        r#"{"id":1,"coupon":null,"tags":[],"r":{"note":null}}"#,
+        r#"{"id":2,"coupon":"SPRING","tags":["a","b"],"r":{"note":"x"}}"#,
+        r#"{"id":3,"coupon":{"off":10},"tags":[7],"r":{"note":404}}"#,
+    ]
+    .join("\n")])
+}
+
+const SMALL_SAMPLE: &str = "SET 'inference_sample' = '1'";
+
+#[test]
+fn an_untyped_field_is_text_for_functions_and_stays_json_in_json() {
+    let files = untyped_fields();
+    let query = |query: &str| files.query("", JSON, &format!("{query}; {SMALL_SAMPLE}"));
+    let whole = r#"{"id":3,"coupon":{"off":10},"tags":[7],"r":{"note":404}}"#;
+    assert_eq!(query("SELECT * FROM t WHERE coupon ->> 'off' = '10'"), (whole.to_owned(), String::new()));
+    let (rows, said) = query(
+        "SELECT lower(coupon) AS c, array_to_string(tags, '+') AS t, array_contains(tags, 'b') AS b, r.note || '!' AS n FROM t WHERE id = 2",
+    );
+    assert_eq!(rows, r#"{"c":"spring","t":"a+b","b":true,"n":"x!"}"#, "{said}");
+    assert_eq!(
+        files.infer(JSON, &format!("{SMALL_SAMPLE};")).0,
+        "id BIGINT, coupon STRING, tags ARRAY<STRING>, r ROW<note STRING>"
+    );
+}
+
+#[test]
+fn calls_that_accept_any_type_get_an_untyped_field_as_text() {
+    let files =
+        Files::new(&[r#"{"sent":null,"tags":[]} {"sent":"2026-03-01 10:00:00","tags":["a","2026-03-01 10:00:00"]}"#
+            .replace("} {", "}\n{")]);
+    for (value, expected) in [
+        ("hour(to_timestamp(sent))", "10"),
+        ("array_position(tags, sent)", "2"),
+        ("array_remove(tags, sent)", r#"["a"]"#),
+        ("CAST(tags AS STRING)", r#""[a, 2026-03-01 10:00:00]""#),
+        ("MAP[sent, 1]", r#"{"2026-03-01 10:00:00":1}"#),
+        ("JSON_OBJECT(sent VALUE 1)", r#""{\"2026-03-01 10:00:00\":1}""#),
+        ("lag(sent, 1, 'none') OVER (ORDER BY sent IS NULL)", r#""none""#),
+    ] {
+        let (rows, said) = files.query(
+            "",
+            JSON,
+            &format!("SELECT {value} AS x FROM t WHERE sent IS NOT NULL EMIT FINAL; {SMALL_SAMPLE}"),
+        );
+        assert_eq!(rows, format!(r#"{{"x":{expected}}}"#), "{value}: {said}");
+    }
+}
+
+#[test]
+#[cfg(feature = "delta")]
+fn an_untyped_field_is_text_in_a_new_target_and_a_variant_in_one_that_has_that_type() {
+    let texts = r#"{"coupon":"SPRING","tags":["a","b"],"r":{"note":"x"}} {"coupon":"{\"off\":10}","tags":["7"],"r":{"note":"404"}}"#;
+    let variants =
+        r#"{"coupon":"SPRING","tags":["a","b"],"r":{"note":"x"}} {"coupon":{"off":10},"tags":[7],"r":{"note":404}}"#;
+    for options in ["'connector' = 'delta', 'path' = 'o'", "'connector' = 'file', 'path' = 'o/', 'format' = 'parquet'"]
+    {
+        for (first_rules, expected) in [("auto", texts), ("lossless", variants)] {
+            let files = untyped_fields();
+            for (rules, id) in [(first_rules, 2), ("auto", 3)] {
+                let copy = format!(
+                    "{SMALL_SAMPLE}; SET 'schema_inference' = '{rules}'; SET 'pipeline.name' = 'p{id}';
+                     CREATE TABLE o WITH ({options}) AS SELECT coupon, filter(tags, tag -> tag <> '') AS tags, r FROM t WHERE id = {id};"
+                );
+                assert_says(&files.call(&["run", "--workers", "1"], "", JSON, &copy).1, &["finished", "1 written"]);
+            }
+            let read = format!(
+                "CREATE TABLE o WITH ({options}); CREATE TABLE p WITH ('connector' = 'print', 'print.format' = 'json') AS SELECT * FROM o;"
+            );
+            let (rows, said) = files.call(&["run", "--workers", "1"], "", JSON, &read);
+            let mut rows = Vec::from_iter(rows.lines());
+            rows.sort_unstable();
+            assert_eq!(rows.join(" "), expected, "{options}, {first_rules}: {said}");
+        }
+    }
+}
+
+#[test]
+fn converting_an_inferred_instant_from_utc_gives_its_local_time() {
+    let files = Files::new(&[r#"{"at":"2026-03-01T23:30:00Z","r":{"at":"2026-03-01T23:30:00Z"}}"#]);
+    let berlin = "AT TIME ZONE 'Europe/Berlin'";
+    let computed = format!("(utc AS at AT TIME ZONE 'UTC', local AS at AT TIME ZONE 'UTC' {berlin})");
+    for (columns, time) in [
+        ("", format!("at AT TIME ZONE 'UTC' {berlin} AS x FROM t")),
+        ("", format!("(r.at + INTERVAL '1' MINUTE) AT TIME ZONE 'UTC' {berlin} AS x FROM t")),
+        ("", format!("utc {berlin} AS x FROM (SELECT max(at) AT TIME ZONE 'UTC' AS utc FROM t)")),
+        (&computed, format!("utc {berlin} AS x FROM t")),
+        (&computed, "local AS x FROM t".to_owned()),
+    ] {
+        let (rows, said) =
+            files.query(columns, JSON, &format!("SELECT day(x) AS d, hour(x) AS h FROM (SELECT {time}) EMIT FINAL"));
+        assert_eq!(rows, r#"{"d":2,"h":0}"#, "{time}: {said}");
+        assert_says(&said, &["p.sql:1:", "as in 0.3.0", "'lossless'"]);
+    }
+
+    let hour = |time: &str, rules: &str| {
+        files.query("", JSON, &format!("SELECT hour({time}) AS h FROM t; SET 'schema_inference' = '{rules}'"))
+    };
+    let twice = format!("at AT TIME ZONE 'UTC' {berlin}");
+    assert_eq!(hour(&twice, "lossless"), (r#"{"h":22}"#.to_owned(), String::new()));
+    assert_eq!(hour(&twice, "auto"), (r#"{"h":0}"#.to_owned(), String::new()));
+    assert_eq!(hour(&format!("at {berlin}"), "auto"), (r#"{"h":0}"#.to_owned(), String::new()));
+}
+
+#[test]
+fn a_text_with_another_meaning_in_0_3_has_a_warning_until_the_setting_chooses_one() {
+    let files = Files::new(&[r#"{"at":"2026-03-01T10:00:00Z"}"#]);
+    for (value, warning) in [
+        ("hour(at AT TIME ZONE 'Asia/Tokyo')", "took its time in UTC for a local one"),
+        ("md5(CAST(at AS STRING))", "the text of \"at\" differs"),
+        ("at", "wrote \"x\" with other types"),
+    ] {
+        let query = format!("SELECT {value} AS x FROM t");
+        let (rows, said) = files.query("", JSON, &query);
+        assert_says(&said, &["p.sql:1:", warning, "SET 'schema_inference' = 'legacy'"]);
+        assert_ne!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'legacy'")).0, rows);
+        assert_eq!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'auto'")), (rows, String::new()));
+    }
+    assert_eq!(files.query("", JSON, "SELECT hour(at) AS h FROM t"), (r#"{"h":10}"#.to_owned(), String::new()));
+}
+
 #[test]
 fn a_number_that_parquet_cannot_hold_is_written_as_text() {
     let files = Files::new(&[format!("{{\"n\":{}}}", "12345".repeat(9))]);

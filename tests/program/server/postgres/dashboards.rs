@@ -96,3 +96,18 @@ async fn a_subscription_has_the_time_zone_and_the_operators_of_its_session() {
     let rows = text_rows(&client, script).await.unwrap();
     assert_eq!(rows[0][2..], ["2026-03-08 02:07:09.25+09", "2026-03-08", "9"]);
 }
+
+#[tokio::test]
+async fn a_field_without_a_type_in_the_sample_is_text() {
+    let (_shop, client) = Shop::with_pipeline("untyped", "codes").await;
+    for (sql, expected) in [
+        ("SELECT id FROM codes WHERE coupon = 'SPRING' OR code::text = 'A7' ORDER BY id", "1 3"),
+        ("SELECT code FROM codes ORDER BY code", "404 A7 B1 C2"),
+        ("SELECT max(code), min(lower(coupon)) FROM codes", "C2 spring"),
+        ("SELECT coupon, tags FROM codes WHERE 'new' = ANY (tags)", "SPRING {new}"),
+        ("SELECT id FROM codes WHERE coupon ->> 'off' = '10'", "4"),
+        ("SELECT data_type FROM information_schema.columns WHERE column_name = 'coupon'", "text"),
+    ] {
+        assert_eq!(answer(&client, sql).await, expected, "{sql}");
+    }
+}

@@ -6,16 +6,16 @@
 use super::postgres::string_of;
 use crate::text::calls::hidden;
 use crate::text::dialect::normal;
-use arrow::datatypes::{DataType, Field};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, TableReference, plan_err};
 use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
 use datafusion_expr::type_coercion::functions::fields_with_udf;
 use datafusion_expr::{Expr, ExprSchemable, GetFieldAccess, cast, lit, try_cast};
 use datafusion_functions::core::expr_fn::get_field;
-use highwater_core::batch::variant::{is_variant, variant_type};
+use highwater_core::batch::variant::{has_variant, is_variant, replace_variant_types, variant_type};
 use highwater_functions::Rowwise;
-use highwater_functions::json::casts::{as_json, as_text};
+use highwater_functions::json::casts::{as_json, as_text, convert_variants};
 use highwater_functions::json::constructors::cast_to_jsonb;
 use highwater_functions::json::parts::array_elements;
 use highwater_functions::json::variant::{SUBSCRIPT, subscript};
@@ -294,6 +294,7 @@ fn parse_defaults(results: &mut [&mut Expr], schema: &DFSchema) {
 
 /// Makes texts of the variants among the arguments of `call`, if only that makes it valid.
 fn coerce_arguments(call: Expr, schema: &DFSchema) -> Result<Expr> {
+    let call = coerce_nested_arguments(call, schema)?;
     let with_texts = call.clone().map_children(|argument| {
         Ok(if gives_variant(&argument, schema) {
             Transformed::yes(as_text(argument))
@@ -303,6 +304,40 @@ fn coerce_arguments(call: Expr, schema: &DFSchema) -> Result<Expr> {
     })?;
     let is_needed = with_texts.transformed && !takes_variants(&call, schema).unwrap_or(false);
     Ok(if is_needed && with_texts.data.get_type(schema).is_ok() { with_texts.data } else { call })
+}
+
+/// Makes texts of the variants inside the arrays, maps and rows that `call` gets, if it cannot take them as they are.
+fn coerce_nested_arguments(call: Expr, schema: &DFSchema) -> Result<Expr> {
+    let Expr::ScalarFunction(function) = &call else { return Ok(call) };
+    let holds_variants = |given: &DataType| has_variant(given) && !is_variant(given);
+    // the type of a long chain of operators takes time to find
+    let mut operands = function.args.iter().filter(|argument| !matches!(argument, Expr::BinaryExpr(_)));
+    if !operands.any(|argument| argument.get_type(schema).is_ok_and(|given| holds_variants(&given))) {
+        return Ok(call);
+    }
+
+    let given = function.args.iter().map(|argument| Ok(argument.to_field(schema)?.1)).collect::<Result<Vec<_>>>()?;
+    let keeps_variants = |(given, taken): (&FieldRef, &FieldRef)| {
+        !taken.data_type().is_nested()
+            || given.data_type().is_null()
+            || has_variant(given.data_type()) == has_variant(taken.data_type())
+    };
+    // `array_to_string` accepts elements of any type, and fails for the first variant.
+    let is_valid = function.name() != "array_to_string"
+        && call.get_type(schema).is_ok()
+        && fields_with_udf(&given, function.func.as_ref())
+            .is_ok_and(|taken| given.iter().zip(&taken).all(keeps_variants));
+    if is_valid {
+        return Ok(call);
+    }
+
+    let mut arguments = Vec::new();
+    for (argument, given) in function.args.iter().zip(&given) {
+        let texts = replace_variant_types(given.data_type(), &DataType::Utf8);
+        arguments.push(convert_variants(argument.clone(), given.data_type(), &texts, false)?.0);
+    }
+    let with_texts = function.func.call(arguments);
+    Ok(if with_texts.get_type(schema).is_ok() { with_texts } else { call })
 }
 
 /// True if `call` gets its variants as they are. Some signatures accept any type, and then cast it to a text, which Arrow cannot do.

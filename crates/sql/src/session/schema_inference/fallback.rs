@@ -37,12 +37,14 @@ pub(crate) fn plan_with_samples<T>(
     stored: &Tables,
     plan: &dyn Fn(&SharedSamples) -> Result<T>,
 ) -> Result<(T, Option<String>)> {
+    use ErrorKind::{Data, Internal, Invalid};
     let attempt = |chosen: Tables| {
         let samples = Rc::new(RefCell::new(Samples { chosen, ..Samples::default() }));
         (plan(&samples), samples.take())
     };
     let (error, mut samples) = match attempt(stored.clone()) {
-        (Err(error), samples) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Internal) => (error, samples),
+        // A constant that cannot be cast to a new type, such as the default of `lag`, gives an error of the kind `Data`.
+        (Err(error), samples) if matches!(error.kind(), Invalid | Data | Internal) => (error, samples),
         (planned, _) => return planned.map(|planned| (planned, None)),
     };
     let preferred = samples.chosen.clone();
@@ -114,7 +116,7 @@ fn merge(preferred: &Tables, accepted: &Tables, changed: &BTreeSet<ColumnName>) 
         let names = one.columns.iter().chain(added).map(|column| name_of(column));
         let columns =
             names.filter_map(|name| find(if changed.contains(&(table.as_str(), name)) { other } else { one }, name));
-        merged.insert(table.clone(), InferredColumns { input: one.input.clone(), columns: columns.cloned().collect() });
+        merged.insert(table.clone(), InferredColumns { columns: columns.cloned().collect(), ..one.clone() });
     }
     merged
 }

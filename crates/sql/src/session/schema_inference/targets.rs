@@ -1,8 +1,10 @@
-//! Lets an existing target of `CREATE TABLE … AS` keep the types that 0.3.0 created it with.
+//! Chooses the types of the target of `CREATE TABLE … AS`. An existing one keeps those that an earlier release created it with.
 //!
 //! The table is declared with those types, so its INSERT casts to them. Where no cast exists, the source's column falls back to its old type.
 
+use super::untyped::writes_json;
 use super::{format_name, infer, sample};
+use crate::names::values::other_types::{overlay, with_texts};
 use crate::session::Session;
 use crate::text::create_table::{ColumnKind, ColumnText};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -15,11 +17,13 @@ use highwater_plan::Connectors;
 use std::sync::Arc;
 
 impl Session<'_> {
-    /// Gives `columns`, which a query writes to table `name`, the older types that the table has already.
-    pub(super) fn keep_target_types(
+    /// Gives `columns`, which a query writes to table `name`, the older types that the table has already. Otherwise they get
+    /// their `text_types`, unless they are written as JSON.
+    pub(super) fn choose_target_types(
         &mut self,
         name: &str,
         columns: &mut [Field],
+        text_types: Vec<DataType>,
         options: &Options,
         connectors: &dyn Connectors,
     ) -> Result<()> {
@@ -34,13 +38,35 @@ impl Session<'_> {
                 column.set_data_type(replace_variant_types(column.data_type(), &DataType::Utf8));
             }
         }
+        let text_type = |(column, text): (&Field, DataType)| {
+            let own = column.data_type();
+            if writes_json(options, column.name()) { own.clone() } else { with_texts(own, &text) }
+        };
+        let texts: Vec<DataType> = columns.iter().zip(text_types).map(text_type).collect();
+        let existing = self.existing_columns(name, columns, &texts, options, connectors)?;
+        for (column, text) in columns.iter_mut().zip(&texts) {
+            *column = target_column(column, text, &existing);
+        }
+        Ok(())
+    }
+
+    /// The columns of the existing table `name` that decide the type of one of `columns`.
+    fn existing_columns(
+        &mut self,
+        name: &str,
+        columns: &[Field],
+        texts: &[DataType],
+        options: &Options,
+        connectors: &dyn Connectors,
+    ) -> Result<Vec<Field>> {
         let input = format!("target {}", self.input_digest(options));
         let has_schema = format_name(options).is_none_or(|format| format == "parquet" || format.contains("avro"));
         let option =
             |wanted: &str| options.all().find(|(name, _)| *name == wanted).map_or("", |(_, option)| &option.text);
         let is_replaced =
             option("connector") == "file" && (!option("path").ends_with('/') || option("sink.overwrite") == "true");
-        let has_new_types = !self.samples.borrow().legacy.is_empty();
+        let has_texts = columns.iter().zip(texts).any(|(column, text)| column.data_type() != text);
+        let has_new_types = has_texts || !self.samples.borrow().legacy.is_empty();
         let existing = match self.chosen_columns(name, &input) {
             Some(existing) => existing,
             None if has_schema && !is_replaced && has_new_types => {
@@ -48,18 +74,30 @@ impl Session<'_> {
                 let found = sample(options, super::RECORDS, connectors)
                     .and_then(|sample| infer(&sample, options, Mode::Lossless(&Usage::default())));
                 let mut existing = found.map(|(columns, _)| columns).unwrap_or_default();
-                existing.retain(|old| columns.iter().any(|own| with_older_type(own, [old]) != *own));
+                existing.retain(|old| {
+                    let decides = |(own, text)| {
+                        target_column(own, text, std::slice::from_ref(old)) != target_column(own, text, &[])
+                    };
+                    columns.iter().zip(texts).any(decides)
+                });
                 self.choose_columns(name, &input, existing, Some(Vec::new()))?
             }
-            None => return Ok(()),
+            None => return Ok(Vec::new()),
         };
         self.samples.borrow_mut().targets.insert(name.to_owned());
         self.store_columns(name);
-        for column in columns {
-            *column = with_older_type(column, &existing);
-        }
-        Ok(())
+        Ok(existing)
     }
+}
+
+/// `column` with the types of its namesake among `existing`, and else with the STRINGs of `text`.
+fn target_column(column: &Field, text: &DataType, existing: &[Field]) -> Field {
+    let old = existing.iter().find(|old| same_name(old.name(), column.name()));
+    // 0.4.0 created a VARIANT for an untyped field.
+    let text = old.map_or_else(|| text.clone(), |old| overlay(text, old.data_type(), &|_, old| is_variant(old)));
+    let column = with_older_type(column, existing);
+    let data_type = with_texts(column.data_type(), &text);
+    column.with_data_type(data_type)
 }
 
 /// `field` with the older types of its namesake among `existing`.
