@@ -163,7 +163,7 @@ def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, mo
     log = source("n INT", "Log", ", 'recovery' = 'position', 'bounded' = 'true'").replace("TABLE t", "TABLE u")
     query = "SELECT n FROM t UNION ALL SELECT n FROM u"
     monkeypatch.chdir(project.folder)
-    assert sorted(hw.sql(queue + log + query)["n"].to_pylist()) == [1, 2]
+    assert sorted(hw.sql(queue + log + query).to_arrow()["n"].to_pylist()) == [1, 2]
     assert project.lines("notes") == []
 
     mqtt = "CREATE TABLE m (n INT) WITH ('connector' = 'python', 'source' = 'mqtt', 'arg.topic' = 'a', 'arg.client-id' = 'plant');"

@@ -87,16 +87,14 @@ def test_a_script_that_hides_a_package_is_reported_and_legacy_loading_imports_th
         shutil.rmtree(project.folder / "out")
 
 
-def test_a_data_file_is_reported_as_a_copy_and_legacy_loading_reads_the_disk(project, monkeypatch, capsys):
-    client = serve(project, monkeypatch)
+def test_a_data_file_is_reported_as_a_copy_and_legacy_loading_reads_the_disk(project, monkeypatch):
+    serve(project, monkeypatch)
     code = "from pathlib import Path\nraise ValueError((Path(__file__).parent / 'blocked.txt').resolve())"
     write(project.folder, {"p.sql": IDLE + "SELECT f(n) FROM g;", "f.py": code, "blocked.txt": ""})
-    with pytest.raises(hw.InvalidError, match=r"node/projects/\S+/blocked.txt"):
-        client.submit("p.sql")
-    assert "f.py finds the submitted copy of 'blocked.txt'" in capsys.readouterr().err
-    with pytest.raises(hw.InvalidError, match=f"ValueError: {project.folder}/blocked.txt"):
-        client.submit("p.sql", settings={"python.loading": "legacy"})
-    assert "submitted copy" not in capsys.readouterr().err
+    said = project.run("submit", "p.sql").stderr
+    assert "node/projects/" in said and "f.py finds the submitted copy of 'blocked.txt'" in said, said
+    said = project.run("submit", "p.sql", "--set", "python.loading=legacy").stderr
+    assert f"ValueError: {project.folder}/blocked.txt" in said and "submitted copy" not in said, said
 
 
 def test_a_server_keeps_free_form_arguments_out_of_errors_and_logs(project, monkeypatch):

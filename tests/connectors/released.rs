@@ -46,8 +46,12 @@ impl Archive {
 
     /// Starts on two workers, as the release ran.
     fn start(&self, file: &str) -> Process {
+        self.start_with(file, &[])
+    }
+
+    fn start_with(&self, file: &str, flags: &[&str]) -> Process {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-        command.args(["run", file, "--no-progress", "--no-restart", "--workers", "2"]).current_dir(&self.0);
+        command.args(["run", file, "--no-progress", "--no-restart", "--workers", "2"]).args(flags).current_dir(&self.0);
         Process(command.stderr(File::create(self.path("log")).unwrap()).spawn().unwrap())
     }
 
@@ -279,7 +283,7 @@ fn a_producer_group_resumes_by_its_pins_and_is_corrected_by_its_key_log() {
         let (_broker, access) = start_broker(&archive);
         let edited = archive.read("p.sql").replace("'shop.'", "'mall.'").replace("(21, 24,", "(13, 21, 24,");
         fs::write(archive.path("p.sql"), edited).unwrap();
-        archive.run_to_end("p.sql");
+        assert!(archive.start_with("p.sql", &["--recompute"]).wait().success(), "{}", archive.read("log"));
 
         let copies = format!("'connector' = 'kafka', 'topic-pattern' = 'copies-[01]', 'format' = 'json', {access}");
         archive.copy_to_output(&[("copies", &copies)]);

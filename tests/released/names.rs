@@ -70,6 +70,8 @@ fn options_and_settings_keep_their_names_and_defaults() {
             let is_value = default.starts_with('`') && default.ends_with('`') && default.matches('`').count() == 2;
             // a pattern, not a value: the publication of that name is still read by the slots that have no other
             let is_value = is_value && default != "`highwater_TABLE_OID`";
+            // 0.3.0 and 0.4.0 disagree on it, and `auto` has of each what docs/operations/upgrading.md lists
+            let is_value = is_value && !(option.1 == "`schema_inference`" && *found == "`auto`");
             assert!(!is_value || *found == default, "the default of {option:?} was {default}, and is {found}");
         }
     }

@@ -169,6 +169,9 @@ pub struct SplitProgress {
     pub idle: bool,
 }
 
+/// The distance by which the clock must be behind processing time to be reported. Smaller corrections are routine.
+pub(crate) const REPORTED_LEAD: Micros = 5_000_000;
+
 /// Sentinel for an unknown number.
 const UNKNOWN: u64 = u64::MAX;
 

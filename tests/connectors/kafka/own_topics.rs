@@ -33,7 +33,7 @@ fn a_pattern_skips_only_the_topics_that_would_close_a_loop() {
     let out = "'topic' = 'a.out'";
     let middle = declare("b", &address, "'topic' = 'b'");
     let other_cluster = declare("o", "127.0.0.1:1", out) + "INSERT INTO o SELECT line FROM s;";
-    let letters = declare("d", &address, out).replace("line STRING", "error STRING");
+    let letters = declare("d", &address, out).replace("line STRING", "reason STRING");
     let drain = "CREATE TABLE x WITH ('connector' = 'blackhole') AS SELECT line FROM s;";
     let all: &[&str] = &["a.in", "a.marks", "a.out"];
     let others: &[&str] = &["a.in", "a.marks"];
@@ -59,12 +59,7 @@ fn a_pattern_skips_only_the_topics_that_would_close_a_loop() {
         others,
         skipped,
     );
-    check(
-        "'a.*', 'on_error' = 'dead_letter', 'dead_letter.table' = 'd'",
-        &format!("{letters} {drain}"),
-        others,
-        skipped,
-    );
+    check("'a.*', 'on_error' = 'dead_letter(d)'", &format!("{letters} {drain}"), others, skipped);
     check("'a.*'", &route("a[.]o.+"), others, Some("matches all topics of 'a[.]o.+'"));
     check(
         "'a.*'",
@@ -98,7 +93,7 @@ fn a_restored_split_of_an_own_topic_ends() {
     let reader = declare("s", &address, "'topic-pattern' = 'a.*'")
         + "CREATE TABLE out (line STRING) WITH ('connector' = 'memory'); INSERT INTO out SELECT line FROM s;";
     let first = Run::start(&reader, 1, Some(&store));
-    first.wait_for_output(&["old", "old"]);
+    first.wait_for_output(&[r#""old""#; 2]);
     first.stop();
 
     produce_texts(&address, "a.in", 0, &["new"]);
@@ -108,5 +103,5 @@ fn a_restored_split_of_an_own_topic_ends() {
     let second = Run::start(&text, 1, Some(&store));
     let written = source(&address, "a.out", &[TO_THE_END]);
     second.wait_until("the copy", || read_all(&written) == [["old", "own", "new"]]);
-    assert_eq!(second.stop(), ["new"]);
+    assert_eq!(second.stop(), [r#""new""#]);
 }

@@ -64,7 +64,8 @@ fn refusal(request: &[u8], message: &str) -> Vec<u8> {
 
 fn insert_exactly_once(bootstrap: &str, topic: &str) -> Run {
     let text = format!(
-        "CREATE TABLE t (line STRING) WITH ('connector' = 'kafka', 'topic' = '{topic}', '{BOOTSTRAP}' = '{bootstrap}', 'format' = 'raw');
+        "SET 'checkpoint_store' = 'store';
+         CREATE TABLE t (line STRING) WITH ('connector' = 'kafka', 'topic' = '{topic}', '{BOOTSTRAP}' = '{bootstrap}', 'format' = 'raw');
          INSERT INTO t VALUES ('a');"
     );
     Run::start(&text, 1, Some(&Store::in_memory("pipeline")))

@@ -117,7 +117,9 @@ fn canonical(value: Value) -> Value {
 }
 
 fn copy(from: &str, to: &str) {
-    let text = format!("CREATE TABLE src WITH ({from}); CREATE TABLE dst WITH ({to}) AS SELECT * FROM src;");
+    let text = format!(
+        "SET 'schema_inference' = 'lossless'; CREATE TABLE src WITH ({from}); CREATE TABLE dst WITH ({to}) AS SELECT * FROM src;"
+    );
     run_with(&text, &Builtin::default(), Shape::Threads(1)).1.unwrap();
 }
 

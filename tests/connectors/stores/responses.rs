@@ -204,9 +204,9 @@ fn errors_are_told_by_status_and_code() {
 #[test]
 fn a_checkpoint_store_tells_errors_likewise() {
     let (bucket, table) = Bucket::start();
-    fail(&bucket, Method::PUT, "", (400, "KMS.DisabledException"), 1);
+    fail(&bucket, Method::PUT, "/log/", (400, "KMS.DisabledException"), 1);
     assert!(run_with_checkpoints(&table, &[]).contains("the KMS key"));
-    fail(&bucket, Method::PUT, "", (400, "RequestTimeout"), 1);
+    fail(&bucket, Method::PUT, "/log/", (400, "RequestTimeout"), 1);
     assert_eq!(run_with_checkpoints(&table, &[]), "");
 }
 

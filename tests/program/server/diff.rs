@@ -163,7 +163,7 @@ fn rows_that_come_only_from_state_do_not_test_a_change() {
     let hours =
         "SELECT window_start, sum(n) AS s FROM tumble(quiet, ts, INTERVAL '1' HOUR) WHERE n > 0 GROUP BY window_start";
     let old = format!(
-        "SET 'checkpoint_retain' = '1000'; SET 'checkpoint_interval' = '100 ms'; {} {}
+        "SET 'checkpoint_retain' = '1000'; SET 'checkpoint_interval' = '100 ms'; SET 'unbounded_state' = 'true'; {} {}
          CREATE TABLE hours WITH ('connector' = 'blackhole') AS {hours};
          CREATE MATERIALIZED VIEW shown AS {hours};
          CREATE TABLE mixed WITH ('connector' = 'blackhole') AS SELECT n FROM quiet WHERE n > 0 UNION ALL SELECT n FROM busy;

@@ -149,9 +149,10 @@ fn assert_refuses_newer_features(machine: &Machine) {
 fn assert_keeps_scaling_and_projects(machine: &Machine) {
     let copy = machine.describe("copy");
     let released = released_answer(machine, "copy");
-    for field in ["workers", "autoscale", "scaled", "standby"] {
+    for field in ["workers", "autoscale", "standby"] {
         assert!(!released[field].is_null() && copy[field] == released[field], "{field}: {copy}");
     }
+    assert!(machine.http("GET /api/v1/audit", &[], "").body.contains("scale to"));
     let files = machine.http("GET /api/v1/pipelines/scored/files", &[], "").json();
     assert_keeps(&released_answer(machine, "files"), &files, "files");
     let module = machine.http("GET /api/v1/pipelines/scored/file?path=rates.py", &[], "");
@@ -220,7 +221,8 @@ fn the_feeds_of_a_released_primary_are_read() {
         let folder = unpack(&archive);
         let store = Store::open(folder.path().to_str().unwrap(), "copy").unwrap();
         let paths = store.list("").unwrap();
-        let follower = paths.iter().find_map(|entry| FollowerId::of_path(&entry.path)).unwrap();
+        let follower =
+            paths.iter().filter_map(|entry| FollowerId::of_path(&entry.path)).max_by_key(|id| id.number).unwrap();
         let base = Base::read(&store, follower).unwrap().unwrap();
         assert_eq!(FollowerId::of(&base.manifest), Some(follower));
         assert!(base.columns.contains_key("numbers"));

@@ -258,7 +258,7 @@ fn a_lower_bound_limits_the_state_of_joins_and_views() {
 fn each_condition_that_is_evaluated_on_arrival_is_warned_of_with_its_clause() {
     let warnings = |query: &str| {
         let sql = with_tables(&format!(
-            "SET 'unbounded_state' = 'true';
+            "SET 'unbounded_state' = 'true'; SET 'temporal_filters' = 'false';
              CREATE VIEW timed AS SELECT k, unix_timestamp() - k, now() AS seen, PROCTIME() AS arrived FROM a;
              CREATE VIEW aged (k, age, seen, arrived) AS SELECT * FROM timed;
              CREATE MATERIALIZED VIEW v AS {query}"

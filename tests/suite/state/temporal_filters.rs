@@ -158,7 +158,8 @@ fn a_restored_view_keeps_its_meaning_until_it_is_recomputed() {
 
     // the flag --recompute also plans by the current rules
     run_with_rules(&world, &text, Rules::default(), true, "1");
-    assert_eq!(plan(&text, &Builtin::default()).warnings, [""; 0]);
+    let warnings = plan(&text, &Builtin::default()).warnings;
+    assert!(warnings.len() == 1 && warnings[0].contains("rows enter and leave view 'v'"), "{warnings:?}");
 }
 
 #[test]

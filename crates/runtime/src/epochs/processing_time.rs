@@ -5,14 +5,12 @@
 
 use crate::checkpointing::restore_point::Beginning;
 use crate::dataflow::local::Local;
+use crate::metrics::REPORTED_LEAD;
 use highwater_core::time::{Micros, format_micros};
 use highwater_plan::expr::Expr;
 use highwater_plan::{Action, Expiry, Plan, SourceStep, Step, StepId, WhenAllIdle};
 use std::sync::atomic::Ordering::Relaxed;
 use tracing::{info, warn};
-
-/// The distance by which the clock must be behind processing time to be reported. Smaller corrections are routine.
-pub(crate) const REPORTED_LEAD: Micros = 5_000_000;
 
 /// The metronome's source of processing time.
 pub(super) struct ProcessingTime {

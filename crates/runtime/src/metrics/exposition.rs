@@ -309,7 +309,7 @@ impl Collector for Pipeline {
             let about = "From the tick that ends an epoch until every sink has finished it";
             let histogram = encoder.encode_descriptor("epoch_seconds", about, None, MetricType::Histogram)?;
             self.0.epoch_seconds.encode(histogram)?;
-            let about = "How far processing time is ahead of the clock: it stands still until the clock has caught up";
+            let about = "How far processing time is ahead of the clock";
             encoder
                 .encode_descriptor("processing_time_ahead_seconds", about, None, MetricType::Gauge)?
                 .encode_gauge(&(self.0.processing_time_lead() as f64 / 1e6))?;

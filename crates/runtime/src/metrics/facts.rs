@@ -6,8 +6,7 @@
 use super::drops::DropSeries;
 use super::lag_trend::LagTrend;
 use super::startup::Startup;
-use super::{Metrics, Role, StepCounters, UNKNOWN};
-use crate::epochs::processing_time::REPORTED_LEAD;
+use super::{Metrics, REPORTED_LEAD, Role, StepCounters, UNKNOWN};
 use highwater_connector::Delivery;
 use highwater_connector::delay::Delay;
 use highwater_connector::table_status::TableStatus;

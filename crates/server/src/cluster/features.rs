@@ -2,14 +2,12 @@
 //!
 //! During a rolling upgrade every node reads the whole log, and any node may lead or repeat a desired state. An older one cannot read past
 //! an unknown kind of record, and silently drops an unknown field. So the [log](super::log) refuses a record while any member lacks one of
-//! its features. Code that appends on its own initiative asks [`State::node_without`] first, and does without the feature.
+//! its features. Code that appends on its own initiative asks `State::node_without` first, and does without the feature.
 //!
 //! The patterns in this file have no wildcard for kinds of records, or for the fields of a definition or a desired state. So a new one
 //! does not compile until it is listed here: with a new [`Feature`], or as `_` if an older node may ignore it.
 
-use super::record::{Definition, Event, FirstStart, HandoverStep, Name, Node, Spec};
-use super::state::State;
-use highwater_core::error::{Error, Result};
+use super::record::{Definition, Event, FirstStart, HandoverStep, Node, Spec};
 
 /// A feature that not all releases have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +22,7 @@ pub(crate) enum Feature {
 
 impl Feature {
     /// Its name in messages, and the first release that has it.
-    fn describe(self) -> (&'static str, &'static str) {
+    pub(super) fn describe(self) -> (&'static str, &'static str) {
         match self {
             Feature::Autoscaling => ("autoscaling", "0.4.0"),
             Feature::Handover => ("a handover", "0.4.0"),
@@ -54,37 +52,7 @@ impl Node {
     }
 }
 
-impl State {
-    /// A member that lacks `feature`. Drained and unresponsive nodes count, because they may still read the log.
-    pub(crate) fn node_without(&self, feature: Feature) -> Option<&Name> {
-        self.nodes.iter().find(|(_, known)| !known.node.has(feature)).map(|(name, _)| name)
-    }
-
-    /// Refuses `feature` unless all members have it.
-    pub(crate) fn require(&self, feature: Feature) -> Result<()> {
-        let Some(node) = self.node_without(feature) else { return Ok(()) };
-        let (name, since) = feature.describe();
-        let message = format!("{name} needs Highwater {since} on all nodes, and node '{node}' runs an earlier release");
-        Err(Error::invalid(message)
-            .help("upgrade or stop that node first; one that has died is removed after ten minutes"))
-    }
-
-    /// Refuses `event` if a member could not read it, or would lose a part of it.
-    pub(super) fn require_features_of(&self, event: &Event) -> Result<()> {
-        let mut needed = features_of_event(event);
-        // A pipeline must still stop and roll back if an older node joins after it has got a feature.
-        if let Event::SetSpec { pipeline, .. } = event
-            && let Some(known) = self.pipelines.get(pipeline).filter(|known| known.is_listed())
-            && let Some(recorded) = &known.spec
-        {
-            let present = features_of_spec(&recorded.spec);
-            needed.retain(|feature| !present.contains(feature));
-        }
-        needed.into_iter().try_for_each(|feature| self.require(feature))
-    }
-}
-
-fn features_of_event(event: &Event) -> Vec<Feature> {
+pub(super) fn features_of_event(event: &Event) -> Vec<Feature> {
     match event {
         Event::Join(_)
         | Event::Drain { .. }
@@ -124,7 +92,7 @@ fn features_of_definition(definition: &Definition) -> Vec<Feature> {
     Vec::from_iter(project.is_some().then_some(Feature::PythonProject))
 }
 
-fn features_of_spec(spec: &Spec) -> Vec<Feature> {
+pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
     let Spec {
         state: _,
         version: _,

@@ -1,5 +1,6 @@
 //! State of the cluster, folded from its log: the nodes, the leader, and each pipeline with its desired state, definitions and attempts.
 
+mod compatibility;
 mod followers;
 
 pub use followers::{Course, Follower};

@@ -125,8 +125,10 @@ fn an_untyped_field_is_text_in_a_new_target_and_a_variant_in_one_that_has_that_t
     let texts = r#"{"coupon":"SPRING","tags":["a","b"],"r":{"note":"x"}} {"coupon":"{\"off\":10}","tags":["7"],"r":{"note":"404"}}"#;
     let variants =
         r#"{"coupon":"SPRING","tags":["a","b"],"r":{"note":"x"}} {"coupon":{"off":10},"tags":[7],"r":{"note":404}}"#;
-    for options in ["'connector' = 'delta', 'path' = 'o'", "'connector' = 'file', 'path' = 'o/', 'format' = 'parquet'"]
-    {
+    for options in [
+        "'connector' = 'delta', 'path' = 'o'",
+        "'connector' = 'file', 'path' = 'o/', 'format' = 'parquet', 'sink.append' = 'true'",
+    ] {
         for (first_rules, expected) in [("auto", texts), ("lossless", variants)] {
             let files = untyped_fields();
             for (rules, id) in [(first_rules, 2), ("auto", 3)] {
@@ -159,8 +161,11 @@ fn converting_an_inferred_instant_from_utc_gives_its_local_time() {
         (&computed, format!("utc {berlin} AS x FROM t")),
         (&computed, "local AS x FROM t".to_owned()),
     ] {
-        let (rows, said) =
-            files.query(columns, JSON, &format!("SELECT day(x) AS d, hour(x) AS h FROM (SELECT {time}) EMIT FINAL"));
+        let (rows, said) = files.query(
+            columns,
+            JSON,
+            &format!("SELECT extract(day FROM x) AS d, hour(x) AS h FROM (SELECT {time}) EMIT FINAL"),
+        );
         assert_eq!(rows, r#"{"d":2,"h":0}"#, "{time}: {said}");
         assert_says(&said, &["p.sql:1:", "as in 0.3.0", "'lossless'"]);
     }

@@ -6,9 +6,8 @@
 //! As in PostgreSQL, a NaN equals itself and is greater than all numbers. In Flink's dialect, as in Java, no comparison with a NaN holds but
 //! `<>`: the side that would have to be the greater one gets the least NaN, and the other side the greatest.
 
-use super::simplifier::{changed, map_expressions};
+use super::simplifier::{changed, map_expressions, may_exceed_precision};
 use crate::text::settings::Dialect;
-use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, ScalarValue};
 use datafusion_expr::expr::{Between, Case, InList};
@@ -68,17 +67,6 @@ pub(crate) fn wrap_where(
         }
         Ok(Transformed::new_transformed(part, is_misread))
     })
-}
-
-/// True for `+`, `-` or `*` of decimals whose type has the maximum precision. Any other such type holds all results.
-pub(super) fn may_exceed_precision(expr: &Expr, schema: &DFSchema) -> bool {
-    let Expr::BinaryExpr(BinaryExpr { op: Operator::Plus | Operator::Minus | Operator::Multiply, right, .. }) = expr
-    else {
-        return false;
-    };
-    // in a long chain the right side is short, and its type alone rules out most cases
-    right.get_type(schema).is_ok_and(|of| of.is_decimal())
-        && matches!(expr.get_type(schema), Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, _)))
 }
 
 /// The operation inside `expr`, if that checks its precision.

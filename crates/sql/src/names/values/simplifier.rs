@@ -9,8 +9,7 @@
 //! first.
 
 use super::compile::compile;
-use super::operands::may_exceed_precision;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, plan_err};
 use datafusion_expr::expr::{Between, InList, ScalarFunction};
@@ -176,6 +175,17 @@ fn compared(left: Expr, op: Operator, right: Expr, side: fn(Expr) -> Expr) -> Ex
 fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+/// True for `+`, `-` or `*` of decimals whose type has the maximum precision. Any other such type holds all results.
+pub(super) fn may_exceed_precision(expr: &Expr, schema: &DFSchema) -> bool {
+    let Expr::BinaryExpr(BinaryExpr { op: Operator::Plus | Operator::Minus | Operator::Multiply, right, .. }) = expr
+    else {
+        return false;
+    };
+    // in a long chain the right side is short, and its type alone rules out most cases
+    right.get_type(schema).is_ok_and(|of| of.is_decimal())
+        && matches!(expr.get_type(schema), Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, _)))
 }
 
 fn is_arithmetic(op: Operator) -> bool {

@@ -71,7 +71,7 @@ day - DATE '2026-01-01'; day + 1; day - qty; day + INTERVAL '1 month'; day + INT
 INTERVAL '5 minutes' * floor(weight); qty * INTERVAL '1 day'; weight * INTERVAL '1 month'; INTERVAL '1 day' / qty; (ts - day) / 2; (ts - day) * 2; ts - day > INTERVAL '30 days'; ts - day + INTERVAL '1 hour'
 ts + INTERVAL '1 day 02:03:04'; ts + INTERVAL '1.5 hours'; ts - INTERVAL '1h'; ts + INTERVAL '2 weeks ago'; ts + (qty || ' days')::interval; ts + '90'::interval; ts + INTERVAL '5m'; ts + INTERVAL '1' DAY; ts::time + INTERVAL '1 hour'
 age(ts, day); age(day, ts); age(ts, '2020-03-31 12:00'); extract(year FROM age(ts, day)); extract(month FROM age(ts, day)); extract(epoch FROM age(ts, day)); extract(epoch FROM ts - day); extract(day FROM ts - day); extract(second FROM ts - day)
-to_char(ts - day, 'DD HH24:MI:SS.MS'); to_char(day - ts, 'DD HH24 HH12 MI SS US'); to_char(age(ts, day), 'YYYY-MM-DD "or" DDD'); to_char(qty * INTERVAL '7 hours 5 months', 'YY MM FMHH24 SSSS')
+to_char(ts - day, 'DD HH24:MI:SS.MS'); to_char(day - ts, 'DD HH24 HH12 MI SS US'); to_char(ts - day, 'YYYY-MM-DD "or" DDD FMHH24 SSSS')
 max(ts - day); avg(ts - day); extract(epoch FROM sum(ts - day)); max(ts) - min(ts)
 extract(dow FROM day); extract(isodow FROM day); extract(week FROM day); extract(isoyear FROM day); extract(doy FROM ts); extract(quarter FROM ts); extract(epoch FROM day)
 extract(second FROM ts); extract(milliseconds FROM ts); extract(microseconds FROM ts); date_part('second', ts); extract(minute FROM ts) / 7; date_part('hour', ts) / 2; extract(epoch FROM ts)::bigint

@@ -51,6 +51,9 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
             let is_wanted = |common: &DataType| common.is_floating() || is_instant(common) || is_wide(common);
             unify(call.args.iter_mut().collect(), is_wanted, context)
         }
+        Expr::ScalarFunction(call) if call.name() == "make_array" => {
+            unify(call.args.iter_mut().collect(), |common| common.is_floating() || is_wide(common), context)
+        }
         Expr::ScalarFunction(call) => {
             type_parameters(call.func.name(), &mut call.args, context);
             false
