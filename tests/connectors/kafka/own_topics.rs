@@ -98,7 +98,7 @@ fn a_restored_split_of_an_own_topic_ends() {
 
     produce_texts(&address, "a.in", 0, &["new"]);
     produce_texts(&address, "a.out", 0, &["own"]);
-    let sink = declare("o", &address, "'topic' = 'a.out'");
+    let sink = declare("o", &address, "'topic' = 'a.out', 'backfill' = 'always'");
     let text = format!("{reader} {sink} INSERT INTO o SELECT line FROM s WHERE line = 'new';");
     let second = Run::start(&text, 1, Some(&store));
     let written = source(&address, "a.out", &[TO_THE_END]);

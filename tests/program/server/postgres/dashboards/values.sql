@@ -41,7 +41,7 @@ round(avg(id) FILTER (WHERE id IN (1, 4))); (avg(id) FILTER (WHERE id IN (1, 4))
 weight::int; price::int; price::bigint; (qty / 2.0)::smallint; price::numeric(8, 1); weight::numeric(8, 2); paid::int; qty::boolean; (weight / 3)::numeric; price::float
 weight::text; price::text; paid::text; day::text; ts::text; tags::text; (weight * 1e20)::text; qty::numeric::text; city::varchar(2); (ts - day)::text; ts::time::text
 (' ' || qty)::int; price::text::numeric; ts::timestamp(0); ts::timestamp(3); ts::date; ts::time
-ARRAY[weight, 0.5, NULL]::int[]; ARRAY[price]::bigint[]; ARRAY[price / 3]::smallint[]; (CASE WHEN paid THEN ARRAY[weight] END)::int[]; ARRAY[tz]::date[]; ARRAY[ts]::timestamptz[]; (ARRAY[2.5, -3.5])::int[]
+ARRAY[weight, 0.5, NULL]::float8[]::int[]; ARRAY[price]::bigint[]; ARRAY[price / 3]::smallint[]; (CASE WHEN paid THEN ARRAY[weight] END)::int[]; ARRAY[tz]::date[]; ARRAY[ts]::timestamptz[]; (ARRAY[2.5, -3.5])::int[]
 ! ARRAY[weight * 1e10]::int[]; to_char(ts - day, 'Mon')
 ! cents::smallint; city::int; price::text::int; price::numeric(3, 1)
 (CASE WHEN paid THEN 0 ELSE weight END)::int; coalesce(weight, 0.0)::int; weight::real / 3; trunc(price, 1)::text; floor(price)::text; round(price)::text; ARRAY[ts]::text[]; array_to_string(ARRAY[paid], ',')
