@@ -3,13 +3,30 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
+# Cargo and the runner use all cores by themselves.
+.NOTPARALLEL:
 
 cargo := cargo
 runner := python3 -B tools/runner/run.py
-debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
-release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
+target := $(or $(CARGO_TARGET_DIR),target)
+debug := $(target)/debug/highwater
+release := $(target)/release/highwater
 
-.PHONY: help build demo demo-kafka check quick unit profiling test test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-handover bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+# The demo and `make test` share one build. In a fresh clone it is the unoptimized one, which is ready soonest.
+PROFILE := $(if $(or $(wildcard $(debug)),$(filter ci ci-rest,$(MAKECMDGOALS))),dev,demo)
+program := $(target)/$(patsubst dev,debug,$(PROFILE))/highwater
+# librdkafka ignores cargo's profile, and would be optimized.
+in_profile := $(if $(filter demo,$(PROFILE)),CFLAGS="$(CFLAGS) -O0 -g0")
+
+# For a machine with nothing built. `cargo clippy` goes over all dependencies and all our crates once more.
+ifeq ($(LINT),while-building)
+export RUSTC_WORKSPACE_WRAPPER := $(abspath tools/lint/clippy.sh)
+clippy := $(cargo) build --locked --tests --examples --bench '*'
+else
+clippy := $(cargo) clippy --locked --all-targets -- -D warnings
+endif
+
+.PHONY: help build program demo demo-kafka test ci ci-rest check quick unit profiling test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-handover bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -18,34 +35,48 @@ build: ## Build the program for development
 	@tools/need.sh build
 	$(cargo) build --locked --bin highwater
 
-demo: ## Count words across 2 processes, on Highwater's own broker; HIGHWATER=PATH skips the build
-	@tools/demo.sh
+program:
+	@tools/need.sh build
+	@[ -x $(program) ] || printf '%s\n' "Building Highwater takes up to 15 minutes on 2 cores." \
+	  "To use a program that you already have, run: make demo HIGHWATER=PATH"
+	$(in_profile) $(cargo) build --locked --profile $(PROFILE) --bin highwater
 
-demo-kafka: ## The same on a real Apache Kafka
+demo: $(if $(HIGHWATER),,program) ## Count words across 2 processes, on Highwater's own broker; HIGHWATER=PATH skips the build
+	@HIGHWATER="$(or $(HIGHWATER),$(program))" tools/demo.sh
+
+demo-kafka: $(if $(HIGHWATER),,program) ## The same on a real Apache Kafka
 	@tools/need.sh kafka
-	@tools/demo.sh --kafka
+	@HIGHWATER="$(or $(HIGHWATER),$(program))" tools/demo.sh --kafka
+
+test: ## The quick tests, which need no server; with TEST=text, all tests that have it in their name
+	@tools/need.sh quick
+	$(in_profile) $(runner) --profile $(PROFILE) $(or $(TEST),--tier test)
+
+ci: test ci-rest ## Everything that CI runs: make test, the linters, and the tests that are costly or need a server
+
+ci-rest: check
+	@tools/need.sh test
+	$(in_profile) $(runner) --profile $(PROFILE) --tier ci
 
 check: ## Formatting, lints and types of all languages, without running a test
 	@tools/need.sh check
 	$(cargo) fmt --all --check
 	tools/lint/check.sh
-	$(cargo) clippy --locked --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(cargo) doc --locked --no-deps
+	$(clippy)
 
 quick: ## Inline tests, plans, SQL results and error messages; TEST=text selects by name
 	@tools/need.sh quick
-	$(runner) --quick $(TEST)
+	$(in_profile) $(runner) --profile $(PROFILE) --quick $(TEST)
 
 unit: ## The inline tests of all crates, or those with TEST in their name
 	$(cargo) test --locked --lib -- $(TEST)
 
+# A profile of its own would build all dependencies again. Cargo compiles only our own crates incrementally.
 profiling: ## An optimized program with symbols, which is soon built again after an edit
 	@tools/need.sh build
-	$(cargo) build --locked --profile profiling --bin highwater
-
-test: $(if $(TEST),,check) ## Everything that CI runs, or only the tests with TEST=text in their name
-	@tools/need.sh test
-	$(runner) $(TEST)
+	CARGO_INCREMENTAL=1 $(cargo) build --locked --release --bin highwater --config profile.release.package.highwater.strip=false
+	mkdir -p $(target)/profiling
+	ln -f $(release) $(target)/profiling/highwater
 
 test-connectors: ## The connectors against all their servers, the slow tests included
 	@tools/need.sh test
@@ -81,7 +112,7 @@ alerts: ## Check and test the alert rules in deploy/: needs promtool, which come
 	promtool check rules deploy/alerts.yml
 	promtool test rules deploy/alerts.test.yml
 
-sim: ## More simulated runs than `make test` has: SEEDS=n of them, or SEED=n to see one again
+sim: ## More simulated runs than CI has: SEEDS=n of them, or SEED=n to see one again
 	@tools/need.sh build
 	HIGHWATER_SOAK=1 $(if $(SEED),HIGHWATER_SEED=$(SEED)) $(if $(SEEDS),HIGHWATER_RUNS=$(SEEDS)) \
 	  $(cargo) test --locked --test suite sim:: -- --nocapture
@@ -90,6 +121,7 @@ sim: ## More simulated runs than `make test` has: SEEDS=n of them, or SEED=n to 
 soak: export HIGHWATER_SOAK := 1
 soak: ## All tests at full depth with fresh seeds, SEEDS=200 for each property, and a server for MINUTES=60
 	@tools/need.sh test
+	RUSTDOCFLAGS="-D warnings" $(cargo) doc --locked --no-deps
 	HIGHWATER_YEAR_DELIVERIES=360 HIGHWATER_LAKE_MINUTES=1 $(runner) --slow
 	HIGHWATER_SOAK_MINUTES=$(or $(MINUTES),60) $(cargo) test --locked --test program server::soak -- --ignored --nocapture
 	HIGHWATER_RUNS=$(or $(SEEDS),200) $(runner) --slow --program suite --skip views::

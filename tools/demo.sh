@@ -5,24 +5,12 @@
 #   tools/demo.sh --kafka    on a real Apache Kafka (needs Java 17 and Maven)
 #   --any-port               as the last argument: leaves port 9092 to others
 #
-# It runs the program $HIGHWATER, or else the development build. Without either it builds only the parts that it needs.
+# It runs the program $HIGHWATER, or else the one on PATH. `make demo` builds it first.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-target=${CARGO_TARGET_DIR:-target}
-if [ -n "${HIGHWATER:-}" ]; then
-  highwater=$(command -v "$HIGHWATER") || { echo "demo: HIGHWATER is '$HIGHWATER', which is not a program" >&2; exit 2; }
-elif [ -x "$target/debug/highwater" ]; then
-  highwater=$target/debug/highwater
-  cargo build --locked --bin highwater
-else
-  highwater=$target/demo/highwater
-  tools/need.sh build
-  [ -x "$highwater" ] || printf '%s\n' "Building Highwater without its optional connectors: about 15 minutes on 2 cores." \
-    "To use a program that you already have, run: make demo HIGHWATER=PATH"
-  # librdkafka ignores Cargo's profile, and would be optimized.
-  CFLAGS="${CFLAGS:-} -O0 -g0" cargo build --locked --profile demo --package highwater --no-default-features
-fi
+highwater=$(command -v "${HIGHWATER:-highwater}") ||
+  { echo "demo: '${HIGHWATER:-highwater}' is not a program: set HIGHWATER to one, or run 'make demo'" >&2; exit 2; }
 kafka=${1:-}
 export HIGHWATER_LOG=${HIGHWATER_LOG:-info,highwater_kafka=warn}   # not a line for each partition
 work=$(mktemp -d)
@@ -88,4 +76,8 @@ show "cat … | tr A-Z a-z | grep -oE '[a-z]+' | sort | uniq -c"
 grep '|' "$work/counts" | tail -n +2 | tr -d ' ' | tr '|' ' ' | LC_ALL=C sort >"$work/found"
 diff "$work/expected" "$work/found" >"$work/difference" || { head "$work/difference" >&2; fail "the counts differ (< coreutils, > Highwater)"; }
 printf '%sall %s words have the same count%s\n' "$green" "$(wc -l <"$work/found")" "$plain"
-say "Next: pipelines/ has more of them, docs/ says what can be written. 'make bench' measures this machine."
+say "Next: pipelines/ has more of them, and docs/ says what can be written."
+if ! [ "$(command -v highwater)" -ef "$highwater" ]; then
+  say "To put this program on your PATH:"
+  printf 'export PATH=%q:$PATH\n' "$(cd "$(dirname "$highwater")" && pwd)"
+fi

@@ -8,7 +8,7 @@ set -euo pipefail
 compile=(cc:build-essential c++:build-essential make:build-essential pkg-config:pkg-config lib/openssl:libssl-dev)
 case ${1:-} in
   build) needed=("${compile[@]}") useful=() ;;
-  quick) needed=("${compile[@]}" python3:python3) useful=() ;;
+  quick) needed=("${compile[@]}" curl:curl python3:python3) useful=() ;;
   check) needed=("${compile[@]}" venv:python3-venv) useful=(npm:npm shellcheck:shellcheck) ;;
   test)
     needed=("${compile[@]}" curl:curl python3:python3)

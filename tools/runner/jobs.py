@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tiers import Tier
+
 
 @dataclass(frozen=True)
 class Job:
@@ -18,7 +20,8 @@ class Job:
     name: str
     command: list[str]
     folder: Path
-    tests: int = 1
+    tier: Tier
+    tests: list[str]
 
 
 @dataclass(frozen=True)

@@ -94,19 +94,17 @@ DOWNLOADED = {"Azurite", "MySQL", "Python", "S3"}
 
 def needs_of(reason: str) -> list[str]:
     """The needs in the reason of an `#[ignore]`, such as "slow, needs Kafka and kcat"."""
-    _, found, needs = reason.partition("needs ")
-    return needs.split(" and ") if found else []
+    _, found, text = reason.partition("needs ")
+    needs = text.split(" and ") if found else []
+    if unknown := set(needs) - NEEDS.keys():
+        sys.exit(f"a test needs '{unknown.pop()}', which {__file__} does not list")
+    return needs
 
 
 @cache
-def obstacle(reason: str, with_slow: bool) -> str | None:
+def obstacle(reason: str) -> str | None:
     """Why a test that is ignored for this reason cannot run, or None if it can."""
-    needs = needs_of(reason)
-    if unknown := set(needs) - NEEDS.keys():
-        sys.exit(f"a test needs '{unknown.pop()}', which {__file__} does not list")
-    if reason.startswith("slow") and not with_slow:
-        return "slow: make soak"
-    for need in needs:
+    for need in needs_of(reason):
         is_met, advice = NEEDS[need]
         if not is_met():
             return f"needs {need}: {advice}"

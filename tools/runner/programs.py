@@ -40,13 +40,32 @@ class Program:
         return tests
 
 
-def build(targets: list[str]) -> list[Program]:
-    command = [CARGO, "test", "--locked", "--no-run", "--message-format=json-render-diagnostics", *targets]
-    built = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
-    if built.returncode:
-        sys.exit(built.returncode)
+def cargo(command: str, *arguments: str) -> str:
+    """The standard output of cargo. If it fails, it has said why, and the runner ends."""
+    done = subprocess.run([CARGO, command, "--locked", *arguments], stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode:
+        sys.exit(done.returncode)
+    return done.stdout
+
+
+def targets_of(filters: list[str]) -> list[str]:
+    """Cargo's options for the programs that can have these tests. A filter that begins with a program's name needs only that program."""
+    options = {}
+    for package in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]:
+        for target in package["targets"]:
+            if "test" in target["kind"]:
+                options[target["name"]] = f"--test={target['name']}"
+            elif "lib" in target["kind"]:
+                # With --package, cargo would build the dependencies again, with fewer features.
+                options[target["name"]] = "--lib"
+    wanted = {options.get(text.partition("::")[0], "--tests") if "::" in text else "--tests" for text in filters}
+    return ["--tests"] if not wanted or "--tests" in wanted else sorted(wanted)
+
+
+def build(targets: list[str], profile: str) -> list[Program]:
+    messages = cargo("test", "--no-run", f"--profile={profile}", "--message-format=json-render-diagnostics", *targets)
     programs = []
-    for message in map(json.loads, built.stdout.splitlines()):
+    for message in map(json.loads, messages.splitlines()):
         if message.get("executable") and message["profile"]["test"]:
             target = message["target"]
             programs.append(Program(target["name"], message["executable"], Path(message["manifest_path"]).parent, "lib" in target["kind"]))

@@ -9,23 +9,27 @@ import os
 import sys
 import time
 import zlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from pathlib import Path
 
-from jobs import Job, Outcome, run_all
+from jobs import Job, run_all
 from needs import COSTLY, DOWNLOADED, extend_path, needs_of, obstacle
-from programs import CARGO, Program, build
+from programs import CARGO, Program, build, cargo, targets_of
+from summary import Omissions, report, summarize
+from tiers import COSTLY_LIST, Tier, read_costly, stale_entries, tier_of
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 
-# The tests that are not in a Rust test program, each with its needs.
+DOC_TESTS = f"{CARGO} test --locked --doc"
+
+# The tests that are not in a Rust test program, each with what would be the reason of its `#[ignore]`.
 SCRIPTS = [
     ("python/check.sh", "needs Python"),
     ("tools/page/check.sh", "needs Chromium"),
-    ("tools/demo.sh", ""),
-    (f"{CARGO} test --locked --doc", ""),
-    ("benches/everyday/check.sh", "needs Python"),
+    ("tools/demo.sh", "costly"),
+    (DOC_TESTS, "costly"),
+    ("benches/everyday/check.sh", "slow, needs Python"),
     ("benches/topics/check.sh", "slow, needs Kafka"),
     ("benches/tpch/check.sh", "slow, needs Python"),
     ("benches/mirror/check.sh", "slow, needs PostgreSQL"),
@@ -34,7 +38,7 @@ SCRIPTS = [
     ("tools/feeds/check.sh", "slow, needs Python and Mosquitto and OpenSearch"),
     ("tools/docs/build.sh", "needs Python"),
     ("tools/manifests.sh schemas", "needs Python"),
-    ("python3 -B tools/runner/test_run.py", ""),
+    ("python3 -B tools/runner/test_run.py", "costly"),
     ("tools/demo.sh --kafka --any-port", "needs Kafka"),
 ]
 
@@ -44,6 +48,9 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("filters", nargs="*", metavar="FILTER", help="run only the tests that have one of these texts in their name")
     parser.add_argument("--skip", action="append", default=[], metavar="TEXT", help="leave out the tests that have this in their name")
+    parser.add_argument("--tier", action="append", type=Tier, choices=Tier, help="run this tier (default: test and ci; with a filter, all)")
+    parser.add_argument("--profile", default="dev", help="cargo's profile (default: %(default)s)")
+    parser.add_argument("--list", action="store_true", help="print each test with its tier, and run none")
     parser.add_argument("--quick", action="store_true", help="only the inline tests and suite::sql")
     parser.add_argument("--program", help="build and run only this test program, such as suite")
     parser.add_argument("--slow", action="store_true", help="also the tests that are marked as slow, and without a time limit")
@@ -51,6 +58,12 @@ def parse_arguments() -> argparse.Namespace:
     # With more, pipelines spend the cores on empty epochs while they wait for each other.
     parser.add_argument("--jobs", type=int, default=min(2 * cores, 12), help="how many processes run at a time (default: %(default)s)")
     return parser.parse_args()
+
+
+def tiers_of(arguments: argparse.Namespace) -> list[Tier]:
+    if arguments.tier:
+        return list(arguments.tier)
+    return list(Tier) if arguments.slow or (arguments.filters and not arguments.quick) else [Tier.TEST, Tier.CI]
 
 
 def group_of(program: Program, test: str, reason: str) -> str:
@@ -65,83 +78,87 @@ def group_of(program: Program, test: str, reason: str) -> str:
     return f"{program.name}::{test}"
 
 
-def make_job(name: str, program: Program, tests: dict[str, str]) -> Job:
+def make_job(name: str, tier: Tier, program: Program, tests: dict[str, str]) -> Job:
     command = [program.executable, "--include-ignored", "--test-threads=2", "--exact", *tests]
     # OpenSSL parses the system's whole bundle of authorities for each client, which is most of the CPU time of many tests.
     if DOWNLOADED.isdisjoint(need for reason in tests.values() for need in needs_of(reason)):
         command = ["env", f"SSL_CERT_FILE={os.devnull}", *command]
-    return Job(name, command, program.folder, len(tests))
+    return Job(name, command, program.folder, tier, [f"{program.name}::{test}" for test in tests])
 
 
-def select_jobs(programs: list[Program], arguments: argparse.Namespace) -> tuple[list[Job], Counter[str]]:
-    """The jobs to run, with the long ones first, and the number of skipped tests for each cause."""
-    skipped: Counter[str] = Counter()
+def make_script(command: str, tier: Tier, profile: str) -> Job:
+    options = [f"--profile={profile}"] if command == DOC_TESTS else []
+    return Job(command, [*command.split(), *options], ROOT, tier, [command])
 
-    def admit(name: str, reason: str) -> bool:
+
+def select_jobs(programs: list[Program], arguments: argparse.Namespace) -> tuple[list[Job], Omissions]:
+    """The jobs to run, with the long ones first, and what they leave out."""
+    costly = read_costly(ROOT)
+    omissions = Omissions()
+
+    def admit(name: str, reason: str) -> Tier | None:
         is_wanted = not arguments.filters or any(text in name for text in arguments.filters)
         if not is_wanted or any(text in name for text in arguments.skip):
-            return False
-        if cause := obstacle(reason, arguments.slow):
-            skipped[cause] += 1
-        return cause is None
+            return None
+        tier = tier_of(name, reason, costly)
+        if tier not in tiers_of(arguments):
+            omissions.other_tiers[tier] += 1
+            return None
+        if cause := obstacle(reason):
+            omissions.unmet_needs[cause] += 1
+            return None
+        return tier
 
     jobs = []
     for program in programs:
-        groups: dict[str, dict[str, str]] = defaultdict(dict)
-        for test, reason in program.tests().items():
+        tests = program.tests()
+        if stale := stale_entries(costly, program.name, [f"{program.name}::{test}" for test in tests]):
+            sys.exit(f"{COSTLY_LIST} names {stale[0]}, which is no test: correct that line, or remove it")
+        groups: dict[tuple[str, Tier], dict[str, str]] = defaultdict(dict)
+        for test, reason in tests.items():
             name = f"{program.name}::{test}"
             is_quick = program.is_inline or name.startswith("suite::sql::")
-            if (is_quick or not arguments.quick) and admit(name, reason):
-                groups[name if arguments.isolate else group_of(program, test, reason)][test] = reason
-        jobs += [make_job(name, program, tests) for name, tests in groups.items()]
+            if (is_quick or not arguments.quick) and (tier := admit(name, reason)):
+                groups[name if arguments.isolate else group_of(program, test, reason), tier][test] = reason
+        jobs += [make_job(name, tier, program, group) for (name, tier), group in groups.items()]
     # The checksum mixes tests that compute with tests that wait.
-    jobs.sort(key=lambda job: (-job.tests, zlib.crc32(job.name.encode())))
+    jobs.sort(key=lambda job: (-len(job.tests), zlib.crc32(job.name.encode())))
     scripts = [] if arguments.quick or arguments.program else SCRIPTS
-    return [Job(command, command.split(), ROOT) for command, reason in scripts if admit(command, reason)] + jobs, skipped
+    first = [make_script(command, tier, arguments.profile) for command, reason in scripts if (tier := admit(command, reason))]
+    return first + jobs, omissions
 
 
-def describe(outcome: Outcome) -> str:
-    return f"{'ok' if outcome.passed else 'FAILED':6} {outcome.seconds:6.1f} s {outcome.cpu_seconds:6.1f} CPU s  {outcome.job.name}\n"
-
-
-def report(outcome: Outcome) -> None:
-    print(describe(outcome) + ("" if outcome.passed else outcome.output + "\n"), end="", flush=True)
-
-
-def summarize(outcomes: list[Outcome], skipped: Counter[str], seconds: float) -> None:
-    costliest = sorted(outcomes, key=lambda outcome: -outcome.cpu_seconds)[:15]
-    print("\n== most CPU time\n" + "".join(map(describe, costliest)))
-    failures = [outcome for outcome in outcomes if not outcome.passed]
-    # Logs are often cut to their end, so failures are repeated there.
-    for failure in failures:
-        print(describe(failure) + "\n".join(line[:1000] for line in failure.output.splitlines()[-60:]))
-    for cause, count in skipped.items():
-        print(f"{count} skipped, {cause}")
-    passed = sum(outcome.job.tests for outcome in outcomes if outcome.passed)
-    cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
-    print(
-        f"test result: {'FAILED' if failures else 'ok'}. {passed} passed; {len(failures)} failed; {sum(skipped.values())} ignored; "
-        f"finished in {seconds:.0f} s, {cpu_seconds:.0f} CPU s"
-    )
+def build_programs(arguments: argparse.Namespace) -> list[Program]:
+    if arguments.quick:
+        return build(["--lib", "--test=suite"], arguments.profile)
+    if arguments.program:
+        return build([f"--test={arguments.program}"], arguments.profile)
+    of_programs = [text for text in arguments.filters if not any(command.startswith(text) and "/" in text for command, _ in SCRIPTS)]
+    if len(of_programs) < len(arguments.filters):
+        cargo("build", f"--profile={arguments.profile}", "--bin=highwater")
+        if not of_programs:
+            return []
+    return build(targets_of(of_programs), arguments.profile)
 
 
 def main() -> None:
     arguments = parse_arguments()
     os.chdir(ROOT)
-    if arguments.quick:
-        programs = build(["--lib", "--test", "suite"])
-    else:
-        programs = build(["--test", arguments.program] if arguments.program else ["--tests"])
+    programs = build_programs(arguments)
     extend_path()
-    os.environ["HIGHWATER"] = str(TARGET / "debug/highwater")
+    os.environ["HIGHWATER"] = str(TARGET / ("debug" if arguments.profile == "dev" else arguments.profile) / "highwater")
     # A test's broker does not live long enough to repay Java's second compiler.
     os.environ.setdefault("HW_KAFKA_JAVA_OPTS", "-XX:+UseSerialGC -XX:TieredStopAtLevel=1")
-    jobs, skipped = select_jobs(programs, arguments)
-    if not jobs and not skipped:
+    jobs, omissions = select_jobs(programs, arguments)
+    if not jobs and not omissions.total():
         sys.exit(f"no test has {' or '.join(arguments.filters)} in its name")
+    if arguments.list:
+        print("".join(sorted(f"{job.tier} {test}\n" for job in jobs for test in job.tests)), end="")
+        return
     start = time.monotonic()
-    outcomes = run_all(jobs, arguments.jobs, 7 * 86400 if arguments.slow else 2700, report)
-    summarize(outcomes, skipped, time.monotonic() - start)
+    is_soak = any(job.tier is Tier.SOAK for job in jobs)
+    outcomes = run_all(jobs, arguments.jobs, 7 * 86400 if is_soak or arguments.slow else 2700, report)
+    summarize(outcomes, omissions, time.monotonic() - start)
     sys.exit(0 if all(outcome.passed for outcome in outcomes) else 1)
 
 

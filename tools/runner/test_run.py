@@ -8,6 +8,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from programs import targets_of
+from tiers import Tier, stale_entries, tier_of
+
 
 def run(source, *arguments):
     with tempfile.TemporaryDirectory() as name:
@@ -43,10 +46,27 @@ class Runner(unittest.TestCase):
             self.assertIn(text, outcome[1])
 
     def test_skipped_tests_are_counted_with_advice(self):
-        self.check(run(TESTS), 0, "1 passed; 0 failed; 2 ignored", "1 skipped, needs Chromium: apt-get", "1 skipped, slow")
+        self.check(run(TESTS), 0, "1 passed; 0 failed; 2 ignored", "1 skipped, needs Chromium: apt-get", "1 slow tests: make soak")
 
     def test_a_failure_fails_the_run_and_is_shown(self):
         self.check(run(TESTS, "--slow"), 1, "1 passed; 1 failed", "wrong answer")
+
+    def test_a_tier_runs_only_its_own_tests_and_names_the_others(self):
+        self.check(run(TESTS, "--tier", "test"), 0, "tier test: 1 tests took", "1 passed; 0 failed; 2 ignored", "a browser: make ci")
+        self.check(run(TESTS, "--tier", "ci"), 0, "0 passed; 0 failed; 3 ignored", "1 quick tests: make test")
+
+    def test_a_test_that_is_named_runs_whatever_its_tier(self):
+        self.check(run(TESTS, "heavy"), 1, "0 passed; 1 failed", "wrong answer")
+
+    def test_the_list_of_costly_tests_names_tests_and_modules(self):
+        costly = ["suite::joins::inner", "suite::sim::", "program::gone"]
+        tiers = [tier_of(name, "", costly) for name in ["suite::joins::inner", "suite::joins::inner_twice", "suite::sim::kills"]]
+        self.assertEqual(tiers, [Tier.CI, Tier.TEST, Tier.CI])
+        self.assertEqual(stale_entries(costly, "suite", ["suite::joins::inner_twice", "suite::sim::kills"]), ["suite::joins::inner"])
+
+    def test_a_name_that_begins_with_its_program_builds_only_that(self):
+        self.assertEqual(targets_of(["suite::sql::", "highwater_plan::"]), ["--lib", "--test=suite"])
+        self.assertEqual(targets_of(["suite::sql::", "postgres::sink::"]), ["--tests"])
 
     def test_a_crash_fails_the_run(self):
         self.check(run("#[test] fn crash() { std::process::abort() }"), 1, "killed by signal 6")

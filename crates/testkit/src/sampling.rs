@@ -17,7 +17,7 @@ pub fn is_soak() -> bool {
     number("HIGHWATER_SOAK").is_some_and(|soak| soak > 0) || number("HIGHWATER_RUNS").is_some()
 }
 
-/// Chooses a size or a number of repetitions: `usual` in `make test`, and `soak` in `make soak`.
+/// Chooses a size or a number of repetitions: `usual` in `make ci`, and `soak` in `make soak`.
 pub fn depth<T>(usual: T, soak: T) -> T {
     if is_soak() { soak } else { usual }
 }

@@ -227,17 +227,19 @@ fn mistakes_in_rust_are_told_at_once_each_with_the_line_of_the_program() {
 fn program() -> &'static Path {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     PROGRAM.get_or_init(|| {
+        let tests = std::env::current_exe().expect("a test is a program");
+        let target = tests.parent().and_then(Path::parent).expect("tests are built into target/PROFILE/deps");
+        let folder = target.file_name().and_then(|name| name.to_str()).expect("the folder is named after the profile");
+        let profile = if folder == "debug" { "dev" } else { folder };
         // ring's build script runs again if the variables that cargo gives a test are set, and all that depends on it is built anew
         let of_test = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
         let built = Command::new(std::env::var_os("CARGO").unwrap_or(env!("CARGO").into()))
             .env_clear()
             .envs(std::env::vars_os().filter(|(name, _)| !of_test(&name.to_string_lossy())))
-            .args(["build", "--locked", "--quiet", "--example", "extensions"])
+            .args(["build", "--locked", "--quiet", "--profile", profile, "--example", "extensions"])
             .current_dir(root())
             .status();
         assert!(built.expect("cargo is there").success());
-        let tests = std::env::current_exe().expect("a test is a program");
-        let target = tests.parent().and_then(Path::parent).expect("tests are built into target/debug/deps");
         target.join("examples/extensions")
     })
 }
