@@ -171,4 +171,5 @@ def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, mo
     done = project.run("sql", "p.sql", "--format=json", "-c", query, "-c", f"INSERT INTO o {query}", "-c", "SELECT n FROM m")
     assert sorted(json.loads(line)["n"] for line in done.stdout.splitlines()) == [1, 2]
     assert sorted(project.lines("notes")) == ["position", "receipt"]
+    assert 'are acknowledged before the files of "o" are complete' in done.stderr
     assert done.returncode == 2 and "cannot read a persistent MQTT session" in done.stderr, done.stderr

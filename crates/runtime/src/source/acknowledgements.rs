@@ -4,7 +4,9 @@
 use highwater_connector::Acknowledgement;
 use highwater_core::access;
 use highwater_core::time::Epoch;
+use highwater_plan::{Plan, SourceStep};
 use std::cell::RefCell;
+use std::sync::Once;
 
 /// Acknowledgements with their epochs; those of one split are in order.
 #[derive(Default)]
@@ -20,5 +22,26 @@ impl Acknowledgements {
     /// Runs the acknowledgements of the epochs that are durable.
     pub fn run(&self, is_safe: impl Fn(Epoch) -> bool) {
         self.0.borrow_mut().extract_if(.., |(epoch, _)| is_safe(*epoch)).for_each(|(_, acknowledge)| acknowledge());
+    }
+}
+
+/// Warns once if `source` is acknowledged while its rows are in unfinished files, in a run without checkpoints. The acknowledgement cannot
+/// wait for the files, because a broker sends no more messages until it has one.
+pub fn warn_of_open_files(source: &SourceStep, plan: &Plan) {
+    static WARNED: Once = Once::new();
+    // A database's log is read anew, after another snapshot.
+    if WARNED.is_completed() || !matches!(source.connector.as_str(), "http" | "python") || !access::may_acknowledge() {
+        return;
+    }
+    let mut sinks = plan.sinks().map(|(_, sink)| sink);
+    if let Some(sink) = sinks.find(|sink| matches!(sink.connector.as_str(), "delta" | "file" | "iceberg")) {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "the rows of table \"{}\" are acknowledged before the files of \"{}\" are complete, so a kill loses them; run the \
+                 pipeline with a checkpoint_store",
+                source.table,
+                sink.table
+            );
+        });
     }
 }

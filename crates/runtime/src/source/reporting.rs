@@ -1,6 +1,7 @@
 //! The report with which a source ends an epoch: the position, the watermark and the idleness of each split.
 
 use super::Reader;
+use super::acknowledgements::warn_of_open_files;
 use super::bootstrap::Backlog;
 use crate::epochs::watermarks::least_active;
 use crate::metrics::SplitProgress;
@@ -108,7 +109,11 @@ impl Reader {
         for open in self.splits.iter_mut().flatten() {
             cursors.extend(open.split.cursor().map(|cursor| (open.number, cursor)));
             if !holds_log {
-                self.local.acknowledgements.add(self.epoch, open.split.acknowledgement());
+                let acknowledgement = open.split.acknowledgement();
+                if acknowledgement.is_some() && !self.local.takes_checkpoints() {
+                    warn_of_open_files(&self.step, &self.local.plan);
+                }
+                self.local.acknowledgements.add(self.epoch, acknowledgement);
             }
         }
         self.epoch += 1;

@@ -70,9 +70,16 @@ pub fn feed(table: &Table) -> Option<String> {
     Some(format!("the {source} feed whose path has the digest {}", &blake3::hash(path.as_bytes()).to_hex()[..8]))
 }
 
+/// True if `table` names the ready source for MQTT.
+pub fn is_mqtt(table: &Table) -> bool {
+    table.options.text(&SOURCE) == Some("mqtt")
+}
+
 /// The reason why a mere query cannot read the MQTT source `table`, even without acknowledgements. None for other sources.
 pub fn mqtt_query_refusal(table: &Table) -> Option<Error> {
-    table.options.text(&SOURCE).filter(|source| *source == "mqtt")?;
+    if !is_mqtt(table) {
+        return None;
+    }
     let refusal = |reason: &str| {
         Error::invalid(format!("a query cannot read {reason}, because it would take messages away from the pipeline"))
     };

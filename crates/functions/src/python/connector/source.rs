@@ -23,6 +23,8 @@ pub struct PythonSource {
     reading: Reading,
     guarantee: &'static str,
     input: Option<String>,
+    /// True for a queue that may hide what a query has read from the pipeline. An MQTT session of its own gets copies.
+    hides_messages: bool,
     /// The error for a run that may not acknowledge, if reading alone disturbs the pipeline.
     query_refusal: Option<Error>,
     /// The process that has listed the splits, until a worker takes it to read some.
@@ -56,6 +58,7 @@ impl PythonSource {
             code: TableCode::new(options, Side::Read, entry, Arc::clone(&reading.schema), call)?,
             guarantee: ready.map_or(recovery.guarantee(), |ready| ready.guarantee),
             input: ready::feed(table),
+            hides_messages: reading.recovery == Recovery::Acknowledge && !ready::is_mqtt(table),
             query_refusal: ready::mqtt_query_refusal(table),
             reading,
             spare: Mutex::default(),
@@ -63,10 +66,10 @@ impl PythonSource {
     }
 
     fn take_process(&self) -> Result<TableProcess> {
-        if self.reading.recovery == Recovery::Acknowledge && access::is_read_only() {
+        if self.hides_messages && access::is_read_only() {
             let error =
                 Error::invalid("a preview cannot read a queue, because it would take messages away from the pipeline");
-            return Err(error.help("copy the table into a topic or a file, and preview that"));
+            return Err(error.help("copy the table into a topic or a file, with a checkpoint_store, and preview that"));
         }
         if let Some(refusal) = self.query_refusal.as_ref().filter(|_| !access::may_acknowledge()) {
             return Err(refusal.clone());
