@@ -16,6 +16,7 @@ from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
 from uuid import uuid4
 
+import highwater_sql as hw
 import httpx
 import pyarrow as pa
 import pytest
@@ -225,7 +226,9 @@ def test_a_query_of_mqtt_has_a_session_of_its_own(project):
         project.write("send.sql", f"CREATE TABLE o {options('sink', 'mqtt', url=url, topic='n', retain='true')} AS SELECT 7 AS n;")
         assert project.run("run", "send.sql").returncode == 0
         project.write("p.sql", f"CREATE TABLE t (n INT) {options('source', 'mqtt', url=url, topic='n', client_id='plant')};")
-        shown = project.run("sql", "p.sql", "--format=json", "-c", "SELECT n FROM t /*+ OPTIONS('arg.client_id' = '') */ LIMIT 1")
+        query = "SELECT n FROM t /*+ OPTIONS('arg.client_id' = '') */ LIMIT 1"
+        shown = project.run("sql", "p.sql", "--format=json", "-c", query)
+        assert hw.sql((project.folder / "p.sql").read_text() + query).to_arrow().to_pylist() == [{"n": 7}]
     assert json.loads(shown.stdout) == {"n": 7}, shown.stderr
     assert "plant" not in (project.folder / "server.log").read_text()
 
@@ -342,8 +345,17 @@ def test_clickhouse_stores_what_the_sink_accepts_exactly(project):
         with pytest.raises(RefusedRowsError) as refusal:
             table.write({"at": [NOON] * 3, "n": [1, 5_000_000_000, None]}, [{"at": NOON.replace(microsecond=1)}])
         reasons = refusal.value.reasons
-        assert reasons[1] == "column 'n' of `default`.`o` has the type Int32, which cannot hold 5000000000 exactly"
+        assert reasons[1].startswith("column 'n' of `default`.`o` has the type Int32, which cannot hold 5000000000 exactly; ")
         assert sorted(reasons) == [1, 2, 3] and table.query("SELECT * FROM o") == []
+
+
+def test_clickhouse_warns_of_a_version_column_that_the_pipeline_writes(project, caplog):
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        definition = "(k Int64, v UInt32 DEFAULT toUInt32(now())) ENGINE = ReplacingMergeTree(v) ORDER BY k"
+        ClickHouseTable(server, definition, ["k"]).write({"k": [1]})
+        assert "highest" not in caplog.text
+        ClickHouseTable(server, definition, ["k"]).write({"k": [1], "v": [2]})
+        assert "keeps the row with the highest 'v'" in caplog.text
 
 
 def test_clickhouse_keeps_one_row_for_each_key(project):

@@ -80,8 +80,13 @@ class Table:
         if batch.key and not ordered >= set(batch.key) >= self.sorting_columns:
             raise ValueError(
                 f"{self.table} keeps one row for each value of its ORDER BY ({self.order}), "
-                f"which must have the same columns as the PRIMARY KEY ({', '.join(batch.key)})"
+                f"which must have the same columns as the PRIMARY KEY ({', '.join(batch.key)}); create the table again with that order"
             )
+        # A replicated engine's first arguments are quoted texts.
+        version = re.search(r"ReplacingMergeTree\((?:'[^']*', )*(`[^`]*`|\w+)", self.definition)
+        if batch.key and version and unquote(version[1]) in batch.arrow.column_names:
+            message = "%s keeps the row with the highest '%s', so an update that lowers that column is lost: use an engine without a version column"
+            logging.getLogger(__name__).warning(message, self.table, unquote(version[1]))
         if not batch.key and not re.search(r"ENGINE = (Replicated|Shared)|non_replicated_deduplication_window = [1-9]", self.definition):
             message = "%s may get rows twice after a failure: give it the setting non_replicated_deduplication_window = 1000"
             logging.getLogger(__name__).warning(message, self.table)
@@ -109,7 +114,7 @@ class Table:
                 if convert(value := values.slice(index, 1), kind) is None:
                     shown = " ".join(value.to_string().split())[2:-2][:VALUE_CHARACTERS_MAX]
                     reason = f"column '{name}' of {self.table} has the type {' '.join(kind.split())}, which cannot hold {shown} exactly"
-                    refused.setdefault(first_index + index, reason)
+                    refused.setdefault(first_index + index, f"{reason}; change the column's type, or cast the value")
         return pa.table(columns, names=rows.column_names)
 
     def write(self, batch: Batch) -> None:
