@@ -176,6 +176,12 @@ fn a_table_is_set_aside_if_a_lake_cannot_take_its_names() {
     assert_eq!(copied(&swapping), ["A"]);
     assert!(swapping.set_aside[0].advice.as_ref().unwrap().starts_with("rename the column"));
 
+    let inner = check_names(&url, "nested", &delta, &[("in/out", "")]);
+    create(&url, "nested", &["in", "i"]);
+    let outer = self::plan(&mirror("m", &url, "nested.*", &delta), &inner.choices).unwrap();
+    assert_eq!(copied(&outer), ["i", "in/out"]);
+    assert!(outer.set_aside[0].reason.contains("already has the copy of nested.in/out"), "{:?}", outer.warnings);
+
     check_names(
         &url,
         "iceberg",

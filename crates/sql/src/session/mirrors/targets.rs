@@ -73,6 +73,11 @@ impl Mirror<'_> {
             } else if let Some(other) = names.get(&name) {
                 let error = Error::invalid(format!("{other} and {} would both be read as {name}", table.option_value));
                 Some(error.help("leave one out, and copy it by a second mirror"))
+            } else if let Some(inner) = self.copy_inside(&parts, &owners).filter(|_| !had_target(table)) {
+                Some(
+                    Error::invalid(format!("its folder already has the copy of {}", inner.option_value))
+                        .help(NAME_ADVICE),
+                )
             } else {
                 self.check_not_reserved(&parts).err()
             };
@@ -90,6 +95,16 @@ impl Mirror<'_> {
         }
         expanded.warnings.extend(self.find_overlaps(&owners));
         Ok(())
+    }
+
+    /// A table whose existing copy is below the folder `parts`, in which Delta Lake then creates no table.
+    fn copy_inside<'o>(&self, parts: &[String], owners: &'o Owners) -> Option<&'o CatalogTable> {
+        if text_of(&self.into, CONNECTOR.name) != "delta" {
+            return None;
+        }
+        let below = owners.range(parts.to_vec()..).take_while(|(other, _)| other.starts_with(parts));
+        let mut inner = below.filter(|(other, _)| other.len() > parts.len()).flat_map(|(_, owners)| owners);
+        inner.find(|owner| owner.had_target).map(|owner| &owner.table)
     }
 
     /// True if no option has a placeholder for a name in which the two tables differ.
