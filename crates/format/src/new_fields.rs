@@ -58,7 +58,7 @@ fn warn(table: &str, mut paths: Vec<String>) {
     if !paths.is_empty() {
         tracing::warn!(
             "table \"{table}\" has new fields, which are not read because its columns were inferred without them: {}. To read them, \
-             declare the columns; `highwater tables … --format sql` prints a declaration to start from",
+             SET a larger 'inference_sample', or add them to the declaration that `highwater tables … --format sql` prints",
             paths.join(", ")
         );
     }

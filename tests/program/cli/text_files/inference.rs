@@ -189,7 +189,7 @@ fn a_text_with_another_meaning_in_0_3_has_a_warning_until_the_setting_chooses_on
     ] {
         let query = format!("SELECT {value} AS x FROM t");
         let (rows, said) = files.query("", JSON, &query);
-        assert_says(&said, &["p.sql:1:", warning, "SET 'schema_inference' = 'legacy'"]);
+        assert_says(&said, &["p.sql:1:", warning, "or 'legacy' for that of 0.3.0"]);
         assert_ne!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'legacy'")).0, rows);
         assert_eq!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'auto'")), (rows, String::new()));
     }

@@ -22,8 +22,8 @@ use highwater_plan::expr::tree::Tree;
 use sqlparser::tokenizer::Location;
 use std::collections::BTreeSet;
 
-const ADVICE: &str =
-    "SET 'schema_inference' = 'legacy' for the result of 0.3.0, or 'auto' to keep this one without the warning";
+const ADVICE: &str = "SET 'schema_inference' = 'auto' to keep this result without the warning, or 'legacy' for that of 0.3.0, \
+                      unless a target already has this one";
 
 /// The functions whose text has an offset only if their pattern asks for one.
 const FORMATTERS: [&str; 5] = ["date_format", "dayname", "monthname", "strftime", "to_char"];
@@ -147,7 +147,8 @@ impl Session<'_> {
                 } else if of_0_3.is_converted_to_utc(time) {
                     format!(
                         "{place}: AT TIME ZONE 'UTC' and then another zone converts the instant {column} twice, because this pipeline \
-                         began with 0.4.0. For the local time, which 0.3.0 gave, write only the second AT TIME ZONE"
+                         began with 0.4.0. For the local time, which 0.3.0 gave, write only the second AT TIME ZONE. \
+                         That changes the result's type, so give it a new column or target"
                     )
                 } else {
                     format!(
