@@ -78,6 +78,6 @@ diff "$work/expected" "$work/found" >"$work/difference" || { head "$work/differe
 printf '%sall %s words have the same count%s\n' "$green" "$(wc -l <"$work/found")" "$plain"
 say "Next: pipelines/ has more of them, and docs/ says what can be written."
 if ! [ "$(command -v highwater)" -ef "$highwater" ]; then
-  say "To put this program on your PATH:"
+  say "To put this program on your PATH ('make install' builds an optimized one):"
   printf 'export PATH=%q:$PATH\n' "$(cd "$(dirname "$highwater")" && pwd)"
 fi

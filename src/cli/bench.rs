@@ -96,7 +96,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return bench::perform(task);
     }
     if cfg!(debug_assertions) {
-        tracing::warn!("this is a debug build: what it measures says little");
+        tracing::warn!("this is a debug build: what it measures says little; `make install` builds an optimized one");
     }
     if let Some(url) = &arguments.postgres
         && arguments.selects(ChangeStream::NAME)

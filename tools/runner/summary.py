@@ -29,7 +29,8 @@ def report(outcome: Outcome) -> None:
 
 def print_cost(tier: Tier, outcomes: list[Outcome]) -> None:
     tests = sum(len(outcome.job.tests) for outcome in outcomes)
-    print(f"\n== tier {tier}: {tests} tests took {sum(outcome.cpu_seconds for outcome in outcomes):.0f} CPU s")
+    cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
+    print(f"\n== tier {tier}: {cpu_seconds:.0f} CPU s for {tests} {'test' if tests == 1 else 'tests'}")
     if tier not in BUDGETS:
         return
     if excessive := [outcome for outcome in outcomes if outcome.cpu_seconds > BUDGETS[tier] * len(outcome.job.tests)]:
@@ -47,10 +48,9 @@ def summarize(outcomes: list[Outcome], omissions: Omissions, seconds: float) -> 
     for failure in failures:
         print(describe(failure) + "\n".join(line[:1000] for line in failure.output.splitlines()[-60:]))
     passed = sum(len(outcome.job.tests) for outcome in outcomes if outcome.passed)
-    cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
     print(
         f"test result: {'FAILED' if failures else 'ok'}. {passed} passed; {len(failures)} failed; {omissions.total()} ignored; "
-        f"finished in {seconds:.0f} s, {cpu_seconds:.0f} CPU s"
+        f"finished in {seconds:.0f} s"
     )
     for cause, count in omissions.unmet_needs.items():
         print(f"{count} skipped, {cause}")

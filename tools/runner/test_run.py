@@ -52,7 +52,7 @@ class Runner(unittest.TestCase):
         self.check(run(TESTS, "--slow"), 1, "1 passed; 1 failed", "wrong answer")
 
     def test_a_tier_runs_only_its_own_tests_and_names_the_others(self):
-        self.check(run(TESTS, "--tier", "test"), 0, "tier test: 1 tests took", "1 passed; 0 failed; 2 ignored", "a browser: make ci")
+        self.check(run(TESTS, "--tier", "test"), 0, "CPU s for 1 test\n", "1 passed; 0 failed; 2 ignored", "a browser: make ci")
         self.check(run(TESTS, "--tier", "ci"), 0, "0 passed; 0 failed; 3 ignored", "1 quick tests: make test")
 
     def test_a_test_that_is_named_runs_whatever_its_tier(self):
