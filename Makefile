@@ -18,7 +18,7 @@ program := $(target)/$(patsubst dev,debug,$(PROFILE))/highwater
 # librdkafka ignores cargo's profile, and would be optimized.
 in_profile := $(if $(filter demo,$(PROFILE)),CFLAGS="$(CFLAGS) -O0 -g0")
 
-# For a machine with nothing built. `cargo clippy` goes over all dependencies and all our crates once more.
+# With LINT=while-building, Clippy compiles our crates. On a cold build that saves the separate pass of `cargo clippy` over all dependencies.
 ifeq ($(LINT),while-building)
 export RUSTC_WORKSPACE_WRAPPER := $(abspath tools/lint/clippy.sh)
 clippy := $(cargo) build --locked --tests --examples --bench '*'

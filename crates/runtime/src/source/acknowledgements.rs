@@ -29,7 +29,7 @@ impl Acknowledgements {
 /// wait for the files, because a broker sends no more messages until it has one.
 pub fn warn_of_open_files(source: &SourceStep, plan: &Plan) {
     static WARNED: Once = Once::new();
-    // A database's log is read anew, after another snapshot.
+    // A CDC source loses nothing: without checkpoints, its next run takes a new snapshot.
     if WARNED.is_completed() || !matches!(source.connector.as_str(), "http" | "python") || !access::may_acknowledge() {
         return;
     }

@@ -79,7 +79,7 @@ pub(super) fn fill(option: &str, template: &str, names: [&str; 2], quote: &dyn F
     Ok(text)
 }
 
-/// What `name` would do besides naming something, if it follows the text `before`.
+/// How `name` would change the meaning of an option if it were inserted after the text `before`. None if it is only a name there.
 fn find_effect_of_name(syntax: Syntax, before: &str, name: &str) -> Option<&'static str> {
     let is_dots = name.chars().all(|letter| letter == '.');
     let is_in_reference = before.rsplit_once("${").is_some_and(|(_, reference)| !reference.contains('}'));
