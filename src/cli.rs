@@ -33,7 +33,7 @@ use highwater_builtin::extensions::Extensions;
 use highwater_core::access::WithoutAcknowledgements;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
-use highwater_server::attempt::child;
+use highwater_server::child;
 use local::run::progress;
 use local::{diff, explain, init, reconcile, replay, run, state, stop, tables, test, verify};
 use remote::{context, node, pipelines, query, rollback, submit, top, why};

@@ -170,13 +170,17 @@ pub mod runtime {
 
 #[doc(hidden)]
 pub mod cluster {
-    pub use highwater_server::api::{problem, tokens};
-    pub use highwater_server::attempt::{admin_socket, child, restarts, supervisor};
-    pub use highwater_server::cluster::{
-        contacts, decide, handover, log, placement, record, request, scaling, state, transitions,
-    };
+    pub use highwater_server::attempt::supervisor;
+    pub use highwater_server::cluster::{contacts, decide, handover, log, placement, record, state, transitions};
     pub use highwater_server::definition::{inspect, preview, upgrade};
     pub use highwater_server::diagnosis::{transactions, why};
     pub use highwater_server::model::{audit, live, members, view};
-    pub use highwater_server::{api, node as server, postgres};
+    pub use highwater_server::{
+        admin_socket, child, node as server, postgres, problem, request, restarts, scaling, tokens,
+    };
+
+    pub mod api {
+        pub use highwater_server::api::*;
+        pub use highwater_server::{problem, tokens};
+    }
 }

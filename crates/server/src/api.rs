@@ -7,37 +7,35 @@ mod authorize;
 pub mod connections;
 mod definitions;
 pub(crate) mod guard;
-pub(crate) mod http;
 mod live;
 pub(crate) mod metrics;
 mod nodes;
 pub(crate) mod page;
-pub mod problem;
 mod projects;
 mod stored_state;
-pub mod tokens;
 mod trace;
 
-pub use crate::api::http::{Failure, failure};
+pub use crate::http::{Failure, failure};
 pub use live::forward;
 
 use crate::api::authorize::Masking;
 use crate::api::guard::guard;
-use crate::api::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
 use crate::api::metrics::metrics;
-use crate::api::problem::Problem;
-use crate::attempt::output::Chunk;
 use crate::attempt::{handover, memory};
 use crate::cluster::record::Name;
-use crate::cluster::request::{Change, StartOptions, StopOptions, Submission};
 use crate::cluster::state::find_pipeline;
-use crate::cluster::{peers, readiness};
 use crate::definition::project::sweep;
+use crate::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
 use crate::model::audit::Caller;
-use crate::model::history;
 use crate::model::view::{Details, Summary};
 use crate::model::vocabulary::LazyVocabulary;
+use crate::monitor::history;
+use crate::monitor::readiness;
 use crate::node::Server;
+use crate::node::output::Chunk;
+use crate::node::peers;
+use crate::problem::Problem;
+use crate::request::{Change, StartOptions, StopOptions, Submission};
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Path, Query, Request as Received, State};
@@ -379,7 +377,7 @@ pub fn serve(
     let tls = server.network.tls.clone();
     let serve = move || {
         let served = runtime.block_on(async {
-            tokio::spawn(history::recorder::record(Arc::clone(&server)));
+            tokio::spawn(history::record(Arc::clone(&server)));
             tokio::spawn(readiness::watch(Arc::clone(&server)));
             tokio::spawn(memory::adjust_shares(Arc::clone(&server)));
             tokio::spawn(handover::watch(Arc::clone(&server)));

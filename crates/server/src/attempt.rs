@@ -1,16 +1,12 @@
 //! Attempts: the server starts a process for each, watches it, asks it, and decides what follows its end.
 
-pub mod admin_socket;
-pub mod child;
 pub(crate) mod ending;
 pub(crate) mod errand;
 pub mod handover;
 pub(crate) mod launch;
 pub(crate) mod log_relay;
 pub mod memory;
-pub(crate) mod output;
 pub(crate) mod process;
-pub mod restarts;
 pub mod supervisor;
 
 /// The target under which a server logs the lines of its pipelines.

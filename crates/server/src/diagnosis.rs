@@ -1,6 +1,5 @@
 //! Diagnosis: why a pipeline does not run, or runs without progress.
 
-pub(crate) mod blockers;
-pub(crate) mod cause;
+pub(crate) mod start_times;
 pub mod transactions;
 pub mod why;

@@ -21,18 +21,27 @@
 //! Several servers in one store are a cluster. [`cluster::contacts`] does failure detection and leader election; [`cluster::placement`]
 //! chooses the nodes of an attempt. [`definition::upgrade`] guards changes of a running pipeline.
 //!
-//! A pipeline's process reports its statistics to the server through its [`attempt::admin_socket`]. [`model::live`] serves them, and
+//! A pipeline's process reports its statistics to the server through its [`admin_socket`]. [`model::live`] serves them, and
 //! [`diagnosis::why`] diagnoses stalls from them.
 //!
 //! Each attempt to run a pipeline has a number, which is in the log before a process starts. The process writes it into
 //! the pipeline's own log, which refuses an older attempt that starts late. So two processes never both commit, even if
 //! the server's state is stale.
 
+pub mod admin_socket;
 pub mod api;
 pub mod attempt;
+pub mod child;
 pub mod cluster;
 pub mod definition;
 pub mod diagnosis;
+mod http;
 pub mod model;
+mod monitor;
 pub mod node;
 pub mod postgres;
+pub mod problem;
+pub mod request;
+pub mod restarts;
+pub mod scaling;
+pub mod tokens;

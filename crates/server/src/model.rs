@@ -1,11 +1,11 @@
 //! The types that the API answers with, and that the command line and the page read.
 
 pub mod audit;
+pub(crate) mod cause;
 pub mod followers;
 pub mod history;
 pub mod live;
 pub mod members;
-mod outdated;
 pub mod outputs;
 pub mod rows;
 pub(crate) mod samples;

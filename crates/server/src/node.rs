@@ -1,16 +1,19 @@
 //! State that a server's threads share: the log, contacts with peers, and local paths.
 
-use crate::api::tokens::Tokens;
-use crate::attempt::child::host;
+pub(crate) mod output;
+pub(crate) mod peers;
+
+use crate::child::host;
 use crate::cluster::contacts::{Contacts, Identity};
 use crate::cluster::log::ClusterLog;
 use crate::cluster::record::{Name, Node};
-use crate::cluster::scaling::Scaler;
 use crate::cluster::state::{Attempt, State};
 use crate::cluster::transitions::Readiness;
-use crate::diagnosis::cause::StartTimes;
+use crate::diagnosis::start_times::StartTimes;
 use crate::model::history::Histories;
 use crate::model::outputs::OutdatedCache;
+use crate::scaling::Scaler;
+use crate::tokens::Tokens;
 use highwater_broker::{self as broker, Broker};
 use highwater_checkpoint::seal::checksum;
 use highwater_core::access::Policy;

@@ -2,11 +2,11 @@
 
 pub use highwater_pgwire::Access;
 
+use crate::admin_socket::{ArrowQuery, ChangeLine, SubscriptionQuery};
 use crate::api::forward;
-use crate::api::problem::Problem;
-use crate::attempt::admin_socket::{ArrowQuery, ChangeLine, SubscriptionQuery};
 use crate::cluster::record::Name;
 use crate::node::{Network, Server};
+use crate::problem::Problem;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Method;
 use axum::response::IntoResponse;

@@ -15,7 +15,7 @@ use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_databases::reconcile::{Difference, Outcome, Progress, Settings, reconcile};
 use highwater_plan::{Connectors, Plan};
-use highwater_server::attempt::child::watch_supervisor;
+use highwater_server::child::watch_supervisor;
 use highwater_server::definition::reconciliation::{DifferingKeys, ReconcileRequest, ReconciledTable, Reconciliation};
 use serde_json::json;
 use std::process::ExitCode;

@@ -37,10 +37,9 @@ use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous,
 use highwater_runtime::metrics::Role;
 use highwater_runtime::process::spawn::{Assignment, Children, spawn_with_errors, start_ticks};
 use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartOptions, Workers};
-use highwater_server::attempt::child::{
-    self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect,
-};
-use highwater_server::attempt::{admin_socket, handover, memory};
+use highwater_server::admin_socket;
+use highwater_server::attempt::{handover, memory};
+use highwater_server::child::{self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect};
 use highwater_server::diagnosis::transactions::TransactionMonitor;
 use std::ffi::OsString;
 use std::io::IsTerminal;

@@ -20,7 +20,7 @@ use highwater_plan::Connectors;
 use highwater_plan::state::StateDescriptor;
 use highwater_runtime::process::spawn::start_ticks;
 use highwater_runtime::release_all;
-use highwater_server::attempt::child::host;
+use highwater_server::child::host;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result, report};
-use highwater_server::api::problem::Problem;
+use highwater_server::problem::Problem;
 use serde_json::{Value, json};
 use std::io::{self, BufReader, Read, Write};
 use std::os::fd::AsFd;

@@ -4,8 +4,8 @@ use crate::cli::print_line;
 use clap::Args;
 use highwater_core::error::Result;
 use highwater_core::tls::authority::Authority;
-use highwater_server::api::tokens::{self, Principal, Role};
 use highwater_server::cluster::record::Name;
+use highwater_server::tokens::{self, Principal, Role};
 use std::path::PathBuf;
 
 /// Arguments of `certs`.

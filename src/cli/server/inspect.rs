@@ -14,7 +14,7 @@ use highwater_functions::python::preload;
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
-use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
+use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};

@@ -9,8 +9,8 @@ use std::path::Path;
 const SOURCES: &[(&str, &str)] = &[
     ("cluster", "server/src/cluster/record.rs"),
     ("cluster", "server/src/cluster/contacts.rs"),
-    ("cluster", "server/src/api/problem.rs"),
-    ("cluster", "server/src/attempt/restarts.rs"),
+    ("cluster", "server/src/problem.rs"),
+    ("cluster", "server/src/restarts.rs"),
     ("cluster", "runtime/src/source/suspect.rs"),
     ("project", "server/src/definition/project.rs"),
     ("log", "checkpoint/src/journal.rs"),

@@ -2,9 +2,9 @@
 
 use super::{Failure, Shared, failure};
 use crate::api::connections::PeerCertificate;
-use crate::api::tokens::{Principal, Role, Tokens};
-use crate::cluster::peers::HEARTBEAT_PATH;
 use crate::node::Server;
+use crate::node::peers::HEARTBEAT_PATH;
+use crate::tokens::{Principal, Role, Tokens};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::request::Parts;

@@ -4,8 +4,8 @@
 //! brings a heartbeat. So busy clients do not make the server look dead. When too many of those are open, too, further
 //! ones wait in the kernel's backlog.
 
-use super::http::{REQUEST_TIMEOUT, failure};
-use crate::cluster::peers::HEARTBEAT_PATH;
+use crate::http::{REQUEST_TIMEOUT, failure};
+use crate::node::peers::HEARTBEAT_PATH;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;

@@ -1,9 +1,7 @@
 //! The routes about definitions: to check and preview a new one, and to read a submitted one and its plan.
 
 use super::{Failure, Json, JsonRequest, Masking, Named, Shared, SubmissionRequest, blocking, failure};
-use crate::api::problem::Problem;
 use crate::cluster::record::Name;
-use crate::cluster::request::{CheckRequest, Checked, Submission};
 use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
@@ -11,6 +9,8 @@ use crate::definition::reconciliation::{ReconcileRequest, Reconciliation};
 use crate::definition::upgrade::DryRun;
 use crate::model::vocabulary::{LazyVocabulary, Vocabulary};
 use crate::node::Server;
+use crate::problem::Problem;
+use crate::request::{CheckRequest, Checked, Submission};
 use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};

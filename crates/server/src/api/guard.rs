@@ -5,8 +5,8 @@
 //! `application/json`, which needs a preflight. A site may also point its own name at loopback (DNS rebinding); then
 //! page and server have the same origin, but `Host` has the wrong name.
 
-use super::http::{Failure, failure};
-use crate::attempt::child::host;
+use crate::child::host;
+use crate::http::{Failure, failure};
 use crate::node::Server;
 use axum::extract::{Request, State};
 use axum::http::header::{CONTENT_TYPE, HOST, X_CONTENT_TYPE_OPTIONS};

@@ -2,8 +2,7 @@
 //! so they cost the server little.
 
 use super::{Failure, JSON, Json, JsonRequest, Named, PROBLEM, Shared, failure};
-use crate::api::problem::Problem;
-use crate::attempt::admin_socket::{ArrowQuery, SubscriptionQuery, View, ViewQuery};
+use crate::admin_socket::{ArrowQuery, SubscriptionQuery, View, ViewQuery};
 use crate::cluster::record::Name;
 use crate::cluster::state::{Attempt, find_pipeline};
 use crate::diagnosis::why::Cause;
@@ -12,6 +11,7 @@ use crate::model::live::Live;
 use crate::model::samples::Samples;
 use crate::model::sinks::Sinks;
 use crate::node::Server;
+use crate::problem::Problem;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};

@@ -1,10 +1,10 @@
 //! The metrics of all pipelines that run on this server at one address, in the OpenMetrics text format. Each sample of a pipeline's process gets the labels `pipeline`
 //! and `process`.
 
-use crate::attempt::admin_socket;
+use crate::admin_socket;
 use crate::cluster::record::Name;
 use crate::cluster::state::{Pipeline, State};
-use crate::diagnosis::cause::{Cause, Detail, Health};
+use crate::model::cause::{Cause, Detail, Health};
 use crate::model::live::Live;
 use crate::node::Server;
 use axum::http::header::CONTENT_TYPE;

@@ -1,15 +1,15 @@
 //! Routes that manage the nodes of a cluster, and the internal routes between nodes: see `peers`.
 
 use super::{Failure, Json, JsonRequest, Named, Nothing, Shared, blocking, failure};
-use crate::api::problem::Problem;
-use crate::attempt::admin_socket;
+use crate::admin_socket;
 use crate::cluster::contacts::{Heartbeat, HeartbeatReply};
-use crate::cluster::peers::{FROM, HEARTBEAT_PATH};
 use crate::cluster::record::Name;
 use crate::model::audit::AuditEntry;
 use crate::model::history::History;
 use crate::model::members::NodeView;
 use crate::node::Server;
+use crate::node::peers::{FROM, HEARTBEAT_PATH};
+use crate::problem::Problem;
 use axum::Router;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{StatusCode, Uri};

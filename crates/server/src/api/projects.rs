@@ -1,11 +1,11 @@
 //! The routes about the files of versions: to upload a Python project, and to read what a version has.
 
 use super::definitions::VersionQuery;
-use super::http::read_body;
 use super::{Failure, Json, JsonRequest, Named, Shared, blocking};
-use crate::api::problem::Problem;
 use crate::definition::project::{Announced, CHUNK_BYTES, Project, VersionFile};
+use crate::http::read_body;
 use crate::node::Server;
+use crate::problem::Problem;
 use axum::body::Body;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};

@@ -2,10 +2,10 @@
 
 use super::definitions::planning;
 use super::{Failure, JSON, Json, JsonRequest, Named, Nothing, Shared, blocking};
-use crate::api::problem::Problem;
 use crate::cluster::record::Name;
 use crate::definition::stored_state::{Removed, Savepoint, StateQuery};
 use crate::node::Server;
+use crate::problem::Problem;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::header::CONTENT_TYPE;

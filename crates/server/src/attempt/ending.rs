@@ -1,10 +1,10 @@
 //! The outcome of an attempt whose process has ended: the pipeline's resulting status, and whether another attempt follows.
 
-use super::child::ExitReport;
-use super::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
-use crate::api::problem::Problem;
+use crate::child::ExitReport;
 use crate::cluster::record::{Definition, Ended, Name, Outcome};
 use crate::cluster::state::Pipeline;
+use crate::problem::Problem;
+use crate::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
 use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::savepoint;

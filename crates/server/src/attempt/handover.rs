@@ -2,13 +2,13 @@
 //!
 //! Each process has a task of its own, which wakes with every new record. So no hanging process and no poll interval delays a takeover.
 
-use super::admin_socket;
-use crate::api::http::{Json, JsonRequest, blocking};
+use crate::admin_socket;
 use crate::cluster::handover::watchdog::{Primary, Watchdog};
 use crate::cluster::handover::{FollowerEnd, NO_MEMORY, Update};
 use crate::cluster::record::{FollowerPhase, Name};
 use crate::cluster::state::{Attempt, Follower, Pipeline, State};
 use crate::diagnosis::why::{Reason, why};
+use crate::http::{Json, JsonRequest, blocking};
 use crate::node::{Notification, Server};
 use axum::Router;
 use axum::http::StatusCode;

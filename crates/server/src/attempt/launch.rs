@@ -1,12 +1,12 @@
 //! Starts this node's process of an attempt: its files, arguments and environment.
 
-use super::child::ChildEnvironment;
 use super::ending::restarts_of;
 use super::log_relay::LogRelay;
-use super::output::Output;
 use super::process::Process;
+use crate::child::ChildEnvironment;
 use crate::cluster::record::{Definition, Deployment, FirstStart, Member, Name};
 use crate::cluster::state::{Attempt, Pipeline};
+use crate::node::output::Output;
 use crate::node::{Notification, Server, program, settings};
 use highwater_checkpoint::log;
 use highwater_core::error::{Error, Result};

@@ -4,12 +4,12 @@
 //! the process spills and slows down to stay within it. Shares follow use, so small pipelines leave the rest to a large one.
 //! A follower gets a share like any process, but is given up before it squeezes a running pipeline.
 
-use super::admin_socket;
 use super::handover::evict_follower;
-use crate::api::http::{Json, JsonRequest};
+use crate::admin_socket;
 use crate::cluster::load::{Loads, PROCESS_BYTES, memory_limit};
 use crate::cluster::record::Name;
 use crate::cluster::state::Pipeline;
+use crate::http::{Json, JsonRequest};
 use crate::node::Server;
 use axum::Router;
 use axum::routing::get;

@@ -1,9 +1,9 @@
 //! The process of an attempt: `highwater run`, with its output captured.
 
-use super::admin_socket::is_unresponsive;
-use super::child::{ChildEnvironment, UNAVAILABLE};
 use super::log_relay::LogRelay;
-use super::output::Output;
+use crate::admin_socket::is_unresponsive;
+use crate::child::{ChildEnvironment, UNAVAILABLE};
+use crate::node::output::Output;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;

@@ -2,14 +2,12 @@
 
 mod followers;
 
-use super::admin_socket;
-use super::child::ExitReport;
 use super::ending::{EndedAttempt, restarts_of, store_of};
 use super::errand::{Errand, Errands};
 use super::launch::definition_of;
 use super::process::{FROZEN_TIMEOUT, Process};
-use super::restarts::{End, Restarts};
-use crate::api::problem::Problem;
+use crate::admin_socket;
+use crate::child::ExitReport;
 use crate::cluster::contacts::Health;
 use crate::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, StopMode, decide};
 use crate::cluster::log::ClusterLog;
@@ -17,6 +15,8 @@ use crate::cluster::placement::Placement;
 use crate::cluster::record::{Definition, Ended, Event, Name, Outcome};
 use crate::cluster::state::{Attempt, Pipeline, State};
 use crate::node::{Notification, Server};
+use crate::problem::Problem;
+use crate::restarts::{End, Restarts};
 use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_core::error::{Error, ErrorKind, Result};

@@ -14,8 +14,8 @@ use super::load::Loads;
 use super::placement::Placement;
 use super::record::{Ended, Event, FollowerPhase, HandoverStep, Name, Outcome};
 use super::state::{Course, Follower, Node, Pipeline, State};
-use crate::api::problem::Problem;
-use crate::attempt::restarts::Restarts;
+use crate::problem::Problem;
+use crate::restarts::Restarts;
 use highwater_core::error::{Error, ErrorKind};
 use std::time::Duration;
 

@@ -200,8 +200,8 @@ fn failures_on(pipeline: &Pipeline, node: &Name) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::problem::Problem;
     use crate::cluster::record::{self, Ended, Outcome, Record};
+    use crate::problem::Problem;
     use highwater_core::error::Error;
 
     /// The nodes `a`, `b` … with four slots and these versions of the program, and a pipeline `p`.

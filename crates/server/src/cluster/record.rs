@@ -1,7 +1,7 @@
 //! Records of the cluster's log: nodes and leaders, definitions and desired states of pipelines, and the attempts to run them.
 
-use crate::api::problem::Problem;
-use crate::attempt::restarts::Restarts;
+use crate::problem::Problem;
+use crate::restarts::Restarts;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Micros, Rewind};
 use serde::{Deserialize, Serialize};

@@ -16,9 +16,9 @@ pub use spool::{compare_with_spool, write_spool};
 
 use super::inspect::{Job, TIMEOUT, cannot_run};
 use crate::cluster::record::Name;
-use crate::cluster::request::{Submission, newest_checkpoint};
 use crate::cluster::state::find_pipeline;
 use crate::node::Server;
+use crate::request::{Submission, newest_checkpoint};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};

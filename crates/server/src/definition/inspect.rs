@@ -3,12 +3,12 @@
 use super::files::SentFiles;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
-use crate::api::problem::Problem;
-use crate::attempt::child::{ChildEnvironment, ExitReport};
+use crate::child::{ChildEnvironment, ExitReport};
 use crate::cluster::record::FirstStart;
 use crate::cluster::record::{Definition, Name};
 use crate::cluster::state::find_pipeline;
 use crate::node::{Server, program, settings};
+use crate::problem::Problem;
 use highwater_core::access::Policy;
 use highwater_core::bundle::Bundle;
 use highwater_core::error::{Error, ErrorKind, Result};

@@ -4,8 +4,8 @@
 //! configured positions, and lookups query their services. When the time is over the run is drained: open windows show
 //! the rows that they have so far.
 
-use crate::api::problem::Problem;
 use crate::model::rows::{Column, columns_of};
+use crate::problem::Problem;
 use highwater_connector::{Changes, Context, Delivery, Shard, Sink};
 use highwater_core::batch::Batch;
 use highwater_core::batch::changes::weights;

@@ -1,8 +1,8 @@
 //! Reads and removes the checkpoints and savepoints of a server's pipeline, for clients that cannot reach its store.
 
 use super::inspect::{Job, TIMEOUT, cannot_run};
-use crate::attempt::child::ChildEnvironment;
 use crate::attempt::ending::store_of;
+use crate::child::ChildEnvironment;
 use crate::cluster::record::Name;
 use crate::cluster::state::find_pipeline;
 use crate::model::audit::Caller;

@@ -6,10 +6,10 @@
 //! ```
 //! A rollback has nothing to undo in tables that are written exactly once: nothing is published before a checkpoint.
 
-use crate::api::problem::Problem;
 use crate::cluster::record::{Spec, Upgrade};
 use crate::cluster::state::Pipeline;
 use crate::model::outputs::{Effect, OutdatedOutput, OutputEffect, OutputKind};
+use crate::problem::Problem;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::Manifest;

@@ -17,10 +17,10 @@ mod sinks;
 mod startup;
 mod tables;
 
-pub use super::cause::{Cause, Detail, Health, Reason};
+pub use crate::model::cause::{Cause, Detail, Health, Reason};
 pub(crate) use startup::{pending_follower, previous_error};
 
-use crate::attempt::admin_socket::NoFacts;
+use crate::admin_socket::NoFacts;
 use crate::model::view::{Status, Summary};
 use highwater_core::time::{Micros, format_micros};
 use highwater_runtime::metrics::Role;

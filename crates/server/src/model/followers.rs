@@ -1,9 +1,9 @@
 //! Handovers and standbys as the API shows them.
 
-use crate::api::problem::Problem;
 use crate::cluster::handover::{place_follower, recent_ends};
 use crate::cluster::record::{FollowerPhase, Name};
 use crate::cluster::state::{Course, Pipeline, State};
+use crate::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

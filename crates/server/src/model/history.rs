@@ -1,7 +1,5 @@
 //! The last hour of each pipeline: rates, lag, state, checkpoints, memory and CPU. The server that leads keeps it in memory.
 
-pub(crate) mod recorder;
-
 use super::{time, watermark};
 use crate::cluster::record::Name;
 use highwater_core::time::Micros;
@@ -13,7 +11,7 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 /// Time between two points.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Age at which a point is dropped.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -99,7 +97,7 @@ pub(crate) struct Histories(BTreeMap<Name, VecDeque<(Counts, Point)>>);
 
 impl Histories {
     /// Adds a point of `attempt`, which has `started` at that time.
-    fn add(&mut self, name: &Name, attempt: u64, started: Micros, facts: &Facts) {
+    pub(crate) fn add(&mut self, name: &Name, attempt: u64, started: Micros, facts: &Facts) {
         let points = self.0.entry(name.clone()).or_default();
         let counts = Counts::of(attempt, facts);
         let before = points.back().map(|(before, _)| *before).filter(|before| before.attempt == attempt);
@@ -131,7 +129,7 @@ impl Histories {
     }
 
     /// Drops the points that are too old at `now`, and those of removed pipelines. `created` tells since when a name is in use.
-    fn expire(&mut self, now: Micros, created: impl Fn(&Name) -> Option<Micros>) {
+    pub(crate) fn expire(&mut self, now: Micros, created: impl Fn(&Name) -> Option<Micros>) {
         let oldest = now.saturating_sub(RETENTION.as_micros() as Micros);
         self.0.retain(|name, points| {
             let oldest = created(name).map_or(Micros::MAX, |created| created.max(oldest));
@@ -140,7 +138,7 @@ impl Histories {
         });
     }
 
-    fn of(&self, name: &Name) -> History {
+    pub(crate) fn of(&self, name: &Name) -> History {
         let points = self.0.get(name).into_iter().flatten().map(|(_, point)| point.clone()).collect();
         History { interval: INTERVAL.as_secs(), points, scaling_held: None }
     }

@@ -2,11 +2,11 @@
 
 use super::view::{Status, Summary};
 use super::watermark;
-use crate::attempt::admin_socket::NoFacts;
+use crate::admin_socket::NoFacts;
 use crate::cluster::record::{FollowerPhase, Name};
 use crate::cluster::state::find_pipeline;
-use crate::diagnosis::cause::Health;
 use crate::diagnosis::why::{Cause, pending_follower, previous_error, why};
+use crate::model::cause::Health;
 use crate::node::Server;
 use axum::body::Body;
 use axum::http::Request;

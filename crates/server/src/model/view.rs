@@ -3,11 +3,11 @@
 use super::followers::{FollowerView, restart_reason};
 use super::outputs::{OutdatedOutput, OutputEffect};
 use super::time;
-use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
 use crate::cluster::record::{Autoscale, Name, Outcome, Rollback};
 use crate::cluster::state::{Course, Pipeline, State, find_pipeline};
 use crate::node::Server;
+use crate::problem::Problem;
 use highwater_checkpoint::log::Log;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;

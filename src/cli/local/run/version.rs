@@ -1,6 +1,6 @@
 //! The version of the definition that a run has: whether it has worked before, and the record that it has now.
 //!
-//! The [restart policy](highwater_server::attempt::restarts) retries external errors only for a version that has worked.
+//! The [restart policy](highwater_server::restarts) retries external errors only for a version that has worked.
 
 use super::POLL_INTERVAL;
 use super::stale_secrets::RefusalTimer;
@@ -13,7 +13,7 @@ use highwater_core::time::{Clock, SystemClock};
 use highwater_plan::Connectors;
 use highwater_runtime::StartFrom;
 use highwater_runtime::process::control::RunControl;
-use highwater_server::attempt::restarts::BACKOFF;
+use highwater_server::restarts::BACKOFF;
 use highwater_sql::{self as sql, graph};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,14 +1,14 @@
 //! The supervisor's actions for followers.
 
 use super::{Done, Supervisor};
-use crate::api::problem::Problem;
-use crate::attempt::child::ExitReport;
 use crate::attempt::handover::log_update;
-use crate::attempt::restarts::End;
+use crate::child::ExitReport;
 use crate::cluster::decide::LocalFollower;
 use crate::cluster::handover::{FollowerEnd, NO_MEMORY, Update};
 use crate::cluster::record::Name;
 use crate::cluster::state::Pipeline;
+use crate::problem::Problem;
+use crate::restarts::End;
 use highwater_core::error::{Error, ErrorKind, Result};
 use nix::sys::signal::Signal;
 use std::time::Duration;

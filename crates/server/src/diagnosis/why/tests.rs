@@ -1,7 +1,7 @@
 //! Tests of the diagnosis. Each starts from the facts of a healthy pipeline and introduces a fault.
 
 use super::*;
-use crate::diagnosis::cause::StartTimes;
+use crate::diagnosis::start_times::StartTimes;
 use highwater_connector::delay::{Delay, DelayKind};
 use highwater_runtime::metrics::facts::{CheckpointFacts, OpenTransaction, Retry, RowCounts};
 use highwater_runtime::metrics::startup::Startup;

@@ -2,16 +2,16 @@
 
 mod replacement;
 
-use super::record::{Autoscale, Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
-use super::state::{State, find_pipeline};
-use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
+use crate::cluster::record::{Autoscale, Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
+use crate::cluster::state::{State, find_pipeline};
 use crate::definition::files::{SentFile, checksums};
 use crate::definition::inspect::{Draft, expect_argument};
 use crate::definition::upgrade::DryRun;
 use crate::model::audit::Caller;
 use crate::model::view::Summary;
 use crate::node::{Places, Server, local_path};
+use crate::problem::Problem;
 use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::savepoint::open_savepoint;
 use highwater_checkpoint::seal::checksum;

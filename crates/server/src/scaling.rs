@@ -1,15 +1,14 @@
-//! Scaling by load: the number of workers that a pipeline should have. Like [`decide`](super::decide), it is pure.
+//! Scaling by load: the number of workers that a pipeline should have. Like [`decide`](crate::cluster::decide), it is pure.
 //!
 //! Load is measured in periods, three of which make up the user's delay. The *demand* of a period is the number of fully busy workers
 //! that would keep up with the input and clear the lag within ten periods. A pipeline grows after three periods of high demand, and
 //! shrinks after thirty of low demand. Both aim well below the load at which it grows, so one step never causes the opposite one.
 
-pub(crate) mod leader;
 mod meter;
 
-use super::record::{Autoscale, Deployment, Event, Name, Spec, Upgrade};
-use super::state::{Node, SpecRecord, State};
-use crate::diagnosis::cause::Cause;
+use crate::cluster::record::{Autoscale, Deployment, Event, Name, Spec, Upgrade};
+use crate::cluster::state::{Node, SpecRecord, State};
+use crate::model::cause::Cause;
 use highwater_runtime::metrics::facts::Facts;
 use meter::{Meter, Period};
 use std::collections::VecDeque;
@@ -234,6 +233,6 @@ pub fn free_slots(state: &State, name: &Name, ready: &[Node]) -> u32 {
 }
 
 /// The slots that each worker takes. A standby has as many workers as its pipeline.
-fn copies(spec: &Spec) -> u32 {
+pub(crate) fn copies(spec: &Spec) -> u32 {
     1 + u32::from(spec.standby)
 }

@@ -3,7 +3,7 @@
 //! This is the one place that decides which failures are final. Connectors only say what an error is, by its kind and by
 //! [`Error::external`]. A restart is a new process, so it reads all secrets and certificates again.
 
-use super::child::{ExitReport, UNAVAILABLE};
+use crate::child::{ExitReport, UNAVAILABLE};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};

@@ -1,13 +1,13 @@
 //! Feeds the scalers with the statistics that the leader collects, and appends their decisions to the log.
 
-use super::{Held, Observation, Rescale, copies, free_slots};
 use crate::cluster::contacts::Health;
-use crate::cluster::readiness::phase_of;
 use crate::cluster::record::Name;
 use crate::cluster::state::{Node, Pipeline};
 use crate::cluster::transitions::Phase;
 use crate::diagnosis::why::why;
+use crate::monitor::readiness::phase_of;
 use crate::node::{Notification, Server};
+use crate::scaling::{Held, Observation, Rescale, copies, free_slots};
 use highwater_core::error::poison::lock;
 use highwater_runtime::metrics::facts::Facts;
 

@@ -1,8 +1,8 @@
 //! Cluster-level reasons why a pipeline is not started or stopped: the store fails, there is no leader, or no node can run it.
 
-use super::cause::{Cause, Detail, Reason};
 use crate::cluster::record::Name;
 use crate::cluster::state::{Pipeline, State};
+use crate::model::cause::{Cause, Detail, Reason};
 use crate::model::members::NodeStatus;
 use crate::node::Server;
 use highwater_core::error::Error;

@@ -1,6 +1,6 @@
 //! Start times for causes without a timestamp, such as an unresponsive process: the time at which the server first observed them.
 
-use super::{Cause, Detail, Reason};
+use crate::model::cause::{Cause, Detail, Reason};
 use highwater_core::time::Micros;
 use std::collections::BTreeMap;
 

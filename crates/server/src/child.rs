@@ -3,7 +3,7 @@
 //! The process is `highwater run`. It writes the files of its exit report into a folder that the supervisor reads after
 //! the end. An unsupervised process has neither.
 
-use crate::api::problem::Problem;
+use crate::problem::Problem;
 use highwater_checkpoint::log::Attempt;
 use highwater_checkpoint::worked::VersionDigest;
 use highwater_core::access::{POLICY_ENV, Policy};
@@ -34,7 +34,7 @@ const ATTEMPT_ENV: &str = "HIGHWATER_ATTEMPT";
 const FOLLOWER_ENV: &str = "HIGHWATER_FOLLOWER";
 /// Base folder for the definition's relative paths, if it is not the definition's own.
 const FOLDER_ENV: &str = "HIGHWATER_FOLDER";
-/// Path of the process's [admin socket](super::admin_socket).
+/// Path of the process's [admin socket](crate::admin_socket).
 const ADMIN_SOCKET_ENV: &str = "HIGHWATER_DOOR";
 /// The address of the supervisor's development broker.
 pub const BROKER_ENV: &str = "HIGHWATER_EMBEDDED_BROKER";

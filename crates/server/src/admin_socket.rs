@@ -22,8 +22,8 @@ mod subscriptions;
 
 pub use subscriptions::ChangeLine;
 
-use crate::api::http::{Failure, Json, JsonRequest, blocking};
 use crate::diagnosis::transactions::TransactionMonitor;
+use crate::http::{Failure, Json, JsonRequest, blocking};
 use crate::model::rows::{Column, columns_of, rows_json};
 use crate::model::samples::Samples;
 use crate::model::sinks::Sinks;
@@ -443,7 +443,7 @@ pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
 }
 
 /// Posts `body` to `uri` of the process behind the admin socket at `path`. False if it does not confirm that in time.
-pub(super) async fn write(path: &Path, uri: &str, body: &impl Serialize) -> bool {
+pub(crate) async fn write(path: &Path, uri: &str, body: &impl Serialize) -> bool {
     let body = Body::from(json(body).unwrap_or_default());
     let Ok(request) = Request::post(uri).header(CONTENT_TYPE, "application/json").body(body) else { return false };
     matches!(timeout(FACTS_TIMEOUT, send_request(path, request)).await, Ok(Ok(response)) if response.status().is_success())

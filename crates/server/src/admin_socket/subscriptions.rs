@@ -4,9 +4,9 @@
 //! buffered changes are dropped.
 
 use super::{AdminState, SubscriptionQuery, arrow_stream, json};
-use crate::api::http::{Failure, JsonRequest, blocking, failure};
-use crate::api::problem::Problem;
+use crate::http::{Failure, JsonRequest, blocking, failure};
 use crate::model::rows::{columns_of, diff_of, rows_json};
+use crate::problem::Problem;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};

@@ -1,9 +1,5 @@
 //! The causes for which a pipeline waits, as the API shows them.
 
-mod start_times;
-
-pub(crate) use start_times::StartTimes;
-
 use highwater_core::time::{Micros, format_micros};
 use highwater_runtime::metrics::facts::SplitFacts;
 use serde::{Deserialize, Serialize};
@@ -160,7 +156,7 @@ fn api_name(variant: impl Serialize) -> String {
 
 impl Cause {
     /// This cause as one that healthy pipelines have now and then, if it `is_small`.
-    pub(super) fn harmless_if(self, is_small: bool) -> Self {
+    pub(crate) fn harmless_if(self, is_small: bool) -> Self {
         Cause { health: if is_small { Health::Healthy } else { self.health }, ..self }
     }
 

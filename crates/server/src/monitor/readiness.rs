@@ -3,9 +3,9 @@
 //! A server that starts waits once for each pipeline of the cluster, because its predecessor's pipelines are restoring on other nodes.
 //! Then it stays ready, whatever happens to pipelines later.
 
-use super::record::Name;
-use super::state::Pipeline;
-use super::transitions::Phase;
+use crate::cluster::record::Name;
+use crate::cluster::state::Pipeline;
+use crate::cluster::transitions::Phase;
 use crate::node::Server;
 use futures_util::future::join_all;
 use highwater_core::error::poison::lock;

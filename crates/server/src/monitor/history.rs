@@ -1,8 +1,8 @@
 //! Collects the points of the history. Scaling by load uses the same statistics.
 
-use super::{History, INTERVAL};
 use crate::cluster::record::Name;
-use crate::cluster::scaling::leader::is_scaled;
+use crate::model::history::{History, INTERVAL};
+use crate::monitor::autoscale::is_scaled;
 use crate::node::Server;
 use futures_util::future::join_all;
 use highwater_core::error::poison::lock;

@@ -1,9 +1,9 @@
 //! Bodies of requests, responses and failures, as the server's API and the admin sockets of its processes share them.
 
-use super::problem::Problem;
-use super::tokens::Principal;
 use crate::cluster::record::Request;
 use crate::model::audit::Caller;
+use crate::problem::Problem;
+use crate::tokens::Principal;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequest, Request as Received};

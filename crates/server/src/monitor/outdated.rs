@@ -1,8 +1,8 @@
 //! Finds the outdated views and sinks of pipelines in their checkpoints, so that the warning outlasts restarts and shows on every node.
 
-use super::outputs::OutdatedOutput;
 use crate::cluster::record::Name;
 use crate::cluster::state::find_pipeline;
+use crate::model::outputs::OutdatedOutput;
 use crate::node::Server;
 use futures_util::future::join_all;
 use highwater_checkpoint::store::Store;

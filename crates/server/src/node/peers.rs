@@ -10,14 +10,14 @@
 //! ```
 //! Unknown fields are ignored, so that adjacent versions are compatible.
 
-use super::contacts::{HEARTBEAT_INTERVAL, Heartbeat, HeartbeatOutcome, HeartbeatReply};
-use super::record::{Name, Node};
-use super::state::Attempt;
-use crate::attempt::admin_socket::{self, NoFacts};
-use crate::attempt::output::{self, Chunk};
+use crate::admin_socket::{self, NoFacts};
+use crate::cluster::contacts::{HEARTBEAT_INTERVAL, Heartbeat, HeartbeatOutcome, HeartbeatReply};
+use crate::cluster::record::{Name, Node};
+use crate::cluster::state::Attempt;
 use crate::model::history::History;
 use crate::model::members::NodeView;
 use crate::model::samples::Samples;
+use crate::node::output::{self, Chunk};
 use crate::node::{Notification, Server};
 use axum::body::{Body, to_bytes};
 use axum::http::header::{CONTENT_TYPE, HOST, HeaderName};

@@ -1,6 +1,6 @@
 //! Measures the load of an attempt in periods, from the counters of its workers and from the diagnosis of `why`.
 
-use crate::diagnosis::cause::{Cause, Reason};
+use crate::model::cause::{Cause, Reason};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::Facts;
 use std::time::Duration;

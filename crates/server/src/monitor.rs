@@ -1,0 +1,7 @@
+//! The server's watch over its pipelines: it gathers what their processes and stores know, for the API, for readiness and for scaling.
+
+mod autoscale;
+mod blockers;
+pub(crate) mod history;
+mod outdated;
+pub(crate) mod readiness;
