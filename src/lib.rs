@@ -175,12 +175,15 @@ pub mod cluster {
     pub use highwater_server::definition::{inspect, preview, upgrade};
     pub use highwater_server::diagnosis::{transactions, why};
     pub use highwater_server::model::{audit, live, members, view};
-    pub use highwater_server::{
-        admin_socket, child, node as server, postgres, problem, request, restarts, scaling, tokens,
-    };
+    pub use highwater_server::{admin_socket, child, node as server, postgres, problem, restarts, scaling, tokens};
 
     pub mod api {
         pub use highwater_server::api::*;
         pub use highwater_server::{problem, tokens};
+    }
+
+    pub mod request {
+        pub use highwater_server::definition::submission::*;
+        pub use highwater_server::request::*;
     }
 }

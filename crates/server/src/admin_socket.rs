@@ -20,6 +20,7 @@
 mod connections;
 mod subscriptions;
 
+pub use crate::diagnosis::why::NoFacts;
 pub use subscriptions::ChangeLine;
 
 use crate::diagnosis::transactions::TransactionMonitor;
@@ -378,21 +379,6 @@ pub async fn exchange(
     // it ends when the response was read, or is dropped
     tokio::spawn(connection);
     Ok(sender.send_request(request).await?.map(Body::new))
-}
-
-/// The reason why the facts of a run are not known.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NoFacts {
-    /// A process has no admin socket: it is starting or exiting.
-    Absent,
-    /// A process has an admin socket, and does not respond in time.
-    #[serde(rename = "Silent")]
-    Unresponsive {
-        /// Index of the process in the run.
-        process: usize,
-        /// The process id.
-        pid: Option<i32>,
-    },
 }
 
 /// The facts of the run whose process 0 has its admin socket at `path`.

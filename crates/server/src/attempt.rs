@@ -1,4 +1,4 @@
-//! Attempts: the server starts a process for each, watches it, asks it, and decides what follows its end.
+//! Attempts: the server starts a process for each, watches it, and decides what follows its end.
 
 pub(crate) mod ending;
 pub(crate) mod errand;

@@ -7,4 +7,5 @@ pub mod preview;
 pub mod project;
 pub mod reconciliation;
 pub mod stored_state;
+pub mod submission;
 pub mod upgrade;

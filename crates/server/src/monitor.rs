@@ -3,5 +3,7 @@
 mod autoscale;
 mod blockers;
 pub(crate) mod history;
+mod live;
 mod outdated;
 pub(crate) mod readiness;
+mod summary;

@@ -1,12 +1,14 @@
-//! State that a server's threads share: the log, contacts with peers, and local paths.
+//! One server as a node of its cluster: the state that its threads share, its folder, and its access to the log and to other nodes.
 
+mod audit;
+mod members;
 pub(crate) mod output;
 pub(crate) mod peers;
 
 use crate::child::host;
 use crate::cluster::contacts::{Contacts, Identity};
 use crate::cluster::log::ClusterLog;
-use crate::cluster::record::{Name, Node};
+use crate::cluster::record::{Definition, Name, Node};
 use crate::cluster::state::{Attempt, State};
 use crate::cluster::transitions::Readiness;
 use crate::diagnosis::start_times::StartTimes;
@@ -286,20 +288,42 @@ impl Server {
     pub fn output(&self, pipeline: &Name) -> PathBuf {
         self.places.directory.join("output").join(pipeline.as_str())
     }
+
+    /// A folder of the definition on this machine. A pipeline that names no files gets an empty one where it is missing.
+    pub(crate) fn folder(&self, name: &Name, definition: &Definition, folder: &str) -> Result<PathBuf> {
+        let known = Path::new(folder);
+        if known.is_dir() {
+            return Ok(known.to_owned());
+        }
+        if !definition.portable {
+            let error = format!("{folder} is no folder on node '{}'", self.me().node.name);
+            return Err(
+                Error::unavailable(error).help("the pipeline uses files: all nodes need them at the same place")
+            );
+        }
+        let empty = self.places.directory.join("work").join(name.as_str());
+        fs::create_dir_all(&empty).map_err(cannot(&empty))?;
+        Ok(empty)
+    }
+}
+
+/// Converts a failure to read or write the file at `path`.
+pub(crate) fn cannot(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    let path = path.display().to_string();
+    move |error| Error::unavailable(format!("{path}: {error}")).caused_by(error)
 }
 
 /// Refuses a folder that another server uses: this server would remove the other's sockets.
 fn lock_folder(directory: &Path) -> Result<File> {
     let path = directory.join("lock");
-    let cannot = |error: std::io::Error| Error::unavailable(format!("{}: {error}", path.display())).caused_by(error);
-    let file = File::create(&path).map_err(cannot)?;
+    let file = File::create(&path).map_err(cannot(&path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
             Err(Error::invalid(format!("another server uses the folder {}", directory.display()))
                 .help("--dir gives this one a folder of its own"))
         }
-        Err(TryLockError::Error(error)) => Err(cannot(error)),
+        Err(TryLockError::Error(error)) => Err(cannot(&path)(error)),
     }
 }
 

@@ -20,7 +20,7 @@ use highwater_runtime::StartFrom;
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::diff::{Diff, DiffQuery, compare_with_spool, write_spool};
-use highwater_server::request::StartOptions;
+use highwater_server::definition::submission::StartOptions;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;

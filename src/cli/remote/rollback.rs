@@ -6,8 +6,8 @@ use clap::Args;
 use highwater_checkpoint::savepoint::parse_automatic_name;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::definition::files::SentFile;
+use highwater_server::definition::submission::Submission;
 use highwater_server::model::view::{Details, Version};
-use highwater_server::request::Submission;
 
 /// Arguments of `rollback`.
 #[derive(Debug, Args)]

@@ -71,7 +71,7 @@ impl EndedAttempt {
             End::Success if !wanted && !log_summary.requested => {
                 ended.restart = true;
                 if notes.replan.is_some() {
-                    ended.restarts = restarts_of(pipeline, last.map(|last| last.spec));
+                    ended.restarts = pipeline.restarts(last.map(|last| last.spec));
                     ended.pause_ms = ended.restarts.after_replan(log_summary.checkpoint > before).as_millis() as u64;
                 }
                 return ended;
@@ -96,7 +96,7 @@ impl EndedAttempt {
             ended.error = Some(error);
             return ended;
         }
-        let mut restarts = restarts_of(pipeline, last.map(|last| last.spec));
+        let mut restarts = pipeline.restarts(last.map(|last| last.spec));
         let termination = Termination {
             crashed,
             advanced: log_summary.checkpoint > before,
@@ -133,7 +133,7 @@ impl EndedAttempt {
     }
 
     fn store(&self) -> Option<Store> {
-        store_of(&self.name, self.definition()?).ok()
+        self.definition()?.open_store(&self.name).ok()
     }
 
     /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was requested.
@@ -159,12 +159,6 @@ impl EndedAttempt {
     }
 }
 
-/// The restart policy's counters for the desired state in record `spec`.
-pub fn restarts_of(pipeline: &Pipeline, spec: Option<u64>) -> Restarts {
-    let ended = pipeline.attempts.iter().rev().filter(|attempt| Some(attempt.spec) == spec);
-    ended.filter_map(|attempt| attempt.end.as_ref()).next().map(|(_, _, end)| end.restarts.clone()).unwrap_or_default()
-}
-
 /// Summarizes the log in `store`; none if it cannot be read.
 fn log_summary(store: Option<&Store>) -> LogSummary {
     store.and_then(|store| read_left(store).ok()).unwrap_or_default()
@@ -178,9 +172,4 @@ fn read_left(store: &Store) -> Result<LogSummary> {
     };
     let requested = StopRequest::find(store, log.generation())?.is_some();
     Ok(LogSummary { checkpoint: log.last_epoch(), finished, requested })
-}
-
-/// The checkpoints of a pipeline.
-pub fn store_of(pipeline: &Name, definition: &Definition) -> Result<Store> {
-    Store::open(&definition.store, definition.running_name(pipeline).as_str())
 }

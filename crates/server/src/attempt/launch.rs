@@ -1,13 +1,12 @@
 //! Starts this node's process of an attempt: its files, arguments and environment.
 
-use super::ending::restarts_of;
 use super::log_relay::LogRelay;
 use super::process::Process;
 use crate::child::ChildEnvironment;
 use crate::cluster::record::{Definition, Deployment, FirstStart, Member, Name};
 use crate::cluster::state::{Attempt, Pipeline};
 use crate::node::output::Output;
-use crate::node::{Notification, Server, program, settings};
+use crate::node::{Notification, Server, cannot, program, settings};
 use highwater_checkpoint::log;
 use highwater_core::error::{Error, Result};
 use highwater_runtime::mesh::SECRET_ENV;
@@ -68,7 +67,7 @@ impl Server {
         );
         command.envs(self.memory_variables(pipeline, open.version).into_iter().flatten());
         let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
-        let restarts = restarts_of(pipeline, Some(open.spec));
+        let restarts = pipeline.restarts(Some(open.spec));
         let environment = ChildEnvironment {
             notes,
             suspect: restarts.suspect().filter(|_| open.follower.is_none()),
@@ -135,23 +134,6 @@ impl Server {
         command.env(SECRET_ENV, secret.to_hex().as_str());
         Ok(())
     }
-
-    /// A folder of the definition on this machine. A pipeline that names no files gets an empty one where it is missing.
-    pub(crate) fn folder(&self, name: &Name, definition: &Definition, folder: &str) -> Result<PathBuf> {
-        let known = Path::new(folder);
-        if known.is_dir() {
-            return Ok(known.to_owned());
-        }
-        if !definition.portable {
-            let error = format!("{folder} is no folder on node '{}'", self.me().node.name);
-            return Err(
-                Error::unavailable(error).help("the pipeline uses files: all nodes need them at the same place")
-            );
-        }
-        let empty = self.places.directory.join("work").join(name.as_str());
-        fs::create_dir_all(&empty).map_err(cannot(&empty))?;
-        Ok(empty)
-    }
 }
 
 /// Adds the options that hold until the pipeline has a checkpoint of its own.
@@ -169,9 +151,4 @@ fn add_first_start(command: &mut Command, options: &FirstStart) {
 pub(crate) fn definition_of(pipeline: &Pipeline, version: u64) -> Result<&Definition> {
     let missing = || Error::corrupt(format!("the log has no version {version} of the definition"));
     pipeline.definition(version).ok_or_else(missing)
-}
-
-fn cannot(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
-    let path = path.display().to_string();
-    move |error| Error::unavailable(format!("{path}: {error}")).caused_by(error)
 }

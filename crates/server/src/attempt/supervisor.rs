@@ -2,7 +2,7 @@
 
 mod followers;
 
-use super::ending::{EndedAttempt, restarts_of, store_of};
+use super::ending::EndedAttempt;
 use super::errand::{Errand, Errands};
 use super::launch::definition_of;
 use super::process::{FROZEN_TIMEOUT, Process};
@@ -352,7 +352,7 @@ impl Supervisor {
             None => "it died together with its server".to_owned(),
         };
         tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
-        let (restarts, error) = (restarts_of(pipeline, Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
+        let (restarts, error) = (pipeline.restarts(Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
         let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, restart: true, pause_ms: 0, restarts };
         let (me, now) = (self.server.me(), self.server.clock.wall());
         self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(end_of(state, name, attempt, &end))))?;
@@ -541,7 +541,7 @@ impl Supervisor {
 
 /// The epoch of the pipeline's last checkpoint.
 fn last_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
-    match Log::read(&store_of(name, definition)?) {
+    match Log::read(&definition.open_store(name)?) {
         Ok(log) => Ok(log.last_epoch()),
         // the process will report the corruption
         Err(error) if error.kind() == ErrorKind::Corrupt => Ok(None),
@@ -551,7 +551,7 @@ fn last_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>
 
 /// Asks the generation of `attempt` to drain. False if it has not started yet.
 fn request_drain(name: &Name, definition: &Definition, attempt: u64) -> Result<bool> {
-    let store = store_of(name, definition)?;
+    let store = definition.open_store(name)?;
     let log = Log::read(&store)?;
     let has_started = match log.newest_start() {
         Some(Record::Start { attempt: Some(newest), .. }) => newest.number == attempt && !newest.over,

@@ -8,7 +8,6 @@ use super::features::{Feature, is_older};
 use super::load::{Loads, process_memory};
 use super::record::{Deployment, Event, Member, Name, Spec};
 use super::state::{Follower, Node, Pipeline, State, nodes_of};
-use crate::attempt::ending::restarts_of;
 use highwater_core::time::Epoch;
 use std::cmp::Reverse;
 
@@ -85,7 +84,7 @@ impl Placement {
             loads: Loads::of_deployment(pipeline, deployment, &first.name, &[]),
         };
         // a poison row can be isolated only on a single node
-        if first.mesh_ports.is_none() || restarts_of(pipeline, Some(recorded.record)).has_crashed() {
+        if first.mesh_ports.is_none() || pipeline.restarts(Some(recorded.record)).has_crashed() {
             return Some(whole);
         }
         ready.retain(|other| other.node.version == first.version && other.node.mesh_ports.is_some());

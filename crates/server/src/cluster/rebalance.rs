@@ -8,7 +8,6 @@ use super::placement::Placement;
 use super::record::{Name, Outcome};
 use super::state::{Node, Pipeline, State};
 use super::transitions::Transitions;
-use crate::attempt::ending::restarts_of;
 use highwater_core::time::Micros;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub fn next_move<'a>(
             let open = pipeline.open()?;
             let is_due = transitions.stable_after(open, now)? >= delay;
             // after a crash a pipeline is on one node on purpose
-            if !is_due || restarts_of(pipeline, Some(open.spec)).has_crashed() {
+            if !is_due || pipeline.restarts(Some(open.spec)).has_crashed() {
                 return None;
             }
             let own = Loads::of_pipeline(state, pipeline);

@@ -2,6 +2,7 @@
 
 use crate::problem::Problem;
 use crate::restarts::Restarts;
+use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Micros, Rewind};
 use serde::{Deserialize, Serialize};
@@ -457,6 +458,11 @@ impl Definition {
     /// The name under which the pipeline that the server calls `name` runs, and has its checkpoints.
     pub fn running_name<'a>(&'a self, name: &'a Name) -> &'a Name {
         self.stored_as.as_ref().unwrap_or(name)
+    }
+
+    /// Opens the store with the checkpoints of pipeline `name`.
+    pub(crate) fn open_store(&self, name: &Name) -> Result<Store> {
+        Store::open(&self.store, self.running_name(name).as_str())
     }
 
     /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.

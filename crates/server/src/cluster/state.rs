@@ -9,6 +9,7 @@ use super::record::{
     self, Definition, Deployment, DesiredStatus, Ended, Event, Leader, Member, Name, Outcome, Record, Request,
     Rollback, Spec, Upgrade,
 };
+use crate::restarts::Restarts;
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::time::{Epoch, Micros};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -369,6 +370,12 @@ impl Pipeline {
         };
         let end = self.last().filter(|last| last.spec == recorded.record).and_then(|last| last.end.as_ref());
         end.is_none_or(|(_, _, end)| end.restart) || self.rollback().is_some()
+    }
+
+    /// The restart policy's counters for the desired state in record `spec`.
+    pub(crate) fn restarts(&self, spec: Option<u64>) -> Restarts {
+        let mut own = self.attempts.iter().rev().filter(|attempt| Some(attempt.spec) == spec);
+        own.find_map(|attempt| attempt.end.as_ref()).map(|(_, _, end)| end.restarts.clone()).unwrap_or_default()
     }
 
     /// The upgrade options of the desired state, as long as none of its attempts has committed a checkpoint.

@@ -1,12 +1,11 @@
 //! Reads and removes the checkpoints and savepoints of a server's pipeline, for clients that cannot reach its store.
 
 use super::inspect::{Job, TIMEOUT, cannot_run};
-use crate::attempt::ending::store_of;
 use crate::child::ChildEnvironment;
-use crate::cluster::record::Name;
+use crate::cluster::record::{Definition, Name};
 use crate::cluster::state::find_pipeline;
 use crate::model::audit::Caller;
-use crate::node::{Server, program};
+use crate::node::{Server, local_path, program};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::savepoint;
 use highwater_core::error::poison::lock;
@@ -57,7 +56,7 @@ pub struct StateQuery {
 impl Server {
     /// Keeps the newest checkpoint of `pipeline` as savepoint `name`. The pipeline may run meanwhile.
     pub(crate) fn save(&self, pipeline: &Name, name: &str, caller: &Caller) -> Result<Savepoint> {
-        let store = store_of(pipeline, &self.version_of(pipeline, None)?.1)?;
+        let store = self.version_of(pipeline, None)?.1.open_store(pipeline)?;
         let (checkpoint, place) = savepoint::save_newest(&store, &mut Log::read(&store)?, name)?;
         log_audit(caller, pipeline, &format!("take savepoint {name}"));
         Ok(Savepoint { name: name.to_owned(), checkpoint, place })
@@ -65,7 +64,7 @@ impl Server {
 
     /// Removes savepoint `name` of `pipeline`.
     pub(crate) fn remove_savepoint(&self, pipeline: &Name, name: &str, caller: &Caller) -> Result<()> {
-        let store = store_of(pipeline, &self.version_of(pipeline, None)?.1)?;
+        let store = self.version_of(pipeline, None)?.1.open_store(pipeline)?;
         savepoint::remove(&store, &mut Log::read(&store)?, name)?;
         log_audit(caller, pipeline, &format!("remove savepoint {name}"));
         Ok(())
@@ -112,4 +111,13 @@ impl Server {
 /// Writes the log line of a change that has no record in the cluster's log.
 fn log_audit(caller: &Caller, pipeline: &Name, change: &str) {
     tracing::info!(by = caller.name, subject = pipeline.as_str(), change, "audit");
+}
+
+/// The epoch of the newest checkpoint of pipeline `name`.
+pub(crate) fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
+    // opening a store would create its directory
+    if local_path(&definition.store).is_some_and(|path| !path.join(definition.running_name(name).as_str()).exists()) {
+        return Ok(None);
+    }
+    Ok(Log::read(&definition.open_store(name)?)?.last_epoch())
 }

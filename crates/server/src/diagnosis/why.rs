@@ -20,11 +20,11 @@ mod tables;
 pub use crate::model::cause::{Cause, Detail, Health, Reason};
 pub(crate) use startup::{pending_follower, previous_error};
 
-use crate::admin_socket::NoFacts;
 use crate::model::view::{Status, Summary};
 use highwater_core::time::{Micros, format_micros};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::{Facts, Release, SplitFacts, StepFacts, WorkerFacts};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -51,6 +51,21 @@ const SATURATED: f64 = 0.9;
 const CHECKPOINT_AGE: f64 = 10.0;
 
 const SLOW_LOOKUP_HELP: &str = "look at the service that it queries; raise 'lookup.parallelism' for more concurrent requests, or use a cache for fewer";
+
+/// The reason why the facts of a run are not known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NoFacts {
+    /// A process has no admin socket: it is starting or exiting.
+    Absent,
+    /// A process has an admin socket, and does not respond in time.
+    #[serde(rename = "Silent")]
+    Unresponsive {
+        /// Index of the process in the run.
+        process: usize,
+        /// The process id.
+        pid: Option<i32>,
+    },
+}
 
 /// The causes for which the pipeline of `summary` waits, the nearest first. `facts` are those of its processes. `blockers` returns the
 /// causes in the cluster, which matter only while a process is to be started or stopped.

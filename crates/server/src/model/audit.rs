@@ -2,9 +2,6 @@
 
 use super::time;
 use crate::cluster::record::{DesiredStatus, Event, Record, Request, Spec};
-use crate::cluster::state::State;
-use crate::node::{Notification, Server};
-use highwater_core::error::Result;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -34,7 +31,7 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    fn of((number, record): &(u64, Arc<Record>)) -> Option<AuditEntry> {
+    pub(crate) fn of((number, record): &(u64, Arc<Record>)) -> Option<AuditEntry> {
         let (subject, change) = match &record.event {
             Event::SetSpec { pipeline, spec, .. } => (pipeline.to_string(), change_of(spec)),
             Event::Drain { node } => (format!("node {node}"), "drain".to_owned()),
@@ -57,29 +54,4 @@ fn change_of(spec: &Spec) -> String {
         DesiredStatus::Deleted => "remove".to_owned(),
     };
     spec.savepoint.iter().fold(change, |change, name| format!("{change} with savepoint {name}"))
-}
-
-impl Server {
-    /// The changes that the log still has, the newest first.
-    pub fn audit(&self) -> Vec<AuditEntry> {
-        self.state().changes.iter().rev().filter_map(AuditEntry::of).collect()
-    }
-
-    /// Appends the change that `caller` asks for, if `event` makes one, and returns the state right after it. The
-    /// change is also a log line, for external audit logs with a longer retention.
-    pub(crate) fn append_change(
-        &self,
-        caller: &Caller,
-        event: impl Fn(&State) -> Result<Option<Event>>,
-    ) -> Result<Arc<State>> {
-        let (number, state) =
-            self.with_log(|log| Ok((log.append_by(self.clock.wall(), caller.name.as_deref(), event)?, log.state())))?;
-        self.notify(Notification::Changed);
-        if let Some(AuditEntry { record, by, subject, change, .. }) =
-            state.changes.iter().rfind(|(known, _)| Some(*known) == number).and_then(AuditEntry::of)
-        {
-            tracing::info!(record, by, subject, change, "audit");
-        }
-        Ok(state)
-    }
 }

@@ -1,30 +1,14 @@
 //! The current state of a pipeline as the API shows it: the statistics of its run, and the reasons why it waits.
 
+use super::cause::{Cause, Health};
 use super::view::{Status, Summary};
 use super::watermark;
-use crate::admin_socket::NoFacts;
-use crate::cluster::record::{FollowerPhase, Name};
-use crate::cluster::state::find_pipeline;
-use crate::diagnosis::why::{Cause, pending_follower, previous_error, why};
-use crate::model::cause::Health;
-use crate::node::Server;
-use axum::body::Body;
-use axum::http::Request;
 use highwater_connector::passwords::mask_passwords;
-use highwater_core::error::Result;
-use highwater_core::error::poison::lock;
 use highwater_core::time::{Epoch, Micros, format_micros};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, StepFacts, WorkerFacts};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 use utoipa::ToSchema;
-
-/// Time for which `why` waits for the search for open transactions.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Time for a follower to tell its progress. A silent one must not delay the verdict on the running attempt.
-const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The present state of a pipeline. What is not known is null
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -199,7 +183,13 @@ fn checkpoint(facts: &CheckpointFacts) -> Checkpoint {
 }
 
 impl Live {
-    fn of(summary: &Summary, attempt: Option<u64>, now: Micros, facts: Option<&Facts>, why: Vec<Cause>) -> Live {
+    pub(crate) fn of(
+        summary: &Summary,
+        attempt: Option<u64>,
+        now: Micros,
+        facts: Option<&Facts>,
+        why: Vec<Cause>,
+    ) -> Live {
         let sum =
             |of: fn(&WorkerFacts) -> u64| Some(facts?.steps.iter().flat_map(|step| &step.workers).map(of).sum::<u64>());
         Live {
@@ -219,54 +209,5 @@ impl Live {
             health: Health::of(&why),
             why,
         }
-    }
-}
-
-impl Server {
-    /// The current state of the pipeline called `name`.
-    ///
-    /// # Errors
-    /// [`ErrorKind::NotFound`](highwater_core::error::ErrorKind::NotFound) if there is none.
-    pub async fn live(&self, name: &Name) -> Result<Live> {
-        let before = self.state();
-        let attempt = find_pipeline(&before, name)?.open();
-        let facts = match attempt {
-            Some(attempt) => self.facts(name, attempt).await,
-            None => Err(NoFacts::Absent),
-        };
-        let state = self.state();
-        let pipeline = find_pipeline(&state, name)?;
-        let (summary, now) = (self.summary(&state, name, pipeline), self.clock.wall());
-        let mut causes = why(&summary, facts.as_ref().map_err(|none| *none), || self.blockers(&state, name, pipeline));
-        if summary.status == Status::Running {
-            causes.splice(0..0, previous_error(pipeline, facts.as_ref().ok()));
-        }
-        let follower_facts = match state.follower(pipeline) {
-            Some(follower) if follower.phase < FollowerPhase::CatchingUp => {
-                tokio::time::timeout(FOLLOWER_TIMEOUT, self.facts(name, &follower.attempt))
-                    .await
-                    .ok()
-                    .and_then(|facts| facts.ok())
-            }
-            _ => None,
-        };
-        causes.extend(pending_follower(&summary, follower_facts.as_ref()));
-        lock(&self.start_times).date(name.as_str(), &mut causes, now);
-        Ok(Live::of(&summary, attempt.map(|attempt| attempt.number), now, facts.as_ref().ok(), causes))
-    }
-
-    /// The causes of [`Server::live`], after a new search for open transactions in the pipeline's targets.
-    ///
-    /// # Errors
-    /// As [`Server::live`].
-    pub async fn why(&self, name: &Name) -> Result<Vec<Cause>> {
-        let (live, state) = (self.live(name).await?, self.state());
-        let Some(attempt) = find_pipeline(&state, name)?.open().filter(|_| !live.steps.is_empty()) else {
-            return Ok(live.why);
-        };
-        let request = Request::get("/transactions").body(Body::empty()).expect("the path is valid");
-        // without the search all other causes are still known
-        let _ = tokio::time::timeout(SEARCH_TIMEOUT, self.request_process(name, attempt, request)).await;
-        Ok(self.live(name).await?.why)
     }
 }

@@ -41,6 +41,11 @@ pub(crate) async fn record(server: Arc<Server>) {
 }
 
 impl Server {
+    /// The leader's history of pipeline `name`, or this server's if the leader does not respond.
+    pub(crate) async fn history(&self, name: &Name) -> History {
+        self.ask_leader(format!("/node/v1/history/{name}")).await.unwrap_or_else(|| self.own_history(name))
+    }
+
     /// The points that this server has of pipeline `name`.
     pub(crate) fn own_history(&self, name: &Name) -> History {
         let scaling_held = self.scaling_held(name).map(|held| held.reason);

@@ -14,7 +14,6 @@ use crate::admin_socket::{self, NoFacts};
 use crate::cluster::contacts::{HEARTBEAT_INTERVAL, Heartbeat, HeartbeatOutcome, HeartbeatReply};
 use crate::cluster::record::{Name, Node};
 use crate::cluster::state::Attempt;
-use crate::model::history::History;
 use crate::model::members::NodeView;
 use crate::model::samples::Samples;
 use crate::node::output::{self, Chunk};
@@ -204,13 +203,8 @@ impl Server {
         self.ask_leader("/node/v1/nodes".to_owned()).await.unwrap_or_else(|| self.nodes())
     }
 
-    /// The leader's history of pipeline `name`, or this server's if the leader does not respond.
-    pub(crate) async fn history(&self, name: &Name) -> History {
-        self.ask_leader(format!("/node/v1/history/{name}")).await.unwrap_or_else(|| self.own_history(name))
-    }
-
     /// The leader's answer to a GET of `path`. None if this server leads, or the leader does not respond.
-    async fn ask_leader<T: DeserializeOwned>(&self, path: String) -> Option<T> {
+    pub(crate) async fn ask_leader<T: DeserializeOwned>(&self, path: String) -> Option<T> {
         let leader = self.state().leading().map(|leader| (leader.joined, leader.node.clone()));
         let (_, leader) = leader.filter(|(joined, _)| *joined != self.me().joined)?;
         let pending = async { json(send(self, &leader, get(path).ok()?).await.ok()?).await };

@@ -1,9 +1,10 @@
 //! The desired state that a submission leads to, and whether the open attempt is kept, handed over or restarted for it.
 
-use super::{Accepted, Submission};
+use super::Accepted;
 use crate::cluster::handover::{NO_MEMORY, place_follower};
 use crate::cluster::record::{Deployment, Event, FirstStart, Name, Record, Spec};
 use crate::cluster::state::{Course, Pipeline, State};
+use crate::definition::submission::Submission;
 use crate::definition::upgrade::{DryRun, upgrade_options};
 use crate::node::Server;
 use highwater_core::error::Result;
