@@ -1,5 +1,8 @@
 //! Holds what no compiler holds: which crate may depend on which crates and libraries, and the order within a crate.
 
+mod modules;
+mod paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,10 +31,6 @@ const CRATES: [(&str, &[&str]); 20] = [
     ("bench", &["runtime", "sql", "builtin"]),
     ("fuzzing", &["runtime", "sql", "builtin", "broker"]),
 ];
-
-/// The stages of crate `sql` in their order: each imports only from those before it. The other files of the crate are ways into it: they
-/// import from all stages, and no stage from them. The exception is `legacy`, which has old code of each stage.
-const STAGES: [&str; 7] = ["text", "names", "queries", "planner", "join_order", "session", "describe"];
 
 /// A library and the only places that may name it, as [`place_of`] writes them.
 const OWNERS: &[(&str, &[&str])] = &[
@@ -121,8 +120,8 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Path from the repository's root and the lines that are code.
-fn files() -> Vec<(String, Vec<String>)> {
+/// The product's source files: each path from the repository's root, with its text.
+fn files_with_text() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = Vec::new();
     sources(&root.join("src"), &mut paths);
@@ -132,10 +131,15 @@ fn files() -> Vec<(String, Vec<String>)> {
     paths.sort();
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path).expect("sources are UTF-8");
-        let code = text.lines().map(|line| line.split("//").next().unwrap_or_default().to_owned()).collect();
-        (path.strip_prefix(root).expect("it was found below the root").display().to_string(), code)
+        (path.strip_prefix(root).expect("it was found below the root").display().to_string(), text)
     };
     paths.into_iter().map(read).collect()
+}
+
+/// As [`files_with_text`], with the lines that are code.
+fn files() -> Vec<(String, Vec<String>)> {
+    let code = |text: &str| text.lines().map(|line| line.split("//").next().unwrap_or_default().to_owned()).collect();
+    files_with_text().into_iter().map(|(path, text)| (path, code(&text))).collect()
 }
 
 /// The crate of the file at `path`, and its path in that crate's `src`: `sql/text/walk.rs`.
@@ -174,108 +178,6 @@ fn crates_depend_only_on_those_below_them() {
     assert!(wrong.is_empty(), "dependencies against the order of crates: {wrong:?}");
 }
 
-/// The modules that a line of `path` names by `crate::` or `super::`, each beginning with its crate.
-fn named_modules(path: &str, line: &str) -> Vec<Vec<String>> {
-    let own = module_of(path);
-    let word = |text: &str| -> String { text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect() };
-    let mut found = Vec::new();
-    let starts = line.match_indices("crate::").chain(line.match_indices("super::"));
-    for (at, _) in starts.filter(|(at, _)| !line[..*at].ends_with("::")) {
-        let mut rest = &line[at..];
-        let mut names = if rest.starts_with("crate::") { own[..1].to_vec() } else { own.clone() };
-        rest = rest.strip_prefix("crate::").unwrap_or(rest);
-        while let Some(outer) = rest.strip_prefix("super::") {
-            names.pop();
-            rest = outer;
-        }
-        while let Some((name, inner)) = rest.split_once("::").filter(|(name, _)| word(name) == *name) {
-            names.push(name.to_owned());
-            rest = inner;
-        }
-        // `use a::{b, c::d};` names b and c
-        let last = rest.strip_prefix('{').unwrap_or(rest).split(if rest.starts_with('{') { ',' } else { '\n' });
-        found.extend(last.map(|name| names.iter().cloned().chain([word(name.trim())]).collect()));
-    }
-    found
-}
-
-/// `lines` with each `use` on one line, after the number of its first line.
-fn with_whole_imports(lines: &[String]) -> Vec<(usize, String)> {
-    let mut whole: Vec<(usize, String)> = Vec::new();
-    let mut open = false;
-    for (number, line) in lines.iter().enumerate() {
-        match whole.last_mut().filter(|_| open) {
-            Some((_, import)) => import.push_str(line.trim()),
-            None => whole.push((number + 1, line.clone())),
-        }
-        let import = |line: &str| line.trim_start().starts_with("use ") || line.trim_start().starts_with("pub use ");
-        open = (open || import(line)) && !line.contains(';');
-    }
-    whole
-}
-
-#[test]
-fn stages_of_sql_import_only_from_those_before_them() {
-    let place = |stage: &str| STAGES.iter().position(|known| *known == stage);
-    let mut wrong = Vec::new();
-    for (path, lines) in files() {
-        let Some(inner) = path.strip_prefix("crates/sql/src/") else { continue };
-        let stage = inner.split(['/', '.']).next().expect("a path has a first part");
-        let Some(own) = place(stage) else { continue };
-        for (number, line) in with_whole_imports(&lines) {
-            for module in named_modules(&path, &line) {
-                let ["sql", named, ..] = module.iter().map(String::as_str).collect::<Vec<_>>()[..] else { continue };
-                if named != "legacy" && place(named).is_none_or(|named| named > own) {
-                    wrong.push(format!("{path}:{number}: {stage} imports sql::{named}"));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "imports against the order of sql's stages:\n{}", wrong.join("\n"));
-}
-
-/// The paths in a line of `path`, read as relative to its module: a file names those in its folder without a prefix.
-fn relative_paths(path: &str, line: &str) -> Vec<Vec<String>> {
-    let paths = line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').filter(|word| word.contains("::"));
-    paths.map(|named| module_of(path).into_iter().chain(named.split("::").map(str::to_owned)).collect()).collect()
-}
-
-/// A file may use the items of the modules that enclose it. All other imports count, also a module's imports from its own folder.
-#[test]
-fn files_import_each_other_in_no_circle() {
-    let module = |path: &str| module_of(path).join("::");
-    let files = files();
-    let known: BTreeSet<String> = files.iter().map(|(path, _)| module(path)).collect();
-    let within = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with("::"));
-    let mut imports = BTreeMap::new();
-    for (path, lines) in &files {
-        let own = module(path);
-        let lines = lines.split(|line| line == "mod tests {").next().unwrap_or_default();
-        let named = with_whole_imports(lines)
-            .into_iter()
-            .flat_map(|(_, line)| [named_modules(path, &line), relative_paths(path, &line)].concat());
-        let file = |name: Vec<String>| {
-            let parts = (1..=name.len()).rev().map(|length| name[..length].join("::"));
-            parts.into_iter().find(|part| known.contains(part))
-        };
-        let others = named.filter_map(file);
-        let others = others.filter(|other| *other != own && !within(&own, other));
-        imports.insert(own.clone(), others.collect::<BTreeSet<_>>());
-    }
-    // a file that imports none of the others, or that none of them imports, is in no circle
-    let free = |imports: &BTreeMap<String, BTreeSet<String>>| {
-        let ends = |(file, others): &(&String, &BTreeSet<String>)| {
-            !others.iter().any(|other| imports.contains_key(other)) || !imports.values().any(|of| of.contains(*file))
-        };
-        imports.iter().find(ends).map(|(file, _)| file.clone())
-    };
-    while let Some(file) = free(&imports) {
-        imports.remove(&file);
-    }
-    let circle: Vec<&String> = imports.keys().collect();
-    assert!(circle.is_empty(), "files that import each other in a circle: {circle:?}");
-}
-
 #[test]
 fn a_library_is_named_only_where_it_is_at_home() {
     let mut wrong = Vec::new();
@@ -309,14 +211,6 @@ fn plan_revisions_stay_in_legacy_modules() {
     files.retain(|(path, text)| !path.contains("/legacy") && text.to_lowercase().contains("revision"));
     let paths: Vec<&String> = files.iter().map(|(path, _)| path).collect();
     assert!(paths.len() <= 8, "too many files outside `legacy` mention a revision: {paths:#?}");
-}
-
-fn files_with_text() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    files()
-        .into_iter()
-        .map(|(path, _)| (path.clone(), fs::read_to_string(root.join(&path)).expect("it was read before")))
-        .collect()
 }
 
 /// Wrappers rely on the defaults of these traits to pass calls on to what `wrapped` returns.
