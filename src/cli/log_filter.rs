@@ -2,8 +2,11 @@
 
 use super::DEFAULT_LOG;
 
-/// Targets of earlier releases, which were one crate, and those of the same modules now. Both follow `highwater`.
-const MOVED: &[(&str, &str)] = &[
+/// The targets of moved modules that log, before and after the move. Both follow `highwater`. A row also covers the modules below it.
+type Moves = &'static [(&'static str, &'static str)];
+
+/// From the releases that were one crate to 0.4.0.
+const MOVED_BEFORE_0_4: Moves = &[
     ("::bench", "_bench"),
     ("::broker", "_broker"),
     ("::checkpoint", "_checkpoint"),
@@ -54,6 +57,16 @@ const MOVED: &[(&str, &str)] = &[
     ("::tls", "_core::tls"),
 ];
 
+/// From 0.4.0 to now.
+const MOVED_SINCE_0_4: Moves = &[
+    ("_server::attempt::admin_socket", "_server::admin_socket"),
+    ("_server::attempt::child", "_server::child"),
+    ("_server::attempt::restarts", "_server::restarts"),
+    ("_server::cluster::peers", "_server::node::peers"),
+    ("_server::cluster::scaling::leader", "_server::monitor::autoscale"),
+    ("_server::model::audit", "_server::node::audit"),
+];
+
 /// The filter directives for `wanted`. A level without a target sets only the log of this program: at `debug` the lines of libraries would
 /// bury its own.
 pub(super) fn directives(wanted: &str) -> String {
@@ -69,45 +82,88 @@ pub(super) fn directives(wanted: &str) -> String {
     let is_verbose =
         wanted.split(',').any(|level| ["info", "debug", "trace"].contains(&level.trim().to_lowercase().as_str()));
     let quiet = (is_verbose && !wanted.contains("scylla")).then(|| "scylla=warn".to_owned());
-    wanted.split(',').map(own).chain(moved_targets(wanted)).chain(quiet).collect::<Vec<_>>().join(",")
+    let directives =
+        [MOVED_BEFORE_0_4, MOVED_SINCE_0_4].into_iter().fold(wanted.split(',').map(own).collect(), add_moved);
+    directives.into_iter().chain(quiet).collect::<Vec<_>>().join(",")
 }
 
-/// For each directive of `wanted` that names a target of an earlier release, directives for the targets that it stands for now.
-fn moved_targets(wanted: &str) -> Vec<String> {
-    let directives = wanted.split(',').filter_map(|directive| directive.trim().strip_prefix("highwater"));
-    let mut former: Vec<(&str, &str)> = directives
-        .filter(|directive| directive.starts_with("::"))
-        .map(|directive| directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len())))
-        .collect();
-    // the last directive for a target wins, so the most specific ones go last
+/// Adds directives for the modules that `directives` selected before the `moves`.
+fn add_moved(directives: Vec<String>, moves: Moves) -> Vec<String> {
+    let ours = directives.iter().filter_map(|directive| directive.trim().strip_prefix("highwater"));
+    let mut former: Vec<(&str, &str)> =
+        ours.map(|directive| directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()))).collect();
+    // The last directive for a target wins, so the most specific ones go last, and after them those that the user has written.
     former.sort_by_key(|(target, _)| target.len());
+
     let mut moved = Vec::new();
     for (target, level) in former {
-        for (old, new) in MOVED {
-            if let Some(inner) = target.strip_prefix(old) {
-                moved.push(format!("highwater{new}{inner}{level}"));
-            } else if old.starts_with(target) {
-                moved.push(format!("highwater{new}{level}"));
-            }
-        }
+        moved.extend(new_target(target, moves).map(|new| format!("highwater{new}{level}")));
+        // A target is a prefix, and some modules may have moved out from under it.
+        let departed = moves.iter().filter(|(old, new)| old.starts_with(target) && !new.starts_with(target));
+        moved.extend(departed.map(|(_, new)| format!("highwater{new}{level}")));
     }
-    moved
+    [moved, directives].concat()
+}
+
+/// The new name of `target`, if it or a module around it has moved.
+fn new_target(target: &str, moves: Moves) -> Option<String> {
+    let (old, new) = moves.iter().filter(|(old, _)| target.starts_with(old)).max_by_key(|(old, _)| old.len())?;
+    Some(format!("{new}{}", &target[old.len()..]))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
     use tracing::Level;
     use tracing_subscriber::filter::Targets;
 
+    /// The most verbose level that `--log wanted` shows of the module `highwater{target}`.
+    fn level(wanted: &str, target: &str) -> Option<Level> {
+        let filter: Targets = directives(wanted).parse().unwrap();
+        let levels = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+        levels.into_iter().find(|level| filter.would_enable(&format!("highwater{target}"), level))
+    }
+
     #[test]
     fn targets_of_earlier_releases_select_the_same_modules() {
-        let wanted =
-            "warn,highwater::connector::kafka=error,highwater::connector=debug,highwater::runtime::committer=info";
-        let filter: Targets = directives(wanted).parse().unwrap();
-        assert!(filter.would_enable("highwater_databases::postgres::slot", &Level::DEBUG));
-        assert!(!filter.would_enable("highwater_kafka::source", &Level::WARN));
-        assert!(filter.would_enable("highwater_runtime::checkpointing::committer", &Level::INFO));
-        assert!(!filter.would_enable("highwater_runtime::checkpointing::startup", &Level::INFO));
+        let wanted = "warn,highwater::connector::kafka=error,highwater::connector=debug,highwater::cluster::peers=info";
+        assert_eq!(level(wanted, "_databases::postgres::slot"), Some(Level::DEBUG));
+        assert_eq!(level(wanted, "_kafka::source"), Some(Level::ERROR));
+        assert_eq!(level(wanted, "_server::node::peers"), Some(Level::INFO));
+        assert_eq!(level(wanted, "_server::node::audit"), Some(Level::WARN));
+    }
+
+    #[test]
+    fn targets_of_0_4_select_the_same_modules() {
+        let wanted = "warn,highwater_server::attempt::child=error,highwater_server::attempt=debug";
+        assert_eq!(level(wanted, "_server::attempt::supervisor"), Some(Level::DEBUG));
+        assert_eq!(level(wanted, "_server::admin_socket::connections"), Some(Level::DEBUG));
+        assert_eq!(level(wanted, "_server::child"), Some(Level::ERROR));
+        assert_eq!(level(wanted, "_server::node::peers"), Some(Level::WARN));
+    }
+
+    #[test]
+    fn a_present_target_wins_over_a_translated_one() {
+        for wanted in [
+            "highwater_server::node::peers=error,highwater_server::cluster=debug",
+            "highwater_server=debug,highwater_server::node=error",
+        ] {
+            assert_eq!(level(wanted, "_server::node::peers"), Some(Level::ERROR), "{wanted}");
+        }
+    }
+
+    /// This fails if a module in the tables moves again without a new row.
+    #[test]
+    fn moves_lead_to_modules_that_exist() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let chained =
+            MOVED_BEFORE_0_4.iter().map(|(_, new)| new_target(new, MOVED_SINCE_0_4).unwrap_or(new.to_string()));
+        for target in chained.chain(MOVED_SINCE_0_4.iter().map(|(_, new)| new.to_string())) {
+            let (package, module) = target.split_once("::").unwrap_or((&target, "lib"));
+            let folder = package.strip_prefix('_').map_or(root.to_owned(), |name| root.join("crates").join(name));
+            let file = folder.join("src").join(module.replace("::", "/")).with_extension("rs");
+            assert!(file.exists(), "highwater{target} is no module");
+        }
     }
 }
