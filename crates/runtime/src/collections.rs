@@ -21,8 +21,8 @@ mod slab;
 mod sorting;
 mod tactics;
 
-use crate::dataflow::local::Local;
-use crate::dataflow::operators::edge_schema;
+use crate::context::local::Local;
+use crate::operators::edge_schema;
 use crate::steps::{Pact, Rows, Site, routed};
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take_arrays;

@@ -5,20 +5,14 @@
 //! follower   start ─▶ feed reader ─▶ pacemaker, in the metronome ─▶ sources ─▶ … ─▶ shadow checkpoints ─▶ takeover
 //! ```
 
-pub(crate) mod control;
 mod feed_reader;
 pub(crate) mod feeder;
-pub(crate) mod following;
-mod obstacles;
 pub(crate) mod pacemaker;
 mod readiness;
-pub(crate) mod recorder;
 pub(crate) mod shadow;
 mod splits;
 pub(crate) mod start;
-pub(crate) mod stored_columns;
 mod takeover;
 
-use control::give_up;
-pub use control::{Handover, Progress};
-pub use obstacles::obstacle;
+pub use crate::process::handover::{Handover, Progress};
+pub use highwater_start::obstacles::obstacle;

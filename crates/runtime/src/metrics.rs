@@ -11,6 +11,7 @@ pub mod newest_rows;
 pub mod samples;
 pub mod startup;
 mod tables;
+pub mod usage;
 
 use arrow::datatypes::SchemaRef;
 use facts::{BusyShare, CheckpointFacts, Publishing, RecentWindow, Release, Retry};

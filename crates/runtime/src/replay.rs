@@ -8,15 +8,18 @@
 //! read: a replay is no generation, takes no checkpoint, and opens no sink.
 
 pub mod changed;
-mod inputs;
 pub mod scans;
 pub mod stateless;
 
-pub use inputs::EpochInput;
+pub use crate::context::replay::{EpochResults, Replay};
+pub use crate::context::replayed_inputs::EpochInput;
 
-use crate::checkpointing::restore_point::{Beginning, Checkpoints, migrations, skips, state_names};
+use crate::context::replay::Extras;
+use highwater_start::beginning::{Beginning, migrations, skips};
+use crate::context::checkpoints::Checkpoints;
+use highwater_start::backfill::decision::state_names;
 use crate::metrics::Snapshot;
-use crate::{Environment, Running, Workers, start_with};
+use crate::run::{Environment, Running, Workers, start_with};
 use arrow::datatypes::SchemaRef;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use highwater_checkpoint::decide::Verdict;
@@ -31,7 +34,7 @@ use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch, Watermark};
 use highwater_plan::{Action, Emit, Plan, Route, SourceStep, Step, StepId};
-use inputs::Inputs;
+use crate::context::replayed_inputs::Inputs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,48 +45,6 @@ const WAITING: usize = 2;
 
 /// Interval at which the end of the run is checked for.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The recorded epochs of a replay, for its workers.
-pub struct Replay {
-    /// The recorded epochs.
-    pub(crate) recorded: RecordedEpochs,
-    /// For each table, the positions of its splits before the first of these epochs.
-    pub(crate) splits: BTreeMap<String, Vec<SplitState>>,
-    /// Sends the results to the caller.
-    pub(crate) results: Sender<EpochResults>,
-    pub(crate) extras: Extras,
-    beginning: Beginning,
-    store: Store,
-}
-
-/// What a replay gives beside the rows of sinks.
-#[derive(Clone, Default)]
-pub(crate) struct Extras {
-    /// True if views count as tables.
-    pub views: bool,
-    /// True if all input counts as ended with the last epoch, so that open windows show their rows.
-    pub drains: bool,
-    /// True if the definition may make other watermarks of the same rows.
-    pub has_own_watermarks: bool,
-    /// Collects what the sources read, on one worker.
-    pub inputs: Option<Arc<Mutex<Inputs>>>,
-}
-
-impl Replay {
-    /// The checkpoint that a worker restores.
-    pub(crate) fn checkpoints(&self) -> Checkpoints {
-        Checkpoints::for_reading(self.store.clone(), self.beginning.clone())
-    }
-}
-
-/// The results of one epoch: what the sinks would have got.
-#[derive(Debug, Clone)]
-pub struct EpochResults {
-    /// The epoch, which is complete.
-    pub epoch: Epoch,
-    /// Batches, each with the index of its table in [`RunningReplay::tables`].
-    pub rows: Vec<(usize, Batch)>,
-}
 
 /// A table that the pipeline writes.
 #[derive(Debug, Clone)]

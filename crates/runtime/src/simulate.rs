@@ -9,10 +9,11 @@
 use crate::metrics::Metrics;
 use crate::process::control::RunControl;
 use crate::process::io_thread::Offload;
-use crate::source::file_scans::FileScans;
-use crate::spill::budget::Budget;
-use crate::views::ViewStore;
-use crate::{Environment, ProcessContext, work};
+use crate::context::file_scans::FileScans;
+use crate::process::budget::Budget;
+use crate::materialized::view_store::ViewStore;
+use crate::run::Environment;
+use crate::worker::{ProcessContext, work};
 use crossbeam_channel::{Receiver, Sender, bounded};
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};

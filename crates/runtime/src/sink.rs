@@ -15,10 +15,10 @@ pub(crate) mod shared_commits;
 pub(crate) mod staging;
 mod stop_timer;
 pub(crate) mod tap;
-pub(crate) mod threads;
+pub(crate) mod unpublished;
 
-use crate::dataflow::exchange::Packet;
-use crate::dataflow::local::Local;
+use crate::exchange::Packet;
+use crate::context::local::Local;
 use crate::steps::poller::Poller;
 use crate::steps::{Rows, Site};
 use arrow::datatypes::Schema;

@@ -9,11 +9,9 @@
 //! Spilling is transparent to operators: rescaling already requires that they can be restored for any set of keys.
 //! Arrangements use the same trees (`collections/cold.rs`). docs/adr/0016-state-beyond-memory.md has the reasons.
 
-pub mod budget;
 mod by_token;
 pub(crate) mod downloads;
 mod operator;
-pub mod operator_state;
 mod recording;
 pub mod runs;
 pub(crate) mod scheme;

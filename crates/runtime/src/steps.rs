@@ -18,11 +18,13 @@ pub(crate) mod poller;
 mod stale_keys;
 pub(crate) mod stateful;
 
-use crate::dataflow::exchange::{Packet, Router};
-use crate::dataflow::local::Local;
-use crate::dataflow::routes::{is_exchanged, partitioned_sink};
+pub(crate) use crate::epochs::{epoch_of, least};
+
+use crate::exchange::{Packet, Router};
+use crate::context::local::Local;
+use crate::exchange::routes::{is_exchanged, partitioned_sink};
 use crate::metrics::{Busy, StepCounters};
-use crate::source::resumption::restart_after_refusal;
+use crate::source::restarts::restart_after_refusal;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
@@ -36,8 +38,7 @@ use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use timely::dataflow::operators::{Capability, InputCapability};
-use timely::progress::frontier::MutableAntichain;
+use timely::dataflow::operators::Capability;
 
 /// The rows of a step.
 pub type Rows<'scope> = Stream<'scope, Epoch, Packet>;
@@ -131,11 +132,6 @@ pub(crate) fn routed<'scope, T>(
     build(input, pact, site)
 }
 
-/// The epoch of a message.
-pub(crate) fn epoch_of(capability: &InputCapability<Epoch>) -> Epoch {
-    *capability.least().expect("a message that holds something has a time")
-}
-
 /// Sends and counts the rows in `out`.
 pub(crate) fn send(rows: &mut RowOutput, capability: &Capability<Epoch>, out: &mut Output, counters: &StepCounters) {
     let mut output = rows.activate();
@@ -144,11 +140,6 @@ pub(crate) fn send(rows: &mut RowOutput, capability: &Capability<Epoch>, out: &m
         counters.count_output(batch.num_rows());
         session.give_container(&mut Packet::Rows(batch));
     });
-}
-
-/// The least epoch that may still come on any input; `None` when all inputs have ended.
-pub(crate) fn least(frontiers: &[MutableAntichain<Epoch>]) -> Option<Epoch> {
-    frontiers.iter().filter_map(|frontier| frontier.frontier().first().copied()).min()
 }
 
 /// Builds a step without state: each batch is passed on at once.

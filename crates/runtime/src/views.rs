@@ -8,28 +8,16 @@
 //! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
 //! the state.
 
-mod chunks;
-mod index;
-mod layer;
-pub(crate) mod partial_epochs;
 mod query;
-mod scan;
-pub(crate) mod serve;
-mod stored_view;
 mod subscription;
-mod usage;
-mod view_rows;
-mod view_store;
-mod view_writer;
 
 pub use query::{Answer, QueryMemory, SizeCheck};
 pub use subscription::{Event, Subscription};
-pub use view_store::ViewInfo;
+pub use crate::materialized::view_store::ViewInfo;
 
-pub(crate) use view_store::ViewStore;
-
+use crate::materialized::view_store::ViewStore;
 use crate::process::control::RunControl;
-use crate::spill::budget::Budget;
+use crate::process::budget::Budget;
 use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Clock;

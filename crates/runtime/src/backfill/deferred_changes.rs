@@ -3,9 +3,9 @@
 //! The sink then gets one change for each key. So it has the old query's rows meanwhile, and never a result over a part of the input.
 
 use super::last_changes::LastChanges;
-use crate::dataflow::exchange::Router;
+use crate::exchange::Router;
 use crate::epochs::watermarks::Watermarks;
-use crate::source::Reports;
+use crate::epochs::reports::Reports;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, epoch_of, least, send};
 use highwater_core::batch::Batch;

@@ -1,6 +1,6 @@
-//! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::checkpointing::key_log).
+//! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::state::key_log).
 
-use crate::checkpointing::stored_state::StoredState;
+use crate::state::stored_state::StoredState;
 use crate::epochs::orders::Orders;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};

@@ -4,7 +4,7 @@
 //! also lack positions. A new snapshot, or the table read again, then completes these rows. A query that saw them in between could fail on
 //! a value which the table never had.
 
-use crate::source::Reports;
+use crate::epochs::reports::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::{RowOutput, Rows, Site, send};
 use arrow::array::make_comparator;

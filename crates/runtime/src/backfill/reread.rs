@@ -2,13 +2,14 @@
 //!
 //! Each worker ends its epochs itself, by their bytes. No watermark is ahead of the checkpoint's, so no window closes that is open there.
 
-use super::roles::PastSplit;
-use crate::dataflow::exchange::Packet;
-use crate::dataflow::local::Local;
+use highwater_start::backfill::roles::PastSplit;
+use crate::exchange::Packet;
+use crate::context::local::Local;
 use crate::epochs::assignment::Assignment;
 use crate::source::footprint::Estimator;
 use crate::source::row_builder::RowBuilder;
-use crate::source::{Reports, row_builder_of, tracked};
+use crate::epochs::reports::Reports;
+use crate::source::{row_builder_of, tracked};
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows};
 use highwater_connector::{Polled, RowOrder, Split, SplitStart};

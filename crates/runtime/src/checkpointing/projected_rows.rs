@@ -3,8 +3,8 @@
 //! Each worker reads its key groups of that state. The rows enter the step as input before the first epoch, as in a backfill. So they are
 //! routed by the step's own key, and stored if this run cannot use the projection.
 
-use super::stored_state::StoredState;
-use crate::dataflow::local::Local;
+use crate::state::stored_state::StoredState;
+use crate::context::local::Local;
 use crate::spill::stored_runs::OpenTables;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};

@@ -1,6 +1,6 @@
 //! Deletes garbage beside the commits, which a store that deletes slowly must not hold up.
 
-use super::restore_point::Maintenance;
+use crate::context::checkpoints::Maintenance;
 use crate::metrics::Metrics;
 use crate::process::io_thread::{IoThread, Offload};
 use highwater_checkpoint::log::Log;

@@ -6,16 +6,16 @@
 //! kind.
 
 use super::chain::{BUCKET_DELTAS_MAX, Chain};
-use super::indexes::has_index;
-use super::restore::FoldJob;
-use super::restore_point::Checkpoints;
-use super::step_checkpoint::{Parts, SharedOutbox, StepDelta};
-use crate::dataflow::exchange::Packet;
-use crate::dataflow::local::Local;
+use crate::state::indexes::has_index;
+use crate::state::restore::FoldJob;
+use crate::context::checkpoints::Checkpoints;
+use crate::state::step_checkpoint::{Parts, SharedOutbox, StepDelta};
+use crate::exchange::Packet;
+use crate::context::local::Local;
 use crate::epochs::watermarks::Watermarks;
-use crate::handover::recorder::{Recorded, Unstored};
+use crate::context::recorder::{Recorded, Unstored};
 use crate::process::io_thread::IoThread;
-use crate::source::Reports;
+use crate::epochs::reports::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::{self, ObjectRef, Section};

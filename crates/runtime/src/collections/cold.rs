@@ -5,7 +5,7 @@
 
 use super::slab::Slab;
 use crate::metrics::StateGauge;
-use crate::spill::budget::KEY_BYTES_MAX;
+use crate::process::budget::KEY_BYTES_MAX;
 use crate::spill::runs::Runs;
 use crate::spill::tree::{Tree, TreeOptions};
 use crate::steps::Site;

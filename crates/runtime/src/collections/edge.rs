@@ -2,7 +2,7 @@
 
 use super::sorting::{Encoded, EncodedBuilder, Packed, Sorted};
 use super::{Collected, Nulls, Row, Split};
-use crate::dataflow::exchange::Packet;
+use crate::exchange::Packet;
 use crate::steps::{Rows, Site};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{Int64Type, Schema, SchemaRef};

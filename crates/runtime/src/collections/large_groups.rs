@@ -6,7 +6,7 @@
 use super::slab::Slice;
 use super::{Row, Split};
 use crate::metrics::StateGauge;
-use crate::spill::budget::Reservation;
+use crate::process::budget::Reservation;
 use crate::steps::Site;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::coder::Coder;

@@ -8,7 +8,7 @@ use super::join::{Shape, global_distinct, join};
 use super::layout::{self, Indexed};
 use super::reduce::reduce_in_rounds;
 use super::{Collected, Nulls, Row, Split};
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use crate::steps::{Rows, Site};
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{Int64Type, SchemaRef};

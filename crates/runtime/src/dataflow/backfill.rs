@@ -1,22 +1,23 @@
 //! The parts of a dataflow that only a [backfill](crate::backfill) has.
 
-use super::operators::{edge_schema, operator_of};
+use crate::operators::{edge_schema, operator_of};
 use super::{Dataflow, Feed};
 use crate::backfill::deferred_changes::defer_changes;
-use crate::backfill::dropped_tables::{ConvertRows, DroppedTable, with_stored_types};
+use highwater_start::backfill::dropped_tables::{ConvertRows, DroppedTable, with_stored_types};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::former_keys::{UndoEntries, read_former_keys};
 use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::{end_past_at, reread};
-use crate::backfill::roles::{Backfill, Correction, FormerStates};
-use crate::backfill::sink_keys::KeyedSink;
-use crate::checkpointing::restore_point::{Beginning, Checkpoints};
-use crate::dataflow::local::Local;
+use highwater_start::backfill::roles::{Backfill, Correction, FormerStates};
+use highwater_start::backfill::sink_keys::KeyedSink;
+use highwater_start::beginning::Beginning;
+use crate::context::checkpoints::Checkpoints;
+use crate::context::local::Local;
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::metrics::StepCounters;
 use crate::sink::takes_insertions_only;
-use crate::source::Reports;
-use crate::spill::operator_state::OperatorState;
+use crate::epochs::reports::Reports;
+use crate::state::operator_state::OperatorState;
 use crate::steps::failing_rows::screen;
 use crate::steps::stateful::Prelude;
 use crate::steps::{Rows, Site, router, stateless};

@@ -2,7 +2,7 @@
 //!
 //! Rows are held only as long as every turn of the worker brings more, so that a trickle does not wait.
 
-use crate::dataflow::exchange::Packet;
+use crate::exchange::Packet;
 use crate::steps::async_lookup::pacing::lookups_of;
 use crate::steps::{RowOutput, Rows, Site, epoch_of};
 use arrow::compute::concat_batches;

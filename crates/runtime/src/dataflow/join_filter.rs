@@ -3,8 +3,8 @@
 //! Such an input has all rows of a window in one epoch, and few of them. They are sent to every worker, which drops its rows of these windows
 //! that have no partner, instead of exchanging them. Rows of other windows pass, so the filter has no state.
 
-use super::exchange::Packet;
-use super::operators::edge_schema;
+use crate::exchange::Packet;
+use crate::operators::edge_schema;
 use crate::steps::epoch_buffer::EpochBuffer;
 use crate::steps::{RowOutput, Rows, Site};
 use arrow::datatypes::SchemaRef;

@@ -1,18 +1,18 @@
-//! Builds the [key logs](crate::checkpointing::key_log) of sinks. They are no steps of the plan, and have no metrics.
+//! Builds the [key logs](crate::state::key_log) of sinks. They are no steps of the plan, and have no metrics.
 
 use super::Dataflow;
 use super::coalesce::coalesce;
-use super::operators::{StepOperator, edge_schema};
+use crate::operators::{StepOperator, edge_schema};
 use crate::backfill::edges::OnlyInsertions;
 use crate::backfill::former_keys::read_former_keys;
-use crate::backfill::roles::{KeyRecord, LogRole};
-use crate::backfill::sink_keys::KeyedSink;
-use crate::checkpointing::key_log::{KeyLog, LogWriter};
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
+use highwater_start::backfill::roles::{KeyRecord, LogRole};
+use highwater_start::backfill::sink_keys::KeyedSink;
+use crate::state::key_log::{KeyLog, LogWriter};
+use crate::context::checkpoints::Checkpoints;
+use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
 use crate::collections::edge::drop_replayed;
 use crate::sink::takes_insertions_only;
-use crate::spill::operator_state::OperatorState;
+use crate::state::operator_state::OperatorState;
 use crate::steps::stateful::{Prelude, StepInput, stateful};
 use crate::steps::{Rows, Site, router, stateless};
 use highwater_checkpoint::object::{self, Section};

@@ -1,7 +1,7 @@
 //! Brings the [tombstones](highwater_plan::Plan::emits_tombstones) of a table to its temporal joins, and to no other reader.
 
 use super::Dataflow;
-use super::operators::edge_schema;
+use crate::operators::edge_schema;
 use crate::steps::{Rows, Site, stateless};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::{Batch, select_rows};

@@ -1,4 +1,4 @@
-//! The orders that the [metronome](super::metronome) sends to the workers.
+//! The orders that the [metronome](crate::coordinator::metronome) sends to the workers.
 
 use highwater_connector::SplitStart;
 use highwater_core::time::{Ceiling, Epoch, Micros, Report, Watermark};

@@ -3,8 +3,7 @@
 //! From each worker to each other one that would take n² messages in every epoch. So one worker of each process is a relay. It gathers the
 //! reports of its process for the other relays, and then those of all processes for its own workers.
 
-use crate::source::Reports;
-use crate::steps::{epoch_of, least};
+use super::{epoch_of, least};
 use highwater_core::time::{Epoch, Report};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,6 +17,9 @@ use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::operators::{Capability, Operator};
 use timely::progress::Stamp;
+
+/// Reports of epochs, each with the number of the worker that it is sent to.
+pub type Reports = Vec<(u64, Report)>;
 
 /// The workers to which a source sends its own reports. `local` are the workers of its process, out of `workers`.
 pub fn first_receivers(local: &Range<usize>, workers: usize) -> Range<usize> {

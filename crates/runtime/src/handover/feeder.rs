@@ -1,9 +1,9 @@
 //! The primary's side on worker 0: it has the workers record, admits the follower, and makes a feed of each checkpoint.
 
-use super::recorder::{Recorded, add_digests, compared_states};
-use super::stored_columns::describe_columns;
-use crate::checkpointing::restore_point::Beginning;
-use crate::dataflow::local::Local;
+use crate::context::recorder::{Recorded, add_digests, compared_states};
+use highwater_start::obstacles::describe_columns;
+use highwater_start::beginning::Beginning;
+use crate::context::local::Local;
 use crate::epochs::orders::Order;
 use highwater_checkpoint::feed::{Base, Digests, Feed, FollowerId};
 use highwater_checkpoint::log::Binding;

@@ -1,6 +1,6 @@
 //! Decides when a follower should take over.
 
-use super::Progress;
+use crate::process::handover::Progress;
 use std::time::Duration;
 
 /// The longest time for which a follower waits for its first feed. An idle primary writes none.

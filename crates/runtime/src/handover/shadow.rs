@@ -1,9 +1,9 @@
 //! A follower's shadow checkpoints, which are stored but not committed. At each one it compares its results with the primary's.
 
-use super::give_up;
-use super::recorder::{Recorded, add_digests};
+use crate::process::handover::give_up;
+use crate::context::recorder::{Recorded, add_digests};
 use crate::checkpointing::writer::Ack;
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use highwater_checkpoint::feed::{Digests, FollowerId};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;

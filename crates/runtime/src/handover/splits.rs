@@ -1,6 +1,6 @@
 //! Turns the primary's bindings into the reports that the follower's workers have to make.
 
-use crate::checkpointing::restore_point::Beginning;
+use highwater_start::beginning::Beginning;
 use crate::epochs::assignment::Assignment;
 use crate::epochs::orders::{AssignedSplit, Order, Orders};
 use crate::source::recorded::recorded_report;

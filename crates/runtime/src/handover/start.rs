@@ -1,16 +1,18 @@
 //! The start of a follower: it waits to be admitted, and decides as any start would, but appends nothing to the log.
 
-use super::obstacles::{is_filled, obstacle};
-use super::recorder::last_states;
-use super::stored_columns::missing_columns;
-use super::{feed_reader, give_up};
-use crate::backfill::Decision;
-use crate::checkpointing::changed_schemas::ChangedSchemas;
-use crate::checkpointing::custom_state;
-use crate::checkpointing::restore_point::{Beginning, FollowerRole, migrations, skips};
-use crate::checkpointing::start_options::{StartFrom, StartOptions};
-use crate::checkpointing::startup::{self, check_targets, fingerprint_of, incarnation};
-use crate::dataflow::local::Local;
+use highwater_start::obstacles::{is_filled, obstacle};
+use highwater_start::obstacles::last_states;
+use highwater_start::obstacles::missing_columns;
+use super::feed_reader;
+use crate::process::handover::give_up;
+use highwater_start::backfill::Decision;
+use highwater_start::changed_schemas::ChangedSchemas;
+use highwater_start::custom_state;
+use highwater_start::beginning::{Beginning, FollowerRole, migrations, skips};
+use highwater_start::options::{StartFrom, StartOptions};
+use crate::startup;
+use crate::startup::{check_targets, fingerprint_of, incarnation};
+use crate::context::local::Local;
 use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;

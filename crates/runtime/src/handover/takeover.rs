@@ -1,16 +1,17 @@
 //! The steps of a start that a follower puts off until it is promoted, because they would disturb the primary.
 
 use super::feed_reader::FeedReader;
-use super::{Progress, give_up};
-use crate::backfill::captions::describe_output;
-use crate::backfill::roles::Backfill;
-use crate::checkpointing::changed_sinks::{SinkChanges, drop_outputs};
-use crate::checkpointing::restore_point::{Beginning, Checkpoints};
-use crate::checkpointing::start_options::StartOptions;
-use crate::checkpointing::startup::{has_stopped_cleanly, prepare_sources, published_before_stop, update_pins};
-use crate::checkpointing::unpublished::{Reason, publish_all};
-use crate::dataflow::local::Local;
-use crate::source::resumption::resume_sources;
+use crate::process::handover::{Progress, give_up};
+use highwater_start::captions::describe_output;
+use highwater_start::backfill::roles::Backfill;
+use highwater_start::changed_sinks::{SinkChanges, drop_outputs};
+use highwater_start::beginning::Beginning;
+use crate::context::checkpoints::Checkpoints;
+use highwater_start::options::StartOptions;
+use crate::startup::{has_stopped_cleanly, prepare_sources, published_before_stop, update_pins};
+use crate::sink::unpublished::{Reason, publish_all};
+use crate::context::local::Local;
+use highwater_start::resumption::resume_sources;
 use highwater_checkpoint::log::{Log, Order, Starter};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::{pins, savepoint};

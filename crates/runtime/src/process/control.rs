@@ -1,7 +1,7 @@
 //! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
 
-use crate::handover::control::Handover;
-use crate::source::suspect::Suspect;
+use super::handover::Handover;
+use highwater_start::suspect::Suspect;
 use highwater_core::error::Error;
 use highwater_core::error::poison::lock;
 use std::sync::Mutex;

@@ -6,9 +6,10 @@
 
 use super::container::Container;
 use super::control::RunControl;
-use super::{huge_pages, usage};
+use super::huge_pages;
+use crate::metrics::usage;
 use crate::metrics::Metrics;
-use crate::spill::budget::{Budget, Parts, Pressure};
+use super::budget::{Budget, Parts, Pressure};
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, Result};
 use highwater_core::memory::{self, Part, Purpose};

@@ -1,11 +1,12 @@
 //! Replays of another definition than the one that has run: what it would have written, had it been submitted before the recorded epochs.
 
 use super::scans::{ScanReason, Scans};
-use super::{Extras, Replay, RunningReplay, launch, splits};
-use crate::backfill::{BackfillOptions, Decision};
-use crate::checkpointing::restore_point::{Beginning, migrations, skips};
-use crate::checkpointing::start_options::StartFrom;
-use crate::checkpointing::startup::checkpoint_to_restore;
+use crate::context::replay::{Extras, Replay};
+use super::{RunningReplay, launch, splits};
+use highwater_start::backfill::{BackfillOptions, Decision};
+use highwater_start::beginning::{Beginning, migrations, skips};
+use highwater_start::options::StartFrom;
+use crate::startup::checkpoint_to_restore;
 use highwater_checkpoint::history::RecordedEpochs;
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::{Binding, Log, SourceBinding};

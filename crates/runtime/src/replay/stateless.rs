@@ -1,9 +1,10 @@
 //! Replays recorded epochs without the state before them, so that their input and results can become a test.
 
 use super::changed::{newest_checkpoint, unrepeatable_tables};
-use super::{Extras, Replay, RunningReplay, launch, splits};
-use crate::checkpointing::restore_point::{Beginning, skips};
-use crate::checkpointing::upgrade::Comparison;
+use crate::context::replay::{Extras, Replay};
+use super::{RunningReplay, launch, splits};
+use highwater_start::beginning::{Beginning, skips};
+use highwater_start::comparison::Comparison;
 use highwater_checkpoint::history::RecordedEpochs;
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::Log;

@@ -1,6 +1,6 @@
 //! Background jobs of a sink, one at a time, each repeated while the sink's target is unavailable.
 
-use crate::checkpointing::restore_point::Checkpoints;
+use crate::context::checkpoints::Checkpoints;
 use crate::process::io_thread::IoThread;
 use crate::sink::publisher::{BACKOFF, newer_generation};
 use crate::sink::stop_timer::StopTimer;

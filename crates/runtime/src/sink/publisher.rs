@@ -7,10 +7,10 @@
 
 use super::ProgressStream;
 use super::stop_timer::StopTimer;
-use crate::checkpointing::committer::Commits;
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged};
-use crate::dataflow::exchange::Packet;
+use crate::checkpointing::Commits;
+use crate::context::checkpoints::Checkpoints;
+use crate::state::step_checkpoint::{SharedOutbox, Staged};
+use crate::exchange::Packet;
 use crate::process::io_thread::IoThread;
 use crate::steps::Site;
 use crate::steps::poller::Poller;

@@ -11,9 +11,9 @@
 mod commit;
 mod write;
 
-use crate::checkpointing::committer::Commits;
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged, holds_output};
+use crate::checkpointing::Commits;
+use crate::context::checkpoints::Checkpoints;
+use crate::state::step_checkpoint::{SharedOutbox, Staged, holds_output};
 use crate::sink::jobs;
 use crate::sink::publisher::check_history;
 use crate::steps::Site;

@@ -2,7 +2,7 @@
 
 use super::refuse_null;
 use super::row_check::explain_refusal;
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::SchemaRef;

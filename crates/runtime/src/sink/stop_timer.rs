@@ -1,6 +1,6 @@
 //! Limits how long a run that is stopping waits for a sink's target.
 
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use highwater_core::error::{Error, Result};
 use std::time::Duration;
 

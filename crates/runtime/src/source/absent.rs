@@ -24,9 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The name of an absent table's only split. In a checkpoint it means that the table needs a snapshot; earlier releases refuse it.
-pub const AWAITED_SNAPSHOT: &str = "awaited snapshot";
-
 /// Pauses between the attempts for a table that is set aside.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(10) };
 

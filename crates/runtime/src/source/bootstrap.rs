@@ -3,6 +3,7 @@
 //! Otherwise a start would join the first rows with whatever part of the table it has read by then. Every worker sees all reports, so each
 //! decides by itself. Only the reading waits: epochs and checkpoints go on, and a replay needs none of this.
 
+use highwater_start::tables::is_lookup_table;
 use highwater_connector::Split;
 use highwater_core::time::{Epoch, Report};
 use highwater_plan::{Action, Plan, StepId, Tick};
@@ -72,11 +73,6 @@ impl Backlog {
             Backlog::Until(end)
         }
     }
-}
-
-/// True if the rows of other sources are looked up in source `id`.
-pub fn is_lookup_table(plan: &Plan, id: StepId) -> bool {
-    plan.processing_time_joins().any(|[_, tables]| tables.contains(&id))
 }
 
 /// The sources that source `id` waits for: the stored tables that its rows are looked up in.

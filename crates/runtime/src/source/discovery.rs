@@ -7,7 +7,7 @@
 //! A source with a [ceiling](super::ceilings) is also searched whenever its watermark has moved.
 
 use super::ceilings::{combined_sources, has_ceiling};
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use highwater_checkpoint::manifest::SplitState;

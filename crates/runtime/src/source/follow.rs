@@ -1,8 +1,8 @@
 //! Reports the positions of committed checkpoints to the systems that sources read from: see [`Follower`]. This runs beside
 //! everything else, and its errors do not end the run.
 
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::dataflow::local::Local;
+use crate::context::checkpoints::Checkpoints;
+use crate::context::local::Local;
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::{Follower, SplitStart};

@@ -3,8 +3,8 @@
 use super::recorded::{Goals, recorded_report};
 use super::{Event, Reader, Turn};
 use crate::epochs::orders::{AssignedSplit, Order};
-use crate::handover::control::give_up;
-use crate::handover::stored_columns::project;
+use crate::process::handover::give_up;
+use super::stored_columns::project;
 use highwater_connector::{Polled, Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};

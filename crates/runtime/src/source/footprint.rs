@@ -3,9 +3,9 @@
 //! Steps spill only between epochs, so an epoch must not bring more state than fits. The encoded size of its rows says little about that:
 //! a key of 8 bytes takes over 100 in a join. A row's footprint is therefore its decoded size and an allowance for each keyed step behind it.
 
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use crate::metrics::StepCounters;
-use crate::spill::budget::{Budget, ROW_OVERHEAD, Reservation};
+use crate::process::budget::{Budget, ROW_OVERHEAD, Reservation};
 use highwater_core::batch::{Batch, bytes_of};
 use highwater_core::time::Epoch;
 use highwater_plan::{StepId, upstream};

@@ -9,9 +9,9 @@
 //! has read them, where they are in order. An epoch without omissions sends nothing this way.
 
 use super::Reader;
-use crate::dataflow::exchange::Packet;
-use crate::dataflow::operators::edge_schema;
-use crate::spill::operator_state::OperatorState;
+use crate::exchange::Packet;
+use crate::operators::edge_schema;
+use crate::state::operator_state::OperatorState;
 use crate::steps::{RowOutput, Rows, Site, epoch_of, least, router};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, UInt32Array};
 use arrow::compute::filter_record_batch;

@@ -4,18 +4,13 @@
 //! checkpoint and no stop. So a source divides the time that those steps have spent on its worker by the rows whose epochs are finished.
 //! That holds whatever filters, aggregates and exchanges lie between.
 
-use crate::dataflow::local::Local;
+use crate::steps::async_calls::{BusyTimes, ROUNDS_MIN, TARGET};
+use crate::context::local::Local;
 use crate::process::io_thread::Offload;
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, StepId, Tick, upstream};
 use std::collections::VecDeque;
 use std::time::Duration;
-
-/// The time for the calls of all rows in flight.
-pub(crate) const TARGET: Duration = Duration::from_secs(2);
-
-/// Rounds of concurrent calls that are in flight however slow they are, so that one slow call does not leave the others idle.
-pub(crate) const ROUNDS_MIN: usize = 4;
 
 /// The rows in flight at the start, unless a function is asynchronous and so declared as slow. Tiny epochs would make rows late that are in
 /// time without a function.

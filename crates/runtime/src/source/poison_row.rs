@@ -5,7 +5,8 @@
 //! each, so that a panic happens before the next row is recorded. That identifies a single row. Rows that the log lists
 //! as skipped are treated as bad records when they are read.
 
-use crate::source::suspect::{LastRead, Skip, Suspect};
+use std::sync::Mutex;
+use highwater_start::suspect::{Skip, Suspect};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::Refused;
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
@@ -175,3 +176,6 @@ impl Split for TrackedSplit {
         self.paused_until.is_none() && self.split.caught_up()
     }
 }
+
+/// The rows that a worker read last.
+pub type LastRead = Arc<Mutex<Option<Suspect>>>;

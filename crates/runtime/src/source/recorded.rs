@@ -8,7 +8,7 @@ use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
 use crate::epochs::assignment::Assignment;
 use crate::epochs::orders::AssignedSplit;
-use crate::replay::Replay;
+use crate::context::replay::Replay;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
 use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};

@@ -4,8 +4,8 @@
 //! use are [leftovers](crate::source::leftovers): their table was removed or renamed, names another server, or reads its
 //! input again in another way.
 
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::dataflow::local::Local;
+use crate::context::checkpoints::Checkpoints;
+use crate::context::local::Local;
 use crate::source::leftovers::Leftovers;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;

@@ -4,7 +4,7 @@
 //! compares its rows with the watermark that those steps have reached. Watermarks only advance: a row that is late now is late on arrival,
 //! unless a filter drops it or an open session takes it. A row that becomes late on its way is counted, but not sampled.
 
-use crate::dataflow::local::Local;
+use crate::context::local::Local;
 use crate::metrics::samples::{Sample, Samples};
 use highwater_connector::bad::Refused;
 use highwater_core::batch::Batch;

@@ -2,7 +2,7 @@
 //!
 //! The sweep needs no notice of this: every checkpoint names the SSTables that are still in use, and the others are not downloaded.
 
-use super::budget::Budget;
+use crate::process::budget::Budget;
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::spilled::Fragment;
 use highwater_checkpoint::sstable::SsTable;

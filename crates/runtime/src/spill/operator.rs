@@ -4,7 +4,7 @@
 //! of the slice's keys and given the epoch, and the state that it leaves is appended to the epoch's run. So the disk is read and written in
 //! order, once an epoch, and only one slice of the state is in memory.
 
-use super::budget::Budget;
+use crate::process::budget::Budget;
 use super::by_token::ByToken;
 use super::scheme::{Access, Scheme};
 use super::table::{DiskTable, Header};

@@ -3,7 +3,7 @@
 //! Joins and rankings over collections have no deltas, but their state is a function of the sum of their input. A new snapshot is taken
 //! once the input has outgrown the last one, so a recording costs a constant for each input row.
 
-use super::budget::Budget;
+use crate::process::budget::Budget;
 use super::tree::{Tree, TreeOptions};
 use highwater_checkpoint::object::{decode_table, encode_table};
 use highwater_checkpoint::spilled::SpilledTable;

@@ -1,6 +1,6 @@
 //! The steps whose state can be spilled, and the state that an epoch of each one needs.
 
-use crate::dataflow::operators::{merges_rows_directly, operator_of};
+use crate::operators::{merges_rows_directly, operator_of};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};

@@ -1,6 +1,6 @@
 //! One of an operator's tables on disk: its rows as the records of a tree.
 
-use super::budget::Budget;
+use crate::process::budget::Budget;
 use super::scheme::{Access, Scheme};
 use super::tree::{Fold, Tree, TreeOptions};
 use arrow::datatypes::SchemaRef;

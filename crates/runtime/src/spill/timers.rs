@@ -2,7 +2,7 @@
 //!
 //! A timer is never cancelled, and may fire early or twice. That is harmless: the key's operator is restored and finds nothing to do.
 
-use super::budget::Budget;
+use crate::process::budget::Budget;
 use super::tree::{Tree, TreeOptions};
 use highwater_core::error::Result;
 use highwater_core::state::records::{Combine, Records, Token, TokenRange};

@@ -4,7 +4,6 @@
 //! [no faster](crate::source::pacing) than they leave.
 
 use super::{RowOutput, Rows, Site, epoch_of, send};
-use crate::source::pacing::{ROUNDS_MIN, TARGET};
 use arrow::compute::concat_batches;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
@@ -20,6 +19,12 @@ use timely::dataflow::operators::Capability;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::scheduling::SyncActivator;
+
+/// The time for the calls of all rows in flight.
+pub(crate) const TARGET: Duration = Duration::from_secs(2);
+
+/// Rounds of concurrent calls that are in flight however slow they are, so that one slow call does not leave the others idle.
+pub(crate) const ROUNDS_MIN: usize = 4;
 
 /// Limit for the batches that are evaluated at a time. Small ones that wait meanwhile are joined.
 const THREADS_MAX: usize = 16;

@@ -14,7 +14,7 @@ mod joiner;
 pub(crate) mod pacing;
 
 use super::{Rows, Site};
-use crate::dataflow::exchange::Packet;
+use crate::exchange::Packet;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};

@@ -4,7 +4,7 @@
 //! another dead letter. Checkpoints count the rows that wait for their retraction, because a changed definition might let that pass.
 
 use super::{RowOutput, Rows, Site, epoch_of};
-use crate::dataflow::exchange::Packet;
+use crate::exchange::Packet;
 use crate::metrics::samples::{Sample, Samples};
 use arrow::datatypes::{Field, Schema};
 use highwater_connector::bad::{Origin, Refused, dead_letters};
@@ -29,22 +29,6 @@ pub(crate) struct Screened<'scope> {
     /// The output of the step if it is a transform; else its input without the rows that fail.
     pub rows: Rows<'scope>,
     pub dead_letters: Rows<'scope>,
-}
-
-/// The summed weights of the changes that were left out, by epoch and step.
-#[derive(Default)]
-pub struct LeftOutChanges(RefCell<BTreeMap<(Epoch, StepId), i64>>);
-
-impl LeftOutChanges {
-    pub(crate) fn add(&self, epoch: Epoch, step: StepId, weight: i64) {
-        *self.0.borrow_mut().entry((epoch, step)).or_default() += weight;
-    }
-
-    /// Removes the sums up to epoch `last`, and returns them with their steps.
-    pub(crate) fn take_until(&self, last: Epoch) -> Vec<(StepId, i64)> {
-        let mut sums = self.0.borrow_mut();
-        sums.extract_if(..=(last, StepId::MAX), |_, _| true).map(|((_, step), weight)| (step, weight)).collect()
-    }
 }
 
 /// Evaluates the expressions of the step at `site` over its `input`. Rows that fail count as bad records of `source`.

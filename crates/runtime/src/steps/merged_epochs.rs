@@ -3,8 +3,8 @@
 //! Its operator is not told of the end of the other epochs, and so takes them for one long epoch. For the dataflow they end as usual.
 
 use super::Site;
-use crate::spill::budget::{Budget, ROW_OVERHEAD};
-use crate::spill::operator_state::OperatorState;
+use crate::process::budget::{Budget, ROW_OVERHEAD};
+use crate::state::operator_state::OperatorState;
 use highwater_core::batch::bytes_of;
 use highwater_core::batch::selected::Selected;
 use highwater_core::time::Epoch;

@@ -6,8 +6,8 @@
 
 use super::Site;
 use super::kept_rows::{Compared, KeptRows, hashes};
-use crate::backfill::dropped_tables::Recovery;
-use crate::spill::operator_state::OperatorState;
+use highwater_start::backfill::dropped_tables::Recovery;
+use crate::state::operator_state::OperatorState;
 use arrow::array::BooleanArray;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;

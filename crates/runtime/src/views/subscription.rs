@@ -3,11 +3,12 @@
 //! The SELECT of a subscription, which chooses columns, expressions and a WHERE, is applied to each batch of changes. An epoch
 //! whose changes cancel out gives no changes, but still its progress.
 
-use super::chunks::size_of_rows;
+use crate::materialized::chunks::size_of_rows;
 use super::query::{QueryConnectors, wait};
-use super::scan::Scan;
-use super::view_store::{Lagged, Recent, ViewChanges};
-use super::{ViewStore, Views};
+use crate::materialized::scan::Scan;
+use crate::materialized::view_store::{Lagged, Recent, ViewChanges};
+use crate::materialized::view_store::ViewStore;
+use super::Views;
 use crate::process::control::RunControl;
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::batch::changes::{added, consolidated, with_unit_weights};

@@ -2,11 +2,11 @@
 
 use super::backlog::Shards;
 use super::publisher::{GroupDriver, Remainder};
-use crate::checkpointing::committer::{Commits, CommittedOutputs};
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::step_checkpoint::SharedOutbox;
-use crate::dataflow::exchange::Packet;
-use crate::dataflow::local::Local;
+use crate::checkpointing::{Commits, CommittedOutputs};
+use crate::context::checkpoints::Checkpoints;
+use crate::state::step_checkpoint::SharedOutbox;
+use crate::exchange::Packet;
+use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use crate::sink::jobs::{Failure, Jobs};
 use crate::sink::publisher::MARKER_CHECK_INTERVAL;

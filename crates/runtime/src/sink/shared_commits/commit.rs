@@ -1,8 +1,8 @@
 //! The operator on worker 0 that gathers the committables of a cut, commits them, and has the table maintained.
 
 use super::{Notice, Notices, Progress, Target, required};
-use crate::checkpointing::restore_point::Checkpoints;
-use crate::dataflow::exchange::Packet;
+use crate::context::checkpoints::Checkpoints;
+use crate::exchange::Packet;
 use crate::sink::jobs::Jobs;
 use crate::sink::publisher::{check_history, check_not_ahead};
 use crate::steps::poller::Poller;

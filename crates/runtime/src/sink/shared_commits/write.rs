@@ -1,8 +1,8 @@
 //! The operator that writes the committed records of one shard into files, and describes them at each cut.
 
 use super::{Notice, Notices, Order, Orders, Target, required};
-use crate::checkpointing::committer::Commits;
-use crate::checkpointing::step_checkpoint::Staged;
+use crate::checkpointing::Commits;
+use crate::state::step_checkpoint::Staged;
 use crate::sink::jobs::{Failure, Jobs};
 use crate::sink::publisher::stored_records;
 use crate::steps::poller::Poller;

@@ -2,9 +2,9 @@
 
 use crate::metrics::Metrics;
 use crate::views::ViewInfo;
-use crate::views::index::Keys;
-use crate::views::scan::Scan;
-use crate::views::view_rows::ViewRows;
+use crate::materialized::index::Keys;
+use crate::materialized::scan::Scan;
+use crate::materialized::view_rows::ViewRows;
 use arrow::array::{ArrayRef, Scalar};
 use arrow::compute::filter_record_batch;
 use arrow::compute::kernels::cmp::eq;

@@ -1,0 +1,11 @@
+//! What the operators of a worker know about their run.
+
+pub(crate) mod checkpoints;
+pub(crate) mod file_scans;
+pub(crate) mod left_out;
+pub(crate) mod local;
+pub(crate) mod mode;
+pub(crate) mod recorder;
+pub(crate) mod replay;
+pub(crate) mod replayed_inputs;
+pub(crate) mod sink_threads;

@@ -1,0 +1,347 @@
+//! Gathers the reports and acknowledgements of epochs into the manifest of the next checkpoint.
+
+use crate::checkpointing::writer::Ack;
+use crate::epochs::watermarks::{Watermarks, are_waking};
+use crate::handover::feeder::FeedObject;
+use crate::legacy::partition_keys::partition_key;
+use crate::state::projections::choose_projection;
+use highwater_checkpoint::decide::{expired, superseded};
+use highwater_checkpoint::legacy::add_digests;
+use highwater_checkpoint::log::{Binding, SourceBinding};
+use highwater_checkpoint::manifest::{
+    FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, lowest_version,
+};
+use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::sink_keys::SinkKeys;
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_connector::SplitStart;
+use highwater_core::time::{Epoch, Report, Watermark};
+use highwater_plan::{LeavingOut, Plan, Step, StepId};
+use highwater_start::beginning::{Beginning, describe_sink_keys};
+use highwater_start::captions::describe_steps;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything to write for the commit of a checkpoint.
+struct Job {
+    manifest: Manifest,
+    ended: bool,
+    stopped: bool,
+    bindings: Vec<Binding>,
+    /// The paths of the objects that workers are reading.
+    pinned: Vec<String>,
+    feed: Option<FeedObject>,
+    /// Size of the objects that were written for the checkpoint.
+    bytes: u64,
+}
+
+/// The state of the run as manifests record it: positions of splits, objects, and how far each shard has published.
+struct ManifestBuilder {
+    generation: u64,
+    fingerprint: String,
+    steps: Vec<(StepId, StepState)>,
+    sources: BTreeMap<u32, (String, BTreeMap<u32, SplitState>)>,
+    inputs: BTreeMap<u32, Option<String>>,
+    /// For each source, the highest watermark of the splits that have ended.
+    reached: BTreeMap<u32, Watermark>,
+    names: SplitNames,
+    sinks: BTreeMap<(StepId, u32), Option<Epoch>>,
+    sink_names: BTreeMap<StepId, (String, String)>,
+    state: Vec<ObjectRef>,
+    spilled: Vec<SpilledState>,
+    outputs: Vec<ObjectRef>,
+    failing_rows: FailingRows,
+    lineages: BTreeMap<String, StoredLineage>,
+    targets: Targets,
+    sink_keys: BTreeMap<String, SinkKeys>,
+    choices: highwater_plan::Choices,
+    /// For each step that leaves out changes: its name and its expressions.
+    leaving_out: BTreeMap<StepId, (String, LeavingOut)>,
+    watermarks: Watermarks,
+    bindings: Vec<Binding>,
+    workers: u32,
+    /// The last manifest of this generation that was given to the store.
+    last: Option<Manifest>,
+}
+
+impl ManifestBuilder {
+    fn new(plan: &Plan, workers: usize, checkpoints: &Arc<Checkpoints>) -> Self {
+        let beginning = &checkpoints.beginning;
+        let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
+        let state_name = |step: &Step| beginning.state_name(&step.name).to_owned();
+        let states = plan.state_descriptors().into_iter().zip(plan.identities()).map(|((id, descriptor), identity)| {
+            let step = &plan.steps[id];
+            let state = StepState {
+                descriptor,
+                watermark: beginning.mark_of(&step.name),
+                partition_key: partition_key(step),
+                projection: choose_projection(plan, id, beginning),
+                ..StepState::new(state_name(step), identity.stored())
+            };
+            (id, state)
+        });
+        let mut lineages = beginning.backfill.lineages(plan, state_name);
+        add_digests(&mut lineages, plan, &state_name);
+        let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
+        let captions = describe_steps(plan);
+        let mut builder = ManifestBuilder {
+            generation: beginning.generation,
+            fingerprint: beginning.fingerprint.clone(),
+            steps: states.collect(),
+            sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
+            inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
+            reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
+            names: checkpoints.names.clone(),
+            sinks: BTreeMap::new(),
+            sink_names: plan
+                .sinks()
+                .map(|(id, sink)| (id, (plan.steps[id].name.clone(), sink.table.clone())))
+                .collect(),
+            state: beginning.state(),
+            spilled: beginning.spilled().to_vec(),
+            outputs: beginning.outputs(),
+            failing_rows: failing_rows.continued_by(plan),
+            lineages,
+            targets: beginning.targets.clone(),
+            sink_keys: describe_sink_keys(plan, beginning),
+            choices: plan.choices.clone(),
+            leaving_out: plan
+                .steps_leaving_out_changes()
+                .into_iter()
+                .map(|step| (step.step, (captions[step.step].clone(), step)))
+                .collect(),
+            watermarks: Watermarks::new(&sources, workers, 0),
+            bindings: Vec::new(),
+            workers: workers as u32,
+            last: None,
+        };
+        builder.resume(beginning);
+        builder
+    }
+
+    /// Goes on from the positions of `beginning`.
+    fn resume(&mut self, beginning: &Beginning) {
+        self.bindings.clear();
+        for (table, splits) in self.sources.values_mut() {
+            *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
+        }
+    }
+
+    /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
+    fn complete(&mut self, epoch: Epoch, mut reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
+        reports.sort_by_key(|report| report.source);
+        self.bind(epoch, &reports);
+        self.watermarks.complete(reports);
+        let mut pinned = Vec::new();
+        for ack in acks {
+            pinned.extend(ack.pinned);
+            self.state.retain(|object| !ack.replaced.contains(&object.path));
+            for object in ack.objects {
+                let holds = |kind| object.sections.iter().any(|section| section.kind == kind);
+                if holds(SectionKind::Output) {
+                    self.outputs.push(object.clone());
+                }
+                if holds(SectionKind::State) || object.base {
+                    self.state.push(object);
+                }
+            }
+            ack.spilled.into_iter().for_each(|state| state.replace_in(&mut self.spilled));
+            for (step, mark) in ack.marks {
+                if let Some((_, state)) = self.steps.iter_mut().find(|(id, _)| *id == step) {
+                    state.watermark = mark;
+                }
+            }
+            for (step, weight) in ack.left_out {
+                if let Some((name, leaving_out)) = self.leaving_out.get(&step) {
+                    self.failing_rows.add(leaving_out, name, weight);
+                }
+            }
+            self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
+        }
+        if !self.watermarks.checkpoint() {
+            return None;
+        }
+        self.forget_splits();
+        self.prune();
+        let manifest = self.manifest(epoch, wall);
+        // the result of a compaction belongs to an earlier epoch
+        let written = manifest.objects().filter(|object| object.epoch == epoch);
+        let bytes = written.map(|object| object.bytes).sum();
+        let over = self.watermarks.has_ended();
+        let ended = over && self.watermarks.reports().all(|report| report.ended);
+        Some(Job {
+            manifest,
+            ended,
+            stopped: over && !ended,
+            bindings: std::mem::take(&mut self.bindings),
+            pinned,
+            feed: None,
+            bytes,
+        })
+    }
+
+    /// True if a restore of the last checkpoint gives the same as one of `job`, and no record waits to be published.
+    fn is_unchanged(&self, job: &Job) -> bool {
+        let Some(last) = &self.last else { return false };
+        let now = &job.manifest;
+        let read = job.bindings.iter().flat_map(|binding| &binding.sources).any(|source| !source.splits.is_empty());
+        let same_state = now.steps == last.steps
+            && now.sources == last.sources
+            && now.state == last.state
+            && now.spilled == last.spilled
+            && now.follower == last.follower;
+        !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
+    }
+
+    /// Records the position of every split at the end of `epoch`. `reports` are sorted by their sources.
+    fn bind(&mut self, epoch: Epoch, reports: &[Report]) {
+        let mut bound: BTreeMap<u32, SourceBinding> = BTreeMap::new();
+        for report in reports {
+            let Some((table, splits)) = self.sources.get_mut(&report.source) else { continue };
+            let first = reports.partition_point(|other| other.source < report.source);
+            let shares = reports[first..].iter().take_while(|other| other.source == report.source);
+            let binding = bound.entry(report.source).or_insert_with(|| SourceBinding {
+                source: table.clone(),
+                waits: true,
+                waking: are_waking(shares.clone()),
+                ceiling: shares.clone().find_map(|share| share.ceiling),
+                when_all_idle: Watermark::NONE,
+                reached: Watermark::NONE,
+                floor: shares.filter_map(|share| share.floor).min().unwrap_or_default(),
+                splits: Vec::new(),
+            });
+            let reached = self.reached.entry(report.source).or_default();
+            *reached = report.reached.max(*reached);
+            binding.reached = *reached;
+            binding.waits &= report.waits;
+            binding.when_all_idle = binding.when_all_idle.max(report.when_all_idle);
+            for split in &report.splits {
+                let known = splits.entry(split.split).or_insert_with(|| SplitState {
+                    number: split.split,
+                    start: SplitStart::whole(self.names.name(report.source, split.split)),
+                    watermark: Watermark::NONE,
+                    idle: false,
+                });
+                let same = known.start.position == Some(split.position)
+                    && known.watermark == split.watermark
+                    && known.idle == split.idle;
+                if same && split.rows == 0 {
+                    continue;
+                }
+                known.start.position = Some(split.position);
+                (known.watermark, known.idle) = (split.watermark, split.idle);
+                binding.splits.push(split.clone());
+            }
+            for (number, cursor) in &report.cursors {
+                splits.entry(*number).and_modify(|known| {
+                    // a restored split may have been renamed at the start
+                    known.start.name = self.names.name(report.source, *number);
+                    known.start.set_cursor(cursor);
+                });
+            }
+        }
+        let wall = reports.iter().map(|report| report.wall).max().unwrap_or_default();
+        self.bindings.push(Binding { epoch, wall, sources: bound.into_values().collect() });
+    }
+
+    /// Removes the ended splits that their workers do not report any more.
+    fn forget_splits(&mut self) {
+        for (source, (_, splits)) in &mut self.sources {
+            let reports = self.watermarks.reports_of(*source);
+            let reported: BTreeSet<u32> = reports.flat_map(|report| &report.splits).map(|split| split.split).collect();
+            let forgotten =
+                splits.extract_if(.., |number, split| split.watermark == Watermark::END && !reported.contains(number));
+            forgotten.for_each(|(number, _)| self.names.forget(*source, number));
+        }
+    }
+
+    /// Removes objects that are not needed any more: state that is folded or expired, and records that are published.
+    fn prune(&mut self) {
+        self.state.sort_by_key(|object| (object.epoch, !object.base));
+        let obsolete = superseded(&self.state);
+        let mut obsolete = obsolete.into_iter();
+        self.state.retain(|_| !obsolete.next().unwrap_or(false));
+        let marks = BTreeMap::from_iter(self.steps.iter().map(|(_, step)| (step.name.as_str(), step.watermark)));
+        let mark_of = |name: &str| marks.get(name).copied();
+        self.state.retain(|object| !expired(object, mark_of));
+        self.spilled.retain(|spilled| !spilled.is_obsolete(&self.state));
+        let (names, sinks) = (&self.sink_names, &self.sinks);
+        let step_of = |name: &str| names.iter().find(|(_, (step, _))| step == name).map(|(id, _)| *id);
+        let wanted = |object: &ObjectRef| {
+            object.sections.iter().filter(|section| section.kind == SectionKind::Output).any(|section| {
+                let shard: Option<u32> = section.table.parse().ok();
+                let published = step_of(&section.step).zip(shard).and_then(|key| sinks.get(&key).copied().flatten());
+                published.is_none_or(|published| object.epoch > published)
+            })
+        };
+        self.outputs.retain(wanted);
+    }
+
+    fn manifest(&self, epoch: Epoch, wall: i64) -> Manifest {
+        let mut sinks: BTreeMap<StepId, SinkState> = BTreeMap::new();
+        for (&(step, shard), published) in &self.sinks {
+            let Some((name, table)) = self.sink_names.get(&step) else { continue };
+            let state = sinks.entry(step).or_insert_with(|| SinkState {
+                step: name.clone(),
+                table: table.clone(),
+                shards: Vec::new(),
+            });
+            state.shards.resize(state.shards.len().max(shard as usize + 1), None);
+            state.shards[shard as usize] = *published;
+        }
+        let sources = self.sources.iter().map(|(id, (table, splits))| SourceState {
+            table: table.clone(),
+            input: self.inputs[id].clone(),
+            splits: splits.values().cloned().collect(),
+            reached: self.reached[id],
+        });
+        let steps: Vec<StepState> = self.steps.iter().map(|(_, state)| state.clone()).collect();
+        Manifest {
+            version: lowest_version(&steps, &self.spilled),
+            generation: self.generation,
+            epoch,
+            workers: self.workers,
+            fingerprint: self.fingerprint.clone(),
+            has_descriptors: true,
+            steps,
+            sources: sources.collect(),
+            sinks: sinks.into_values().collect(),
+            state: self.state.clone(),
+            spilled: self.spilled.clone(),
+            outputs: self.outputs.clone(),
+            failing_rows: self.failing_rows.clone(),
+            lineages: self.lineages.clone(),
+            targets: self.targets.clone(),
+            sink_keys: self.sink_keys.clone(),
+            choices: Some(self.choices.clone()),
+            revision: Some(self.choices.oldest().revision.number()),
+            follower: None,
+            created: wall,
+        }
+    }
+}
+
+/// The names of splits, by source and number. Reports have only the number.
+#[derive(Clone, Default)]
+pub struct SplitNames(Arc<Mutex<BTreeMap<(u32, u32), String>>>);
+
+impl SplitNames {
+    /// The name of split `number` of `source`; empty if it was never assigned.
+    pub fn name(&self, source: u32, number: u32) -> String {
+        self.lock().get(&(source, number)).cloned().unwrap_or_default()
+    }
+
+    /// Records the name of split `number` of `source`.
+    pub fn note(&self, source: StepId, number: u32, name: &str) {
+        self.lock().insert((source as u32, number), name.to_owned());
+    }
+
+    /// Removes the name of split `number` of `source`.
+    pub fn forget(&self, source: u32, number: u32) {
+        self.lock().remove(&(source, number));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), String>> {
+        // a panic cannot leave a wrong name behind
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,13 @@
+//! The rows of materialized views, which worker 0 keeps up to date. [`views`](crate::views) queries them.
+
+pub(crate) mod chunks;
+pub(crate) mod index;
+pub(crate) mod layer;
+pub(crate) mod partial_epochs;
+pub(crate) mod scan;
+pub(crate) mod serve;
+pub(crate) mod stored_view;
+pub(crate) mod usage;
+pub(crate) mod view_rows;
+pub(crate) mod view_store;
+pub(crate) mod view_writer;

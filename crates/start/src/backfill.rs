@@ -1,0 +1,20 @@
+//! Decides which steps of a changed plan get the rows that were read so far, from where, and which sinks are corrected (ADR 35).
+
+mod decide;
+pub mod decision;
+mod derived;
+pub mod dropped_tables;
+mod empty_targets;
+mod inexact;
+mod kept_inputs;
+mod lineages;
+mod resyncs;
+pub mod roles;
+pub mod sink_keys;
+mod supply;
+mod ties;
+
+pub use decision::Decision;
+pub use inexact::{Inexact, InexactOutput, inexact_outputs};
+pub(crate) use resyncs::Resyncs;
+pub use supply::BackfillOptions;

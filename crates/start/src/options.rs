@@ -1,0 +1,48 @@
+//! What a user or a server asks of the start of a run.
+
+use crate::suspect::Suspect;
+use highwater_checkpoint::log::{Order, Starter};
+use highwater_connector::Releaser;
+use highwater_core::time::{Epoch, Rewind};
+use std::sync::Arc;
+
+/// The checkpoint that a run begins from.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum StartFrom {
+    /// The newest checkpoint of its store, or the beginning of the input if there is none.
+    #[default]
+    Latest,
+    /// A savepoint: its name in the store, or a directory or URL.
+    Savepoint(String),
+    /// An earlier checkpoint, chosen by a user.
+    Checkpoint(Epoch),
+    /// No checkpoint: the input is read again, with empty state, into the same tables.
+    Input(Rewind),
+}
+
+/// User options for the start of a run.
+#[derive(Debug, Clone, Default)]
+pub struct StartOptions {
+    /// The checkpoint to begin from.
+    pub from: StartFrom,
+    /// Keeps the newest checkpoint as a savepoint before anything is read, because the definition has changed.
+    pub save_first: bool,
+    /// Allows dropping state that neither other state nor a snapshot can give again.
+    pub drop_state: bool,
+    /// Allows continuing although input that was not read yet is gone.
+    pub accept_gap: bool,
+    /// No source is read again for new steps, and no changed query is recomputed.
+    pub from_now: bool,
+    /// Recomputes all steps that hold rows of a former query, also over append-only input, and corrects their sinks.
+    pub recompute: bool,
+    /// Allows leaving out committed records that the sink's target refuses permanently.
+    pub skip_refused: bool,
+    /// The rows after which earlier generations died. If set, sources read row by row.
+    pub isolate: Option<Suspect>,
+    /// The process that starts the run, for the pipeline's log.
+    pub starter: Option<Starter>,
+    /// The initiator of the start: a server, with the number of its attempt, or a user.
+    pub order: Order,
+    /// Release the reservations of removed tables where no source of the plan can.
+    pub releasers: Vec<Arc<dyn Releaser>>,
+}
