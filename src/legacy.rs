@@ -5,12 +5,12 @@
 
 mod narrow;
 
-use crate::resume::fit::{Fit, Misfit};
 use crate::resume::planner::Planner;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId};
 use highwater_sql::{has_decimals, table_of_source};
+use highwater_start::fit::{Fit, Misfit};
 use narrow::shapes;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,17 +3,16 @@
 //! The settings name the store, the checkpoint has the planner's [`Choices`], and the definition is planned once with them. The result
 //! follows from the definition and the checkpoint alone, except for the order of new joins and the columns of new tables, which depend on data.
 
-pub(crate) mod fit;
 pub(crate) mod planner;
 
 use crate::legacy;
-use fit::Fit;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Choices, Connectors, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
+use highwater_start::fit::Fit;
 use planner::{Planner, all};
 use std::cell::OnceCell;
 

@@ -59,6 +59,20 @@ const MOVED_BEFORE_0_4: Moves = &[
 
 /// From 0.4.0 to now.
 const MOVED_SINCE_0_4: Moves = &[
+    ("_runtime::backfill::decision", "_start::backfill::decision"),
+    ("_runtime::checkpointing::changed_schemas", "_start::changed_schemas"),
+    ("_runtime::checkpointing::committer", "_runtime::coordinator::committer"),
+    ("_runtime::checkpointing::restore", "_runtime::state::restore"),
+    ("_runtime::checkpointing::startup", "_runtime::startup"),
+    ("_runtime::checkpointing::unpublished", "_runtime::sink::unpublished"),
+    ("_runtime::checkpointing::upgrade", "_start::comparison"),
+    ("_runtime::epochs::metronome", "_runtime::coordinator::metronome"),
+    ("_runtime::epochs::processing_time", "_runtime::coordinator::processing_time"),
+    ("_runtime::handover::recorder", "_runtime::context::recorder"),
+    ("_runtime::mesh", "_mesh"),
+    ("_runtime::source::resumption", "_start::resumption"),
+    ("_runtime::spill::operator_state", "_runtime::state::operator_state"),
+    ("_runtime::views::view_writer", "_runtime::materialized::view_writer"),
     ("_server::attempt::admin_socket", "_server::admin_socket"),
     ("_server::attempt::child", "_server::child"),
     ("_server::attempt::restarts", "_server::restarts"),
@@ -140,6 +154,11 @@ mod tests {
         assert_eq!(level(wanted, "_server::attempt::supervisor"), Some(Level::DEBUG));
         assert_eq!(level(wanted, "_server::admin_socket::connections"), Some(Level::DEBUG));
         assert_eq!(level(wanted, "_server::child"), Some(Level::ERROR));
+        assert_eq!(level("warn,highwater_runtime=debug", "_mesh::peers"), Some(Level::DEBUG));
+        assert_eq!(
+            level("warn,highwater::runtime::committer=info", "_runtime::coordinator::committer"),
+            Some(Level::INFO)
+        );
         assert_eq!(level(wanted, "_server::node::peers"), Some(Level::WARN));
     }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Each crate with those that it may depend on, besides theirs. `sql`, `runtime` and the connectors are siblings: none names another.
-const CRATES: [(&str, &[&str]); 20] = [
+const CRATES: [(&str, &[&str]); 22] = [
     ("testkit", &[]),
     ("core", &[]),
     ("format", &["core"]),
@@ -24,7 +24,9 @@ const CRATES: [(&str, &[&str]); 20] = [
     ("sql", &["functions"]),
     ("operator", &["plan"]),
     ("checkpoint", &["plan"]),
-    ("runtime", &["operator", "checkpoint"]),
+    ("start", &["checkpoint"]),
+    ("mesh", &["format"]),
+    ("runtime", &["operator", "start", "mesh"]),
     ("broker", &["core"]),
     ("pgwire", &["pgtext"]),
     ("server", &["runtime", "pgwire", "broker"]),
@@ -36,7 +38,8 @@ const CRATES: [(&str, &[&str]); 20] = [
 const OWNERS: &[(&str, &[&str])] = &[
     ("rcgen", &["core/tls/authority.rs"]),
     ("opentelemetry", &["highwater/cli/telemetry.rs", "server/api/trace.rs"]),
-    ("timely::", &["runtime/"]),
+    // The mesh hands its sockets to timely, and reads the headers of its messages.
+    ("timely::", &["runtime/", "mesh/lib.rs", "mesh/header.rs", "mesh/progress.rs", "mesh/stream.rs"]),
     ("differential_dataflow::", &["runtime/"]),
     ("rdkafka", &["kafka/", "bench/kafka"]),
     ("tokio_postgres", &["databases/postgres/", "bench/connectors/"]),

@@ -19,6 +19,8 @@ const UNREADABLE: &str = "\0unreadable";
 #[derive(Default)]
 pub struct Gaps {
     digests: BTreeSet<String>,
+    /// The paths of the records that the checkpoint has made obsolete.
+    obsolete: Vec<String>,
 }
 
 impl Gaps {
@@ -37,17 +39,22 @@ impl Gaps {
         !self.digests.is_empty() && self.contains(&format!("{table}{UNREADABLE}"))
     }
 
-    /// The gaps behind a checkpoint of `generation`. The records of earlier generations are deleted.
+    /// The gaps behind a checkpoint of `generation`.
     pub fn after(store: &Store, generation: u64) -> Result<Gaps> {
-        let mut digests = BTreeSet::new();
+        let mut gaps = Gaps::default();
         for entry in store.list(FOLDER)? {
             let name = entry.path.rsplit('/').next().and_then(|name| name.split_once('-'));
             match name.filter(|(found_by, _)| found_by.parse().is_ok_and(|found_by: u64| found_by >= generation)) {
-                Some((_, digest)) => drop(digests.insert(digest.to_owned())),
-                None => store.delete(&entry.path)?,
+                Some((_, digest)) => drop(gaps.digests.insert(digest.to_owned())),
+                None => gaps.obsolete.push(entry.path),
             }
         }
-        Ok(Gaps { digests })
+        Ok(gaps)
+    }
+
+    /// Deletes the records of the gaps that were found earlier.
+    pub fn remove_obsolete(&self, store: &Store) -> Result<()> {
+        self.obsolete.iter().try_for_each(|path| store.delete(path))
     }
 
     /// True if `table` has a gap.

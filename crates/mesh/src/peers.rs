@@ -50,7 +50,7 @@ impl Peers {
     }
 
     /// Has the progress updates on timely's `channel` summed before they are sent. Their times must be epochs.
-    pub(crate) fn sum_progress_of(&self, channel: usize) {
+    pub fn sum_progress_of(&self, channel: usize) {
         self.0.progress_channel.get_or_init(|| channel);
     }
 

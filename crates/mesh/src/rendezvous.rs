@@ -13,9 +13,8 @@ use socket2::{SockRef, TcpKeepalive};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::Duration;
-use std::{fmt, io};
+use std::{fmt, io, thread};
 
 /// Maximum number of concurrent handshakes, authenticated or not.
 const PENDING_MAX: usize = 64;

@@ -2,8 +2,8 @@
 
 mod chain;
 pub(crate) mod projected_rows;
-mod savepoint_copier;
-mod sweeper;
+pub(crate) mod savepoint_copier;
+pub(crate) mod sweeper;
 pub(crate) mod writer;
 
 use highwater_checkpoint::object::ObjectRef;

@@ -9,3 +9,5 @@ pub(crate) mod recorder;
 pub(crate) mod replay;
 pub(crate) mod replayed_inputs;
 pub(crate) mod sink_threads;
+#[cfg(test)]
+pub(crate) mod testing;

@@ -9,27 +9,26 @@ mod unknown_deletions;
 
 pub use crate::{exchange, operators};
 
-use crate::coordinator::committer::committer;
-use crate::state::indexes::Indexes;
 use crate::checkpointing::projected_rows::{read_projected_rows, restored_projection};
-use crate::state::restore::operator_states;
-use crate::context::checkpoints::Checkpoints;
-use crate::state::step_checkpoint::{Outbox, SharedOutbox, StepCheckpointer, StepDelta, holds_output, without_sections};
-use crate::sink::unpublished::shard_name;
 use crate::checkpointing::writer::{self, part_writer, writer};
 use crate::collections::Collections;
 use crate::collections::edge::{drop_replayed, keep_epochs};
 use crate::collections::recursion::recurse;
-use crate::dataflow::coalesce::coalesce;
-use crate::exchange::Router;
-use crate::dataflow::join_filter::JoinFilter;
+use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
-use crate::operators::{StepOperator, edge_schema, merges_rows_directly};
-use crate::exchange::routes::{is_exchanged, route_of};
+use crate::coordinator::Coordinator;
+use crate::coordinator::committer::committer;
 use crate::coordinator::metronome::metronome;
+use crate::dataflow::coalesce::coalesce;
+use crate::dataflow::join_filter::JoinFilter;
 use crate::epochs::orders::Orders;
-use crate::epochs::reports::{broadcast, first_receivers};
+use crate::epochs::reports::{Reports, broadcast, first_receivers};
 use crate::epochs::watermarks::Watermarks;
+use crate::exchange::Router;
+use crate::exchange::routes::{is_exchanged, route_of};
+use crate::materialized::serve::{ViewInput, serve};
+use crate::materialized::view_store::ViewStore;
+use crate::operators::{StepOperator, edge_schema, merges_rows_directly};
 use crate::process::io_thread::Offload;
 use crate::sink::groups::members::{Member, group_member_of, published_groups};
 use crate::sink::groups::operator::publish_group;
@@ -39,20 +38,23 @@ use crate::sink::refused_rows::RefusedRows;
 use crate::sink::shared_commits::{Target, publish_together, shared_commits_of};
 use crate::sink::staging::Staging;
 use crate::sink::tap::tap;
+use crate::sink::unpublished::shard_name;
 use crate::sink::{sink, takes_insertions_only};
-use highwater_start::tables::is_lookup_table;
-use crate::source::ceilings::has_ceiling;
-use crate::source::inboxes::Inboxes;
 use crate::source::omitted_values::HeldEpochs;
-use crate::epochs::reports::Reports;
+use crate::source::restarts::restart_after_refusal;
+use crate::source::shared::Sources;
 use crate::source::source;
+use crate::state::indexes::Indexes;
 use crate::state::operator_state::OperatorState;
+use crate::state::restore::operator_states;
+use crate::state::step_checkpoint::{
+    Outbox, SharedOutbox, StepCheckpointer, StepDelta, holds_output, without_sections,
+};
 use crate::steps::async_calls::async_calls;
 use crate::steps::async_lookup::async_lookup;
 use crate::steps::failing_rows::{screen, screen_by};
 use crate::steps::stateful::{Prelude, StepInput, StepOutputs, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
-use crate::materialized::serve::{ViewInput, serve};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::Delivery;
@@ -68,6 +70,7 @@ use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, Aggregation, Emit, Grouping, GroupingSets, LookupStep, Old, Plan, Route, SinkStep, SourceStep, StepId,
 };
+use highwater_start::tables::is_lookup_table;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -78,16 +81,28 @@ use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::{Concatenate, ConnectLoop, Exchange, Feedback, Inspect, Probe};
 use timely::dataflow::{Scope, Stream};
 
+/// The state that only some operators of a worker get.
+pub(crate) struct Shared {
+    pub sources: Rc<Sources>,
+    /// Only worker 0 has one.
+    pub coordinator: Option<Rc<Coordinator>>,
+    /// The rows of materialized views, for queries.
+    pub view_store: Arc<ViewStore>,
+}
+
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins. Returns the times at
 /// which spilled rows are replayed.
-pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<Range<Epoch>> {
-    let orders = metronome(scope, local).exchange(|(worker, _)| *worker);
-    let mut dataflow = Dataflow::new(scope, local)?;
-    let worker = local.clone();
-    let inboxes = Rc::clone(&dataflow.inboxes);
+pub(crate) fn build(scope: Scope<'_, Epoch>, local: &Local, shared: &Shared) -> Result<Range<Epoch>> {
+    let absent = Rc::clone(&shared.sources.absent);
+    let set_aside = move |error, id, local: &Local| restart_after_refusal(error, id, &absent, local);
+    _ = local.origins.set_aside.set(Box::new(set_aside));
+
+    let orders = metronome(scope, shared.coordinator.as_ref(), local)?.exchange(|(worker, _)| *worker);
+    let mut dataflow = Dataflow::new(scope, local, shared)?;
+    let (worker, sources) = (local.clone(), Rc::clone(&shared.sources));
     let orders = observed(orders, move |order| {
         worker.on_order(order);
-        inboxes.deliver(order);
+        sources.inboxes.deliver(order);
     });
     if local.is_following() {
         dataflow.orders = orders;
@@ -117,7 +132,7 @@ struct Dataflow<'scope, 'a> {
     scope: Scope<'scope, Epoch>,
     local: &'a Local,
     plan: &'a Plan,
-    inboxes: Rc<Inboxes>,
+    shared: &'a Shared,
     /// In a follower, the metronome's orders; otherwise empty.
     orders: Stream<'scope, Epoch, Orders>,
     /// The restored states of the steps that are still to be built.
@@ -170,7 +185,7 @@ struct Feed<'scope> {
 }
 
 impl<'scope, 'a> Dataflow<'scope, 'a> {
-    fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
+    fn new(scope: Scope<'scope, Epoch>, local: &'a Local, shared: &'a Shared) -> Result<Self> {
         let mut indexes = Indexes::of(local);
         let states = operator_states(local, &mut indexes)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
@@ -181,7 +196,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             scope,
             local,
             plan: &local.plan,
-            inboxes: Rc::default(),
+            shared,
             orders: scope.concatenate([]),
             states,
             indexes,
@@ -204,10 +219,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             written: Vec::new(),
             staged: Vec::new(),
             publishing: BTreeMap::new(),
-            groups: published_groups(
-                &local.plan,
-                local.checkpoints.as_ref().is_some_and(|kept| kept.beginning.skip_refused),
-            ),
+            groups: published_groups(&local.plan, local.beginning().skip_refused),
             tapped: Vec::new(),
             views: Vec::new(),
         })
@@ -261,7 +273,13 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 if let (Some(concurrency), Offload::Threads) =
                     (step.action.concurrency(), &self.local.budget.offload) =>
             {
-                Some(async_calls(self.input(id, 0), self.site(id), stages, concurrency))
+                Some(async_calls(
+                    self.input(id, 0),
+                    self.site(id),
+                    stages,
+                    concurrency,
+                    Rc::clone(&self.shared.sources.async_busy_times),
+                ))
             }
             Action::Transform(stages) => {
                 let updating = plan.steps[step.inputs[0].from].emit == Emit::Updating;
@@ -332,20 +350,14 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     fn source(&mut self, id: StepId, definition: &SourceStep) -> Rows<'scope> {
         let receivers = first_receivers(&self.local.workers, self.scope.peers());
-        let streams = source(self.scope, id, definition, Rc::clone(&self.inboxes), receivers, self.local);
-        let snapshots = Rc::clone(&self.local.snapshots);
-        let rounds = Rc::clone(&self.local.rounds);
+        let streams = source(self.scope, id, definition, Rc::clone(&self.shared.sources), receivers, self.local);
         let reports = broadcast(streams.reports, &self.local.workers);
-        let bootstrap = Rc::clone(&self.local.bootstrap);
+        let (sources, coordinator) = (Rc::clone(&self.shared.sources), self.shared.coordinator.clone());
         let may_be_awaited = is_lookup_table(self.plan, id);
-        let has_ceilings = self.local.worker == 0 && self.plan.sources().any(|(_, step)| has_ceiling(self.plan, step));
-        let last_reports = has_ceilings.then(|| Rc::clone(&self.local.last_reports));
         let observe = move |report: &Report| {
-            last_reports.iter().for_each(|reports| reports.on_report(report));
-            snapshots.on_report(report);
-            rounds.borrow_mut().on_report(report);
+            coordinator.iter().for_each(|coordinator| coordinator.on_report(report));
             if may_be_awaited {
-                bootstrap.on_report(report);
+                sources.bootstrap.on_report(report);
             }
         };
         self.reports.insert(id, observed(reports, observe));
@@ -381,7 +393,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn partial_results(&self, rows: Rows<'scope>, site: Site, spec: Arc<Aggregation>) -> Result<Rows<'scope>> {
         Ok(match spec.grouping {
             // there are no results before the end, so partial ones may be collected until then, unless checkpoints need them
-            Grouping::Final if self.local.checkpoints.is_none() => until_the_end(rows, site, PreAggregate::new(spec)?),
+            Grouping::Final if self.local.mode.restores_from().is_none() => {
+                until_the_end(rows, site, PreAggregate::new(spec)?)
+            }
             Grouping::Session { .. } => of_an_epoch(rows, site, move || PreSessions::new(Arc::clone(&spec))),
             _ => {
                 let decision = Arc::new(PreAggregation::default());
@@ -392,9 +406,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     fn lookup(&self, id: StepId, definition: &LookupStep) -> Result<Rows<'scope>> {
         let step = &self.plan.steps[id];
+        let room = Rc::clone(&self.shared.sources.lookup_room);
         routed(self.coalesced_input(id), &step.inputs[0].route, self.site(id), |rows, pact, site| match pact {
-            Pact::Pipeline => async_lookup(rows, Pipeline, definition, &step.schema, site),
-            Pact::Exchange(router) => async_lookup(rows, DistributorPact(|_| *router), definition, &step.schema, site),
+            Pact::Pipeline => async_lookup(rows, Pipeline, definition, room, site),
+            Pact::Exchange(router) => async_lookup(rows, DistributorPact(|_| *router), definition, room, site),
         })
     }
 
@@ -402,7 +417,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn stateful(&mut self, id: StepId) -> Result<Rows<'scope>> {
         let step = &self.plan.steps[id];
         let state = self.states.remove(&id).ok_or_else(|| Error::internal("a stateful step has no operator"))?;
-        let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
+        let mark = self.local.beginning().mark_of(&step.name);
         let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections() || state.is_index());
         let state = Rc::new(RefCell::new(state));
         let from = step.inputs[0].from;
@@ -427,7 +442,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     }
 
     fn checkpointer(&self, step: StepId, outbox: Option<SharedOutbox>) -> Option<StepCheckpointer> {
-        let checkpoints = self.local.checkpoints.as_ref().filter(|_| self.local.takes_checkpoints())?;
+        let checkpoints = self.local.mode.checkpoints_to()?;
         let name = checkpoints.beginning.state_name(&self.plan.steps[step].name).to_owned();
         Some(StepCheckpointer { step, name, outbox })
     }
@@ -446,7 +461,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
         let never_ends = |source: &StepId| {
             let is_bounded = matches!(&self.plan.steps[*source].action, Action::Source(step) if step.source.bounded());
-            self.local.logs.number_of(*source).is_some() && !is_bounded
+            self.shared.sources.logs.number_of(*source).is_some() && !is_bounded
         };
         let mut sources = self.plan.watermark_sources(id);
         if is_sink && !sources.iter().any(never_ends) {
@@ -521,27 +536,24 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn view(&mut self, id: StepId) {
         let site = self.site(id);
         let router = router(&Route::Single, &site.input, &site);
-        if let Some(replay) = &self.local.replay {
+        if let Some(replay) = self.local.mode.recorded() {
             let tapped = replay.extras.views.then(|| (self.input(id, 0), router, site));
             return self.tapped.extend(tapped);
         }
         let sources = self.plan.watermark_sources(id);
         let followed: Vec<u32> = sources.iter().map(|source| *source as u32).collect();
-        let mut watermarks = Watermarks::new(&followed, self.scope.peers(), 0);
-        if let Some(checkpoints) = &self.local.checkpoints {
-            let tables = self.plan.sources().filter(|(source, _)| sources.contains(source));
-            let tables = tables.map(|(_, source)| source);
-            watermarks = watermarks.from(checkpoints.beginning.mark_of_tables(tables));
-        }
+        let tables = self.plan.sources().filter(|(source, _)| sources.contains(source)).map(|(_, source)| source);
+        let mark = self.local.beginning().mark_of_tables(tables);
+        let watermarks = Watermarks::new(&followed, self.scope.peers(), 0).from(mark);
         let index = self.indexes.stored.remove(&id);
         self.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks, index });
     }
 
     /// In a follower, removes the rows from the input of sink `id` that the primary writes.
     fn drop_rows_of_primary(&mut self, id: StepId) {
-        if self.local.follower_role().is_some_and(|role| !role.filled_sinks.contains(&id)) {
+        if self.local.beginning().follower.as_ref().is_some_and(|role| !role.filled_sinks.contains(&id)) {
             let local = self.local.clone();
-            let rows = keep_epochs(self.input(id, 0), move |epoch| !local.is_before_takeover(epoch));
+            let rows = keep_epochs(self.input(id, 0), move |epoch| !local.mode.is_before_takeover(epoch));
             self.screened.insert(id, rows);
         }
     }
@@ -560,10 +572,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     fn sink(&mut self, id: StepId, definition: &'a SinkStep) -> Result<()> {
         let (site, input) = (self.site(id), &self.plan.steps[id].inputs[0]);
-        if self.local.replay.is_some() {
+        if self.local.mode.recorded().is_some() {
             self.tapped.push((self.input(id, 0), router(&Route::Single, &site.input, &site), site));
         } else if definition.delivery == Delivery::ExactlyOnce {
-            let checkpoints = self.local.checkpoints.as_ref().ok_or_else(|| {
+            let checkpoints = self.local.mode.checkpoints_to().ok_or_else(|| {
                 Error::invalid("it is to be written exactly once, which needs checkpoints")
                     .within(format!("table \"{}\"", definition.table))
                     .help("SET 'checkpoint_store' to a directory")
@@ -594,15 +606,18 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     /// Builds the operators behind the steps: the probe, and those that write, commit and publish checkpoints.
     fn finish(mut self) -> Result<()> {
-        let Dataflow { scope, local, staged: mut done, .. } = self;
+        let Dataflow { scope, local, shared, staged: mut done, .. } = self;
         let reports = || scope.concatenate(self.reports.values().cloned());
-        if let Some(replay) = &local.replay {
+        if let Some(replay) = local.mode.recorded() {
             let mut tapped = self.tapped;
             tapped.sort_by_key(|(_, _, site)| site.id);
             done.push(tap(scope, tapped, replay.results.clone(), local));
         }
         if !self.views.is_empty() {
-            let served = serve(scope, self.views, reports(), Arc::clone(&local.view_store), local)?;
+            let partial_epochs =
+                shared.coordinator.as_ref().map(|own| Rc::clone(&own.partial_epochs)).unwrap_or_default();
+            let (store, absent) = (Arc::clone(&shared.view_store), Rc::clone(&shared.sources.absent));
+            let served = serve(scope, self.views, reports(), store, partial_epochs, absent, local)?;
             done.push(served.rows);
             self.step_deltas.push(served.step_deltas);
         }
@@ -610,7 +625,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         done.push(written.clone());
         scope.concatenate(done).probe_with(&local.probe);
 
-        let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else { return Ok(()) };
+        let Some(checkpoints) = local.mode.checkpoints_to() else { return Ok(()) };
         let inputs = writer::Inputs {
             step_deltas: scope.concatenate(self.step_deltas),
             reports: reports(),
@@ -620,10 +635,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let reports = inputs.reports.clone();
         let outboxes = self.publishing.values().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;
-        let acknowledgements = Rc::clone(&local.acknowledgements);
+        let sources = Rc::clone(&shared.sources);
         let outputs = Rc::new(RefCell::new(Arc::new(checkpoints.beginning.outputs())));
-        let commits = committer(scope, acks, reports, Rc::clone(&outputs), local, checkpoints)?;
-        let commits = observed(commits, move |committed| acknowledgements.run(|epoch| epoch <= *committed));
+        let commits = committer(acks, reports, Rc::clone(&outputs), shared.coordinator.as_ref(), local, checkpoints)?;
+        let commits = observed(commits, move |committed| sources.acknowledgements.run(|epoch| epoch <= *committed));
         let Checkpoints { store, beginning, .. } = checkpoints.as_ref();
         for members in self.groups {
             let describe = |member: &Member, shard: usize| {

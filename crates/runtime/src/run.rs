@@ -81,7 +81,7 @@ pub struct Environment {
     pub start_options: StartOptions,
     /// Runs background work, such as writing checkpoints, outside the workers.
     pub offload: Offload,
-    /// Recorded epochs to replay instead of reading new input: see [`replay::start`].
+    /// Recorded epochs to replay instead of reading new input: see [`replay::start`](crate::replay::start).
     pub replay: Option<Arc<Replay>>,
     /// Maintenance of committed checkpoints: folding and sweeping.
     pub maintenance: Maintenance,
@@ -96,18 +96,15 @@ impl Environment {
     }
 
     /// Opens the checkpoint store of `plan`. A replay has none.
-    fn recovery(self, plan: &Plan) -> Result<Recovery> {
+    pub(crate) fn recovery(self, plan: &Plan) -> Result<Recovery> {
         let Environment { store, start_options, offload, maintenance, replay, .. } = self;
-        let store = match (store, &plan.settings.checkpoint_store) {
-            _ if replay.is_some() => None,
-            (Some(store), _) => Some(store),
-            (None, Some(location)) => Some(Store::open(location, &plan.settings.name)?),
-            (None, None) => None,
+        let store = match (replay, store, &plan.settings.checkpoint_store) {
+            (Some(replay), ..) => return Ok(Recovery::Replay(replay)),
+            (None, Some(store), _) => store,
+            (None, None, Some(location)) => Store::open(location, &plan.settings.name)?,
+            (None, None, None) => return Ok(Recovery::None),
         };
-        Ok(Recovery {
-            checkpoints: store.map(|store| CheckpointOptions { store, start_options, offload, maintenance }),
-            replay,
-        })
+        Ok(Recovery::Checkpoints(Box::new(CheckpointOptions { store, start_options, offload, maintenance })))
     }
 }
 
@@ -119,13 +116,13 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
     launch(plan, workers, environment, RunControl::default())
 }
 
-/// Starts `plan` as the [follower](handover) with this `number` of the generation that is running in its checkpoint store.
+/// Starts `plan` as the [follower](crate::handover) with this `number` of the generation that is running in its checkpoint store.
 ///
 /// # Errors
 /// As [`start_with`], and if the plan has no checkpoints.
 pub fn start_follower(plan: Plan, workers: Workers, environment: Environment, number: u64) -> Result<Running> {
     if plan.settings.checkpoint_store.is_none() && environment.store.is_none() {
-        return Err(handover::control::give_up("the pipeline has no checkpoints"));
+        return Err(give_up("the pipeline has no checkpoints"));
     }
     let control = RunControl::default();
     control.handover().follow(number);
@@ -148,8 +145,8 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
     let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
     let watch = |limit| Watchdog::start(limit, &plan, count.max(1), &budget, &control, &metrics);
     let watchdog = plan.settings.memory_limit.map(watch).transpose()?;
-    let view_store = Arc::new(ViewStore::of(&plan, first == 0));
     let view_planner = plan.view_planner;
+
     let (builders, local, all, others) = match workers {
         Workers::Threads(0) => return Err(Error::invalid("a pipeline needs at least one worker")),
         Workers::Threads(threads) => {
@@ -165,21 +162,11 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
             (builders, process * threads..(process + 1) * threads, processes * threads, Some(others))
         }
     };
+
     let context = Context { embedded_broker, clock: Arc::clone(&clock), workers: all };
-    let (plan, shared_control, metrics_of_all) = (Arc::new(plan), Arc::clone(&control), Arc::clone(&metrics));
-    let shared_view_store = Arc::clone(&view_store);
-    let shared = ProcessContext {
-        file_scans: Arc::new(source::file_scans::FileScans::new(&plan)),
-        plan,
-        context,
-        workers: local,
-        peers: others.as_ref().map(|others| others.peers.clone()),
-        control: shared_control,
-        metrics: metrics_of_all,
-        budget: Arc::clone(&budget),
-        view_store: shared_view_store,
-        recovery,
-    };
+    let mut shared = ProcessContext::new(plan, context, local, &control, &metrics, Arc::clone(&budget), recovery);
+    shared.peers = others.as_ref().map(|others| others.peers.clone());
+    let view_store = Arc::clone(&shared.view_store);
     let work = move |worker: &mut timely::worker::Worker| {
         let step = |worker: &mut timely::worker::Worker| {
             worker.step_or_park(Some(SLEEP_MAX));

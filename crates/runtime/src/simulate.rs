@@ -7,11 +7,9 @@
 //! done inline, everything that happens follows from the driver's choices.
 
 use crate::metrics::Metrics;
+use crate::process::budget::Budget;
 use crate::process::control::RunControl;
 use crate::process::io_thread::Offload;
-use crate::context::file_scans::FileScans;
-use crate::process::budget::Budget;
-use crate::materialized::view_store::ViewStore;
 use crate::run::Environment;
 use crate::worker::{ProcessContext, work};
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -91,18 +89,7 @@ impl Simulated {
             permits.push(Some(StepPermit { go: resumed, back, killed: false }));
         }
         let permits = Mutex::new(permits);
-        let shared = ProcessContext {
-            peers: None,
-            view_store: Arc::new(ViewStore::of(&plan, true)),
-            file_scans: Arc::new(FileScans::new(&plan)),
-            plan: Arc::new(plan),
-            context,
-            workers: 0..workers,
-            control: Arc::clone(&control),
-            metrics: Arc::clone(&metrics),
-            budget,
-            recovery,
-        };
+        let shared = ProcessContext::new(plan, context, 0..workers, &control, &metrics, budget, recovery);
         let guards = initialize_from(builders, others, move |allocator| {
             // without a clock timely activates operators at once, even if they asked for a later time
             let mut worker = Worker::new(WorkerConfig::default(), allocator, None);

@@ -17,8 +17,8 @@ mod stop_timer;
 pub(crate) mod tap;
 pub(crate) mod unpublished;
 
-use crate::exchange::Packet;
 use crate::context::local::Local;
+use crate::exchange::Packet;
 use crate::steps::poller::Poller;
 use crate::steps::{Rows, Site};
 use arrow::datatypes::Schema;

@@ -20,7 +20,7 @@ pub(crate) mod leftovers;
 pub(crate) mod logs;
 pub(crate) mod omitted_values;
 pub(crate) mod pacing;
-mod poison_row;
+pub(crate) mod poison_row;
 mod preview;
 mod reading;
 pub(crate) mod recorded;
@@ -37,17 +37,16 @@ pub(crate) mod start_positions;
 pub(crate) mod stored_columns;
 mod waking;
 
-use crate::epochs::reports::Reports;
-use crate::exchange::Packet;
+use crate::context::file_scans;
 use crate::context::local::Local;
 use crate::epochs::orders::{AssignedSplit, Order};
+use crate::epochs::reports::Reports;
+use crate::exchange::Packet;
 use crate::metrics::StepCounters;
 use crate::steps::async_lookup::pacing::lookups_of;
 use crate::steps::poller::Poller;
-use highwater_start::tables::AWAITED_SNAPSHOT;
 use alignment::Alignment;
 use bootstrap::{Backlog, awaited_tables, log_wait};
-use highwater_start::tables::is_lookup_table;
 use commits::{CommitReader, has_whole_commits};
 use footprint::Footprint;
 use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
@@ -55,15 +54,17 @@ use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, Report, Reset, Watermark};
 use highwater_plan::{ExpressionErrors, Interval, SourceStep, StepId, Tick};
-use inboxes::Inboxes;
+use highwater_start::tables::{AWAITED_SNAPSHOT, is_lookup_table};
 use omitted_values::{HeldEpochs, Holder, Omissions};
 use pacing::Pacer;
+use poison_row::LastRead;
 use preview::Previews;
 use recorded::ReplayCursor;
 use rehearsal::{Emitted, Rehearsal};
 use restarts::{restart_after_gap, restart_without_table};
 use row_builder::{BadRecordCounter, RowBuilder};
 use sampler::Sampler;
+use shared::Sources;
 use spool::Spool;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -104,7 +105,7 @@ pub fn source<'scope>(
     scope: Scope<'scope, Epoch>,
     id: StepId,
     step: &SourceStep,
-    inboxes: Rc<Inboxes>,
+    sources: Rc<Sources>,
     receivers: Range<usize>,
     local: &Local,
 ) -> Streams<'scope> {
@@ -122,21 +123,21 @@ pub fn source<'scope>(
     if let Tick::Every(every) = local.plan.settings.tick {
         // rows wait for the end of their epoch anyway
         poller = poller.with_longest((every / 4).clamp(IDLE_POLL_MIN, IDLE_POLL_MAX));
-        if local.replay.is_none() {
+        if local.mode.recorded().is_none() {
             step.source.allow_delay(every);
         }
     }
     let waker = poller.waker();
-    let (index, peers) = (scope.index(), scope.peers());
     let clock = Arc::clone(&local.context.clock);
     let counters = local.counters(id);
     counters.set_next_epoch(Some(local.first_epoch()), clock.monotonic());
     let activator = scope.activator_for(builder.operator_info().address);
-    inboxes.open(id, activator.clone());
-    let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), activator, index, peers)));
+    sources.inboxes.open(id, activator.clone());
+    let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), Rc::clone(&sources), local.clone(), activator)));
     let held_epochs = held_epochs.map(|epochs| HeldEpochs { epochs, reader: Rc::clone(&reader) });
     let known = Rc::downgrade(&reader);
     local
+        .origins
         .locators
         .borrow_mut()
         .push(Box::new(move |step, error| known.upgrade()?.try_borrow().ok()?.locate(step, error)));
@@ -144,7 +145,7 @@ pub fn source<'scope>(
         let mut capabilities: Option<Vec<Capability<Epoch>>> = Some(capabilities);
         let mut inbox: VecDeque<Order> = VecDeque::new();
         move |_| {
-            inboxes.take(id, &mut inbox);
+            sources.inboxes.take(id, &mut inbox);
             let Some(held) = capabilities.as_mut() else { return };
             let mut reader = reader.borrow_mut();
             if *held[0].time() < reader.local.first_epoch() {
@@ -206,7 +207,7 @@ pub fn source<'scope>(
                             reader.alignment.publish(Watermark::END);
                             reader.set_behind(false);
                             reader.local.file_scans.end_source(id);
-                            inboxes.close(id);
+                            sources.inboxes.close(id);
                             reader.footprint = None;
                             capabilities = None;
                         }
@@ -216,7 +217,7 @@ pub fn source<'scope>(
                     counters.failed();
                     let mut error = restart_after_gap(error, &reader.step, &reader.local);
                     if reader.splits.iter().flatten().any(|open| open.split.has_failed_alone()) {
-                        error = restart_without_table(error, id, &reader.step, &reader.local);
+                        error = restart_without_table(error, id, &reader.step, &sources.absent, &reader.local);
                     }
                     reader.local.control.fail(error.within(name.clone()));
                     capabilities = None;
@@ -257,6 +258,7 @@ struct Reader {
     lookups: Vec<StepId>,
     pacer: Option<Pacer>,
     footprint: Option<Footprint>,
+    sources: Rc<Sources>,
     local: Local,
     counters: Arc<StepCounters>,
     worker: usize,
@@ -368,12 +370,12 @@ impl Split for EndedSplit {
 }
 
 /// `step` with a source that notes the rows which it reads, and leaves out those that have crashed earlier runs.
-pub(crate) fn tracked(mut step: SourceStep, local: &Local) -> SourceStep {
-    if let Some(checkpoints) = &local.checkpoints {
+pub(crate) fn tracked(mut step: SourceStep, last_read: &LastRead, local: &Local) -> SourceStep {
+    if let Some(checkpoints) = local.mode.restores_from() {
         step.source = Arc::new(poison_row::TrackedSource {
             table: step.table.clone(),
             source: step.source,
-            last: Arc::clone(&local.last_read),
+            last: Arc::clone(last_read),
             skips: checkpoints.beginning.skips.clone(),
             isolate: checkpoints.isolate.clone(),
         });
@@ -389,7 +391,8 @@ pub(crate) fn row_builder_of(id: StepId, step: &SourceStep, local: &Local) -> Ro
 }
 
 impl Reader {
-    fn new(id: StepId, step: SourceStep, local: Local, activator: Activator, worker: usize, peers: usize) -> Self {
+    fn new(id: StepId, step: SourceStep, sources: Rc<Sources>, local: Local, activator: Activator) -> Self {
+        let (worker, peers) = (local.worker, local.context.workers);
         let is_previewed = step.row_order() == RowOrder::AcrossSplits
             && step.source.row_order() == RowOrder::WithinSplits
             && step.time.is_some()
@@ -397,20 +400,22 @@ impl Reader {
             && matches!(local.plan.settings.tick, Tick::Every(_));
         let previews = is_previewed.then(|| Previews::new(Arc::clone(&step.source)));
         let awaited_tables = awaited_tables(&local.plan, id);
-        if worker == 0 && local.replay.is_none() {
+        if worker == 0 && local.mode.recorded().is_none() {
             log_wait(&local.plan, &step.table, &awaited_tables);
         }
-        if let Some(ranges) = file_scans::ranges_of_table(&local.plan, id, &step).filter(|_| local.replay.is_none()) {
-            step.source.restrict(&ranges, local.checkpoints.is_some());
+        if let Some(ranges) =
+            file_scans::ranges_of_table(&local.plan, id, &step).filter(|_| local.mode.recorded().is_none())
+        {
+            step.source.restrict(&ranges, local.mode.restores_from().is_some());
         }
-        let step = tracked(step, &local);
+        let step = tracked(step, &sources.last_read, &local);
         Reader {
             id,
             commits: has_whole_commits(&local.plan, &step).then(CommitReader::default),
             row_builder: row_builder_of(id, &step, &local),
             emitted: Vec::new(),
             lookups: lookups_of(&local.plan, id),
-            pacer: Pacer::new(id, &local),
+            pacer: Pacer::new(id, &sources.async_busy_times, &local),
             footprint: Footprint::new(id, &local),
             bad_counter: BadRecordCounter::default(),
             sampler: Sampler::new(id, &step, &local),
@@ -419,14 +424,14 @@ impl Reader {
             ceiling: (worker == 0 && ceilings::has_ceiling(&local.plan, &step)).then(Ceiling::default),
             order: step.row_order(),
             is_unordered: step.source.row_order() == RowOrder::Unordered,
-            reached: local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.reached(&step.table)),
+            reached: local.beginning().reached(&step.table),
             step,
             worker,
             has_peers: peers > 1,
             counters: local.counters(id),
             splits: None,
             batches: 0,
-            alignment: Alignment::new(&local.plan, id, activator.clone(), &local.backlogs),
+            alignment: Alignment::new(&local.plan, id, activator.clone(), &sources.backlogs),
             activator,
             previews,
             snapshot_read: false,
@@ -434,8 +439,9 @@ impl Reader {
             without_splits_since: None,
             epoch: local.first_epoch(),
             wall: local.context.clock.wall(),
-            replay: local.replay.as_ref().map(ReplayCursor::new),
+            replay: local.mode.recorded().map(ReplayCursor::new),
             following: local.is_following().then(Default::default),
+            sources,
             local,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -460,7 +466,7 @@ impl Reader {
                     self.load_snapshot()?;
                     let progress =
                         self.splits.iter().flatten().find_map(|open| logs::Progress::of(open.split.as_ref()));
-                    self.local.logs.opened(self.id, self.activator.clone(), progress);
+                    self.sources.logs.opened(self.id, self.activator.clone(), progress);
                 }
                 Order::SnapshotRead { watermark, .. } => {
                     self.snapshot_read = true;
@@ -509,7 +515,7 @@ impl Reader {
             return Ok(Turn::Done);
         }
         let (workers, epochs) = (self.local.context.workers, self.epoch + 1 - self.local.first_epoch());
-        self.awaited_tables.retain(|table| !self.local.bootstrap.is_loaded(*table, workers, epochs));
+        self.awaited_tables.retain(|table| !self.sources.bootstrap.is_loaded(*table, workers, epochs));
         if !self.awaited_tables.is_empty() || self.local.file_scans.must_wait(self.id, self.local.workers.len()) {
             return Ok(Turn::Pause);
         }
@@ -557,7 +563,8 @@ impl Reader {
             return cursor.open.is_none();
         }
         // otherwise the source ends its epochs itself, and has to notice when earlier ones are finished
-        let follows_metronome = matches!(self.local.plan.settings.tick, Tick::Every(_)) && self.local.replay.is_none();
+        let follows_metronome =
+            matches!(self.local.plan.settings.tick, Tick::Every(_)) && self.local.mode.recorded().is_none();
         // the memory of finished epochs is released in a turn, and other sources may wait for it
         follows_metronome
             && self.in_flight_bytes < reading::TURN_BYTES
@@ -624,7 +631,7 @@ impl Reader {
 
     /// Begins to read the snapshot of a table that was absent, if its split of changes has just been opened.
     fn load_snapshot(&mut self) -> Result<()> {
-        let Some(taken) = self.local.absent.take_snapshot(self.id) else { return Ok(()) };
+        let Some(taken) = self.sources.absent.take_snapshot(self.id) else { return Ok(()) };
         let Some([awaited, changes]) = self.splits.as_deref_mut() else {
             return Err(Error::internal("an absent table has other splits than its snapshot and its changes"));
         };
@@ -656,7 +663,7 @@ impl Reader {
         self.pacer.iter_mut().for_each(|pacer| pacer.update(&self.local));
         self.footprint.iter_mut().for_each(|footprint| footprint.update(&self.local));
         if !self.local.takes_checkpoints() {
-            self.local.acknowledgements.run(|epoch| !self.local.probe.less_equal(&epoch));
+            self.sources.acknowledgements.run(|epoch| !self.local.probe.less_equal(&epoch));
         }
         while let Some(&(epoch, bytes)) =
             self.in_flight.front().filter(|(epoch, _)| !self.local.probe.less_equal(epoch))

@@ -11,8 +11,8 @@
 
 mod by_token;
 pub(crate) mod downloads;
-mod operator;
-mod recording;
+pub(crate) mod operator;
+pub(crate) mod recording;
 pub mod runs;
 pub(crate) mod scheme;
 pub(crate) mod stored_runs;

@@ -20,11 +20,10 @@ pub(crate) mod stateful;
 
 pub(crate) use crate::epochs::{epoch_of, least};
 
-use crate::exchange::{Packet, Router};
 use crate::context::local::Local;
 use crate::exchange::routes::{is_exchanged, partitioned_sink};
+use crate::exchange::{Packet, Router};
 use crate::metrics::{Busy, StepCounters};
-use crate::source::restarts::restart_after_refusal;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
@@ -36,9 +35,9 @@ use std::sync::Arc;
 use timely::container::NoopBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::Capability;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use timely::dataflow::operators::Capability;
 
 /// The rows of a step.
 pub type Rows<'scope> = Stream<'scope, Epoch, Packet>;
@@ -70,7 +69,10 @@ impl Site {
         if self.local.control.failed() {
             return None;
         }
-        let result = work().map_err(|error| restart_after_refusal(error, self.id, &self.local));
+        let result = work().map_err(|error| match self.local.origins.set_aside.get() {
+            Some(set_aside) => set_aside(error, self.id, &self.local),
+            None => error,
+        });
         result.map_err(|error| self.fail(error.within(format!("step \"{}\"", self.name())))).ok()
     }
 
@@ -78,8 +80,14 @@ impl Site {
     pub(crate) fn fail(&self, error: Error) {
         self.counters.failed();
         let is_of_a_row = error.kind() == ErrorKind::Data;
-        let place =
-            self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(self.id, &error));
+        let place = self
+            .local
+            .origins
+            .locators
+            .borrow()
+            .iter()
+            .filter(|_| is_of_a_row)
+            .find_map(|locate| locate(self.id, &error));
         let has_bad_records = self.local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
         let error = match has_bad_records && error.advice() == Some(GUARD_ADVICE) {
             true => error.help(

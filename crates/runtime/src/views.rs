@@ -11,19 +11,18 @@
 mod query;
 mod subscription;
 
+pub use crate::materialized::view_store::ViewInfo;
 pub use query::{Answer, QueryMemory, SizeCheck};
 pub use subscription::{Event, Subscription};
-pub use crate::materialized::view_store::ViewInfo;
 
 use crate::materialized::view_store::ViewStore;
-use crate::process::control::RunControl;
 use crate::process::budget::Budget;
+use crate::process::control::RunControl;
 use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Clock;
-use highwater_plan::Connectors;
-use highwater_plan::NoConnectors;
 use highwater_plan::views::{QueryOptions, ViewPlanner};
+use highwater_plan::{Connectors, NoConnectors};
 use query::PlanCache;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,25 +1,23 @@
-//! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
+//! The part of a [`Start`](crate::Start) that every worker needs: the state to restore, and the positions to resume.
 
-use crate::backfill::roles::KeyRecord;
+use crate::backfill::roles::{Backfill, KeyRecord};
 use crate::backfill::sink_keys::KeyedSink;
-use highwater_checkpoint::sink_keys::SinkKeys;
-use highwater_plan::Plan;
-use crate::backfill::roles::Backfill;
-use crate::suspect::{Skip, Suspect};
-use highwater_checkpoint::decide::{Match, Verdict};
+use crate::suspect::Skip;
+use highwater_checkpoint::decide::Match;
 use highwater_checkpoint::feed::{ComparedStates, FollowerId};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SplitState, StepState, Targets};
-use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::object::ObjectRef;
+use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::state::Migration;
-use highwater_plan::{SourceStep, StepId};
+use highwater_plan::{Plan, SourceStep, StepId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The start of a run, as worker 0 announces it to all workers.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Beginning {
     /// Number of this generation.
     pub generation: u64,
@@ -33,43 +31,41 @@ pub struct Beginning {
     /// from it.
     pub manifest: Option<Manifest>,
     /// The processing time of the checkpoint's last epoch, if the log has recorded it.
-    #[serde(default)]
     pub wall: Option<Micros>,
     /// Maps each stateful step to the name of its state in checkpoints. Empty without a `manifest`.
     pub states: BTreeMap<String, String>,
     /// For each step whose state was stored with another layout, how it is converted.
-    #[serde(default)]
     pub migrations: BTreeMap<String, Migration>,
     /// True if the input had ended in an earlier run: nothing is left to do.
     pub finished: bool,
     /// Rows to leave out, from the pipeline's log.
     pub skips: Vec<Skip>,
-    /// See [`StartOptions::skip_refused`](highwater_runtime::StartOptions::skip_refused).
+    /// See [`StartOptions::skip_refused`](crate::StartOptions::skip_refused).
     pub skip_refused: bool,
-    /// See [`StartFrom::Input`](highwater_runtime::StartFrom::Input).
+    /// See [`StartFrom::Input`](crate::StartFrom::Input).
     pub rewind: Option<Rewind>,
     /// The tables that [take a new snapshot](highwater_connector::Source::wants_new_snapshot). Their positions are removed from the checkpoint.
     pub new_snapshots: BTreeSet<String>,
     /// The sources that take their snapshots while the others go on, each with the source whose connection it then joins.
-    #[serde(default)]
     pub absent: BTreeMap<StepId, StepId>,
     /// The targets of the run's sinks.
     pub targets: Targets,
     /// How new steps get their past.
     pub backfill: Backfill,
     /// Set if the run begins as a follower. It is not a generation yet.
-    #[serde(default)]
     pub follower: Option<FollowerRole>,
 }
 
 /// The part of a [`Beginning`] that only a follower has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct FollowerRole {
+    /// The number by which its server knows it.
     pub number: u64,
     /// The processing time at its checkpoint.
     pub wall: Micros,
     /// The sinks that get the rows from before the takeover, too, because the primary does not write these rows.
     pub filled_sinks: BTreeSet<StepId>,
+    /// The states whose results are compared with the primary's.
     pub compared: ComparedStates,
 }
 
@@ -82,28 +78,10 @@ impl Beginning {
         first: Epoch,
         skips: Vec<Skip>,
     ) -> Self {
-        let incarnation = String::new();
-        Beginning {
-            generation: 0,
-            incarnation,
-            fingerprint: String::new(),
-            first,
-            manifest,
-            wall: None,
-            states,
-            migrations: BTreeMap::new(),
-            finished: false,
-            skips,
-            skip_refused: false,
-            rewind: None,
-            new_snapshots: BTreeSet::new(),
-            absent: BTreeMap::new(),
-            targets: Targets::default(),
-            backfill: Backfill::default(),
-            follower: None,
-        }
+        Beginning { first, manifest, states, skips, ..Beginning::default() }
     }
 
+    /// The identity of a run that begins as a follower.
     pub fn follower_id(&self) -> Option<FollowerId> {
         self.follower.as_ref().map(|role| FollowerId { generation: self.generation, number: role.number })
     }

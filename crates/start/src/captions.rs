@@ -36,6 +36,7 @@ pub fn describe_steps(plan: &Plan) -> Vec<String> {
     plan.captions().into_iter().enumerate().map(describe).collect()
 }
 
+/// The name of `table` in messages.
 pub fn describe_table(table: &str) -> String {
     format!("table \"{table}\"")
 }

@@ -1,30 +1,20 @@
-//! Compares the mirrored tables of a plan with their stored schemas, and alters their copies (ADR 63).
-//!
-//! ```text
-//! compare ─ store the schemas with their pending changes ─ alter the copies ─ store that nothing is pending
-//! ```
-//! A crash repeats the pending changes. The correction of the rows is repeated until a checkpoint has it.
+//! Compares the mirrored tables of a plan with their stored schemas, and finds the changes that their copies need (ADR 63).
 
-use crate::changed_sinks::drop_outputs;
 use crate::backfill::Resyncs;
-use highwater_runtime::context::local::Local;
+use crate::changed_sinks::drop_outputs;
 use crate::tables::AWAITED_SNAPSHOT;
 use highwater_checkpoint::manifest::Manifest;
-use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
 use highwater_checkpoint::store::Store;
+use highwater_connector::SplitStart;
 use highwater_connector::catalog::Rename;
 use highwater_connector::schema_change::{ColumnSchema, Difference, Resync, SchemaChange, TableSchema};
-use highwater_connector::{Sink, SplitStart};
-use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::fail;
+use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::mirrors::Mirror;
 use highwater_plan::{Plan, SinkStep, SourceStep};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
-use std::sync::Arc;
-use std::time::Duration;
 use tracing::{info, warn};
 
 /// Limit for the copies that are remembered although they are no longer written.
@@ -78,20 +68,23 @@ impl<'a> Planned<'a> {
 /// The schema changes with which a generation starts.
 #[derive(Default)]
 pub struct ChangedSchemas {
-    generation: u64,
+    /// The generation that makes the changes.
+    pub generation: u64,
     accepts_gap: bool,
-    before: StoredCopies,
-    now: StoredCopies,
+    /// The copies as earlier generations have stored them.
+    pub before: StoredCopies,
+    /// The copies with their present schemas and their pending changes.
+    pub now: StoredCopies,
     /// The sinks whose targets may have rows that no state knows of.
-    with_unknown_rows: Vec<String>,
-    pub resyncs: Resyncs,
+    pub with_unknown_rows: Vec<String>,
+    pub(crate) resyncs: Resyncs,
     /// The tables that may be absent although their copies are written again, because a later start would repeat that.
-    pub rewritten_later: BTreeSet<String>,
+    pub(crate) rewritten_later: BTreeSet<String>,
 }
 
 impl ChangedSchemas {
     /// Finds the changes. It removes the copies that are filled again from `manifest`, the checkpoint that is restored.
-    pub fn find(
+    pub(crate) fn find(
         plan: &Plan,
         store: &Store,
         generation: u64,
@@ -272,7 +265,7 @@ impl ChangedSchemas {
     }
 
     /// True if no copy has to be altered or written again.
-    pub fn are_none(&self) -> bool {
+    pub(crate) fn are_none(&self) -> bool {
         // 0.4.0 has not stored the generated columns, and learning of them alters no copy.
         let without_generated = |stored: &StoredCopies| {
             let mut stored = stored.clone();
@@ -282,7 +275,6 @@ impl ChangedSchemas {
         without_generated(&self.now) == without_generated(&self.before)
             && self.now.copies.values().all(|copy| copy.pending_changes().is_empty())
     }
-
 }
 
 /// Notes the former columns of `copy` that have become generated ones since the schema `before`. Their values in the copy would pass for

@@ -15,11 +15,11 @@ use std::path::Path;
 const FORMER_TARGETS_MAX: usize = 100;
 
 /// The advice for records that may not be published.
-pub const STOP_FIRST: &str = "stop the pipeline under its old definition first, which publishes them";
+pub(crate) const STOP_FIRST: &str = "stop the pipeline under its old definition first, which publishes them";
 
 /// The relation of a sink to those of the checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SinkChange {
+pub(crate) enum SinkChange {
     /// It has its name and its target, as far as the checkpoint tells.
     Same,
     /// Only the address differs, as after a failover.
@@ -36,7 +36,7 @@ pub enum SinkChange {
 
 /// The change of each sink of a plan.
 #[derive(Default)]
-pub struct SinkChanges(BTreeMap<StepId, SinkChange>);
+pub(crate) struct SinkChanges(BTreeMap<StepId, SinkChange>);
 
 impl SinkChanges {
     pub fn new(manifest: &Manifest, plan: &Plan) -> SinkChanges {
@@ -159,7 +159,7 @@ fn moved_folder<'a>(old: &'a Targets, plan: &Plan) -> Option<&'a StoredTarget> {
 }
 
 /// The targets of `plan` in a pipeline without a checkpoint.
-pub fn targets_of(plan: &Plan) -> Targets {
+pub(crate) fn targets_of(plan: &Plan) -> Targets {
     let stored = |sink: &SinkStep| {
         let Target { name, is_path, address } = sink.target.clone();
         let marker_name = is_path.then(|| sink.table.clone());
@@ -177,7 +177,7 @@ pub fn targets_of(plan: &Plan) -> Targets {
 }
 
 /// True if `manifest` has records of sink `step` that may not be published.
-pub fn has_unpublished(manifest: &Manifest, step: &str) -> bool {
+pub(crate) fn has_unpublished(manifest: &Manifest, step: &str) -> bool {
     steps_with_records(manifest).any(|other| other == step)
         && !manifest.targets.present.get(step).is_some_and(|target| target.is_published)
 }
@@ -188,7 +188,7 @@ fn steps_with_records(manifest: &Manifest) -> impl Iterator<Item = &String> {
 }
 
 /// Removes the records of the sink `steps` from `manifest`.
-pub fn drop_outputs(manifest: &mut Manifest, steps: &BTreeSet<String>) {
+pub(crate) fn drop_outputs(manifest: &mut Manifest, steps: &BTreeSet<String>) {
     manifest.outputs.iter_mut().for_each(|object| {
         object.sections.retain(|section| section.kind != SectionKind::Output || !steps.contains(&section.step));
     });

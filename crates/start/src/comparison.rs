@@ -1,8 +1,8 @@
 //! Compares a plan with a checkpoint, and words the refusal to lose state. [`Decision`](crate::backfill::Decision) decides what is lost.
 
+use crate::captions::{describe_output, describe_step, describe_table};
 use crate::changed_inputs::ChangedInput;
 use crate::changed_sinks::SinkChanges;
-use crate::captions::{describe_output, describe_step, describe_table};
 use highwater_checkpoint::decide::{Match, match_states};
 use highwater_checkpoint::manifest::{FailingRows, Manifest, SourceState};
 use highwater_connector::Context;
@@ -123,7 +123,7 @@ impl Comparison {
     }
 
     /// Refuses a table that names another input, for a pipeline that has finished and so reads nothing any more.
-    pub(crate) fn expect_same_inputs(&self) -> Result<()> {
+    pub fn expect_same_inputs(&self) -> Result<()> {
         let advice =
             "the pipeline has finished: change the table back, or read what it names now with --reprocess beginning";
         self.changed_inputs.first().map_or(Ok(()), |changed| Err(changed.refusal(self.epoch).help(advice)))

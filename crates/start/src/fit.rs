@@ -1,12 +1,20 @@
 //! Scores a definition's candidate plans by how much of a checkpoint's state each can restore.
 
-use highwater_checkpoint::decide::{Verdict, match_states};
-use highwater_checkpoint::legacy::{may_be_unlisted, translate};
+use crate::options::StartOptions;
+use crate::prepare::{Purpose, prepare};
+use crate::stored::Stored;
+use highwater_checkpoint::decide::Verdict;
+use highwater_checkpoint::legacy::may_be_unlisted;
 use highwater_checkpoint::manifest::Manifest;
+use highwater_connector::Context;
+use highwater_core::time::SystemClock;
 use highwater_plan::{Action, Plan, Position};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+/// How well a plan fits a checkpoint.
 pub struct Fit {
+    /// The smaller, the better.
     pub misfit: Misfit,
     /// The stored states that each sink and view restores, by the name of its step.
     pub states: BTreeMap<String, BTreeSet<String>>,
@@ -17,6 +25,7 @@ pub struct Fit {
 /// The ways in which a plan does not fit a checkpoint, the worst first.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Misfit {
+    /// The number of stored states that no step takes.
     pub dropped_states: usize,
     /// True if it would retract other values than were emitted.
     pub alters_results: bool,
@@ -29,11 +38,15 @@ pub struct Misfit {
 }
 
 impl Fit {
+    /// Scores `plan` against the checkpoint `stored`.
     pub fn new(plan: &Plan, stored: &Manifest) -> Self {
-        let mut checkpoint = stored.clone();
-        translate(&mut checkpoint, plan);
-        // State from a newer release fits no plan, which the start reports.
-        let matches = match_states(&checkpoint, plan).unwrap_or_default();
+        let only_checkpoint = Stored { checkpoint: Some(stored.clone()), ..Stored::default() };
+        let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+        let start =
+            prepare(plan, only_checkpoint, &StartOptions::default(), Purpose::Fit, &context).unwrap_or_default();
+        let checkpoint = start.checkpoint.as_ref().unwrap_or(stored);
+        let matches = start.decision.matches;
+
         let is_listed = |output: &String| {
             stored.lineages.contains_key(output) || stored.sinks.iter().any(|sink| sink.step == *output)
         };
@@ -43,6 +56,7 @@ impl Fit {
         let outputs = plan.outputs_by_step();
         let exactly_once = plan.sinks().filter(|(_, sink)| !may_be_unlisted(sink));
         let exactly_once: BTreeSet<&String> = exactly_once.map(|(id, _)| &plan.steps[id].name).collect();
+
         // An old checkpoint may have had a sink that it does not list, but not one with a new step.
         let mut added = BTreeSet::new();
         for (identity, matched) in plan.identities().iter().zip(&matches) {
@@ -70,6 +84,7 @@ impl Fit {
                 states.entry(output.clone()).or_default().insert(state.name.clone());
             }
         }
+
         let lineages = plan.lineages(|step| step.name.clone());
         let unchanged = plan.outputs().filter_map(|id| {
             let name = &plan.steps[id].name;

@@ -1,18 +1,18 @@
 //! Decides whether a follower would leave the same rows in all sinks as a restart.
 
-use highwater_checkpoint::feed::Base;
-use std::collections::BTreeSet;
-use crate::backfill::roles::{Correction, KeyRecord, LogRole};
 use crate::backfill::Decision;
+use crate::backfill::roles::{Correction, KeyRecord, LogRole};
+use crate::beginning::FollowerRole;
 use crate::captions::describe_step;
 use crate::changed_sinks::SinkChange;
-use crate::tables::AWAITED_SNAPSHOT;
-use crate::tables::is_lookup_table;
+use crate::tables::{AWAITED_SNAPSHOT, is_lookup_table};
 use highwater_checkpoint::decide::Match;
+use highwater_checkpoint::feed::Base;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::{Delivery, Phase, SplitStart};
 use highwater_core::time::Watermark;
 use highwater_plan::{Plan, SinkStep, SourceStep, StepId, upstream};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason why `plan` cannot follow the run that has taken the checkpoint `manifest`, and needs a restart.
 pub fn obstacle(plan: &Plan, manifest: &Manifest, decision: &Decision) -> Option<String> {
@@ -26,6 +26,23 @@ pub fn obstacle(plan: &Plan, manifest: &Manifest, decision: &Decision) -> Option
         Some(format!("table \"{}\" {}", step.table, of_sink(plan, id, step, decision)?))
     };
     plan.sources().find_map(of_source).or_else(|| plan.sinks().find_map(of_sink))
+}
+
+/// The sinks that follower `number` fills, and the states whose results it compares. `states` has the names of its steps' states.
+pub(crate) fn follower_role(
+    plan: &Plan,
+    decision: &Decision,
+    states: &BTreeMap<String, String>,
+    number: u64,
+    base: &Base,
+) -> FollowerRole {
+    let (filled_sinks, continued): (BTreeSet<_>, BTreeSet<_>) =
+        plan.sinks().map(|(id, _)| id).partition(|id| is_filled(plan, *id, decision));
+    let last = continued.into_iter().flat_map(|sink| last_states(plan, sink));
+    let names = BTreeSet::from_iter(last.filter_map(|id| states.get(&plan.steps[id].name)));
+    let mut compared = base.compared.clone();
+    compared.retain(|name, _| names.contains(name));
+    FollowerRole { number, wall: base.wall, filled_sinks, compared }
 }
 
 fn of_source(
@@ -94,7 +111,7 @@ fn has_other_columns(Match { migration, differences, .. }: &Match) -> bool {
 }
 
 /// True if sink `id` needs the follower's rows from before the takeover.
-pub(super) fn is_filled(plan: &Plan, id: StepId, decision: &Decision) -> bool {
+fn is_filled(plan: &Plan, id: StepId, decision: &Decision) -> bool {
     let is_new = matches!(decision.comparison.sinks.of(id), SinkChange::New | SinkChange::Returned);
     decision.backfill.takers.contains(&id)
         || decision.backfill.corrected.contains_key(&id)
@@ -123,7 +140,7 @@ pub fn describe_columns(step: &SourceStep) -> BTreeSet<String> {
 }
 
 /// Names a table whose rows come from the primary, but lack a column that `plan` reads.
-pub fn missing_columns(plan: &Plan, base: &Base) -> Option<String> {
+pub(crate) fn missing_columns(plan: &Plan, base: &Base) -> Option<String> {
     plan.sources().find_map(|(_, step)| {
         let saved = base.manifest.sources.iter().find(|saved| saved.table == step.table)?;
         let mut open = saved.splits.iter().filter(|split| split.watermark != Watermark::END);

@@ -1,5 +1,6 @@
 //! What a user or a server asks of the start of a run.
 
+use crate::backfill::BackfillOptions;
 use crate::suspect::Suspect;
 use highwater_checkpoint::log::{Order, Starter};
 use highwater_connector::Releaser;
@@ -45,4 +46,17 @@ pub struct StartOptions {
     pub order: Order,
     /// Release the reservations of removed tables where no source of the plan can.
     pub releasers: Vec<Arc<dyn Releaser>>,
+}
+
+impl StartOptions {
+    pub(crate) fn backfill(&self) -> BackfillOptions {
+        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
+        BackfillOptions { from_now, recompute, accept_gap, drop_state }
+    }
+}
+
+impl From<BackfillOptions> for StartOptions {
+    fn from(BackfillOptions { from_now, recompute, accept_gap, drop_state }: BackfillOptions) -> Self {
+        StartOptions { from_now, recompute, accept_gap, drop_state, ..StartOptions::default() }
+    }
 }

@@ -1,15 +1,13 @@
 //! Decides at a restart which sources go on from their positions, which take a new snapshot (ADR 32), and which of these are
-//! [absent](highwater_runtime::source::absent) meanwhile.
+//! absent meanwhile.
 
-use crate::tables::AWAITED_SNAPSHOT;
 use crate::backfill::roles::Backfill;
-use highwater_runtime::context::local::Local;
-use highwater_checkpoint::gaps::{Gaps, Refusal};
+use crate::tables::AWAITED_SNAPSHOT;
+use highwater_checkpoint::gaps::Gaps;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
-use highwater_connector::SplitStart;
 use highwater_connector::log::LogTable;
-use highwater_connector::table_status::TableStatus;
+use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::{Action, Plan, SourceStep, StepId, upstream};
@@ -18,8 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
 /// The tables of a checkpoint that do not go on from their positions.
-#[derive(Default)]
-pub struct Resumption {
+pub(crate) struct Resumption<'a> {
+    plan: &'a Plan,
+    gaps: &'a Gaps,
+    accept_gap: bool,
+    is_distributed: bool,
     /// All of them.
     pub new_snapshots: BTreeSet<String>,
     /// Those that were absent in the checkpoint.
@@ -28,68 +29,8 @@ pub struct Resumption {
     refused: BTreeMap<String, Error>,
 }
 
-/// Lets the sources check their positions in `manifest`. The positions of the tables that take a new snapshot are removed: of those that
-/// need one, and of those for which one is `wanted`.
-pub fn resume_sources(
-    local: &Local,
-    store: &Store,
-    manifest: &mut Manifest,
-    accept_gap: bool,
-    wanted: &BTreeSet<String>,
-) -> Result<Resumption> {
-    let gaps = read_gaps(&local.plan, store, Some(manifest))?;
-    let mut resumption = Resumption::default();
-    let mut by_connector: BTreeMap<Option<TypeId>, (Vec<usize>, Vec<LogTable>)> = BTreeMap::new();
-    for (_, SourceStep { table, source, .. }) in local.plan.sources() {
-        let Some(index) = manifest.sources.iter().position(|saved| saved.table == *table) else { continue };
-        let open = manifest.sources[index].splits.iter().filter(|split| split.watermark != Watermark::END);
-        let mut starts: Vec<SplitStart> = open.map(|split| split.start.clone()).collect();
-        source.end_excluded(&mut starts)?;
-        let was_absent = starts.iter().any(|start| start.name == AWAITED_SNAPSHOT);
-        resumption.were_absent.extend(was_absent.then(|| table.clone()));
-        let is_unreadable = source.snapshots_after_gap() && gaps.is_unreadable(table);
-        if was_absent || is_unreadable || wanted.contains(table) || source.wants_new_snapshot(&starts) {
-            resumption.new_snapshots.insert(table.clone());
-            continue;
-        }
-        let (indexes, tables) = by_connector.entry(source.log().map(|log| log.source.type_id())).or_default();
-        indexes.push(index);
-        tables.push(LogTable { name: table, source: source.as_ref(), owner: None, splits: Some(starts) });
-    }
-    for (connector, (indexes, tables)) in by_connector {
-        let within = |error: Error, table: &LogTable| error.within(format!("table \"{}\"", table.name));
-        let together = connector.map(|_| tables[0].source.resume_together(&tables, accept_gap, &local.context));
-        let mut together = together.transpose().map_err(|error| within(error, &tables[0]))?.into_iter().flatten();
-        for (index, table) in indexes.into_iter().zip(&tables) {
-            let may_snapshot = table.source.snapshots_after_gap();
-            match together.next().unwrap_or_else(|| table.source.resume(table.starts(), accept_gap, &local.context)) {
-                Err(gap) if gap.is_gap() && may_snapshot => warn!(table = table.name, "{gap}"),
-                Err(error) if is_lasting(&error) && may_snapshot => {
-                    resumption.refused.insert(table.name.to_owned(), within(error, table));
-                }
-                Err(error) => return Err(within(error, table)),
-                // a repair records a gap for a mirror's table, whatever its 'scan.on-gap' is
-                Ok(_) if gaps.contains(table.name) && (may_snapshot || local.plan.is_of_mirror(table.name)) => {}
-                // rows that other processes keep do not reach the source
-                Ok(_) if table.source.row_index().is_some() && local.workers.len() < local.context.workers => {}
-                Ok(starts) => {
-                    let splits = manifest.sources[index].splits.iter_mut();
-                    let open = splits.filter(|split| split.watermark != Watermark::END);
-                    open.zip(starts).for_each(|(split, start)| split.start = start);
-                    continue;
-                }
-            }
-            resumption.new_snapshots.insert(table.name.to_owned());
-        }
-    }
-    for table in resumption.new_snapshots.iter().filter(|table| !resumption.refused.contains_key(*table)) {
-        info!(table, "takes a new snapshot, and passes on how it differs from the kept rows");
-    }
-    manifest.sources.retain(|saved| !resumption.new_snapshots.contains(&saved.table));
-    Ok(resumption)
-}
-
-fn read_gaps(plan: &Plan, store: &Store, manifest: Option<&Manifest>) -> Result<Gaps> {
+/// The gaps that runs have found since `manifest`.
+pub(crate) fn read_gaps(plan: &Plan, store: &Store, manifest: Option<&Manifest>) -> Result<Gaps> {
     if plan.copies.is_empty() && !plan.sources().any(|(_, step)| step.source.snapshots_after_gap()) {
         return Ok(Gaps::default());
     }
@@ -97,20 +38,81 @@ fn read_gaps(plan: &Plan, store: &Store, manifest: Option<&Manifest>) -> Result<
 }
 
 /// True if a restart alone would meet `error` again.
-fn is_lasting(error: &Error) -> bool {
+pub fn is_lasting(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid)
 }
 
-impl Resumption {
+impl<'a> Resumption<'a> {
+    pub fn new(plan: &'a Plan, gaps: &'a Gaps, accept_gap: bool, is_distributed: bool) -> Self {
+        let (new_snapshots, were_absent, refused) = Default::default();
+        Resumption { plan, gaps, accept_gap, is_distributed, new_snapshots, were_absent, refused }
+    }
+
+    /// Lets the sources check their positions in `manifest`. The positions of the tables that take a new snapshot are removed: of those that
+    /// need one, and of those for which one is `wanted`.
+    pub fn resume_sources(
+        &mut self,
+        manifest: &mut Manifest,
+        wanted: &BTreeSet<String>,
+        context: &Context,
+    ) -> Result<()> {
+        let Resumption { plan, gaps, accept_gap, .. } = *self;
+        let mut by_connector: BTreeMap<Option<TypeId>, (Vec<usize>, Vec<LogTable>)> = BTreeMap::new();
+        for (_, SourceStep { table, source, .. }) in plan.sources() {
+            let Some(index) = manifest.sources.iter().position(|saved| saved.table == *table) else { continue };
+            let open = manifest.sources[index].splits.iter().filter(|split| split.watermark != Watermark::END);
+            let mut starts: Vec<SplitStart> = open.map(|split| split.start.clone()).collect();
+            source.end_excluded(&mut starts)?;
+            let was_absent = starts.iter().any(|start| start.name == AWAITED_SNAPSHOT);
+            self.were_absent.extend(was_absent.then(|| table.clone()));
+            let is_unreadable = source.snapshots_after_gap() && gaps.is_unreadable(table);
+            if was_absent || is_unreadable || wanted.contains(table) || source.wants_new_snapshot(&starts) {
+                self.new_snapshots.insert(table.clone());
+                continue;
+            }
+            let (indexes, tables) = by_connector.entry(source.log().map(|log| log.source.type_id())).or_default();
+            indexes.push(index);
+            tables.push(LogTable { name: table, source: source.as_ref(), owner: None, splits: Some(starts) });
+        }
+
+        // The tables of one connector are asked together, so that they can share a connection.
+        for (connector, (indexes, tables)) in by_connector {
+            let within = |error: Error, table: &LogTable| error.within(format!("table \"{}\"", table.name));
+            let together = connector.map(|_| tables[0].source.resume_together(&tables, accept_gap, context));
+            let mut together = together.transpose().map_err(|error| within(error, &tables[0]))?.into_iter().flatten();
+            for (index, table) in indexes.into_iter().zip(&tables) {
+                let may_snapshot = table.source.snapshots_after_gap();
+                match together.next().unwrap_or_else(|| table.source.resume(table.starts(), accept_gap, context)) {
+                    Err(gap) if gap.is_gap() && may_snapshot => warn!(table = table.name, "{gap}"),
+                    Err(error) if is_lasting(&error) && may_snapshot => {
+                        self.refused.insert(table.name.to_owned(), within(error, table));
+                    }
+                    Err(error) => return Err(within(error, table)),
+                    // a repair records a gap for a mirror's table, whatever its 'scan.on-gap' is
+                    Ok(_) if gaps.contains(table.name) && (may_snapshot || plan.is_of_mirror(table.name)) => {}
+                    // rows that other processes keep do not reach the source
+                    Ok(_) if table.source.row_index().is_some() && self.is_distributed => {}
+                    Ok(starts) => {
+                        let splits = manifest.sources[index].splits.iter_mut();
+                        let open = splits.filter(|split| split.watermark != Watermark::END);
+                        open.zip(starts).for_each(|(split, start)| split.start = start);
+                        continue;
+                    }
+                }
+                self.new_snapshots.insert(table.name.to_owned());
+            }
+        }
+
+        for table in self.new_snapshots.iter().filter(|table| !self.refused.contains_key(*table)) {
+            info!(table, "takes a new snapshot, and passes on how it differs from the kept rows");
+        }
+        manifest.sources.retain(|saved| !self.new_snapshots.contains(&saved.table));
+        Ok(())
+    }
+
     /// The sources that are absent at the start, each with its host. `manifest` has the tables that go on from their positions.
-    pub fn choose_absent(
-        &self,
-        plan: &Plan,
-        store: &Store,
-        manifest: Option<&Manifest>,
-        backfill: &Backfill,
-    ) -> Result<BTreeMap<StepId, StepId>> {
-        let gaps = read_gaps(plan, store, manifest)?;
+    pub fn choose_absent(&self, manifest: Option<&Manifest>, backfill: &Backfill) -> Result<BTreeMap<StepId, StepId>> {
+        let Resumption { plan, gaps, .. } = *self;
         let needed = needed_sources(plan, backfill, manifest.is_none());
         let saved: BTreeSet<&String> = manifest.iter().flat_map(|all| &all.sources).map(|saved| &saved.table).collect();
         let (mut hosts, mut others): (Vec<_>, Vec<_>) =
@@ -139,7 +141,7 @@ impl Resumption {
 
 /// The sources that must not be absent from a checkpoint. A view can wait for a table, but a sink would be given rows that follow from no
 /// state of the database, and a backfill keeps the rows that wait for a snapshot only in memory.
-fn needed_sources(plan: &Plan, backfill: &Backfill, is_first_run: bool) -> BTreeSet<StepId> {
+pub fn needed_sources(plan: &Plan, backfill: &Backfill, is_first_run: bool) -> BTreeSet<StepId> {
     // such a step may have a result for a table without rows, such as a count of 0
     let begins_empty = |id: StepId| {
         let step = &plan.steps[id];

@@ -5,6 +5,7 @@ use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
 use crate::resume::Purpose;
 use clap::Args;
+use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
@@ -12,14 +13,13 @@ use highwater_core::time::{Clock, SystemClock};
 use highwater_core::{access, bundle};
 use highwater_functions::python::preload;
 use highwater_plan::{Connectors, Plan};
-use highwater_runtime::backfill::BackfillOptions;
-use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
 use highwater_server::definition::project::calls_python;
 use highwater_server::definition::upgrade::DryRun;
+use highwater_start::{StartFrom, StartOptions, Stored, prepare};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -141,20 +141,20 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
         plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
         &plan.settings.name,
     )?;
-    let mut manifest = checkpoint_to_restore(&store, &from)?;
+    let mut stored = Stored::read(&store, &Log::read(&store)?, &from)?;
     // if the stop fails to publish, the start refuses the change, and the server goes back
-    if let Some(manifest) = manifest.as_mut().filter(|_| arguments.stops_first && from == StartFrom::Latest) {
-        manifest.targets.mark_published();
+    if arguments.stops_first && from == StartFrom::Latest {
+        stored.assume_published();
     }
-    let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
-    let options = BackfillOptions { from_now, recompute, accept_gap, drop_state };
+    let options = StartOptions { from, from_now, recompute, accept_gap, drop_state, ..StartOptions::default() };
     let context = Context {
         embedded_broker: std::env::var(BROKER_ENV).ok(),
         clock: Arc::new(SystemClock::default()),
         workers: 1,
     };
-    print_json(&manifest.map_or(Ok(stateless), |manifest| DryRun::new(&plan, &manifest, options, &context))?)
+    let start = prepare(&plan, stored, &options, highwater_start::Purpose::DryRun, &context)?;
+    print_json(&DryRun::new(&plan, start))
 }
 
 /// Previews a definition and prints the results.

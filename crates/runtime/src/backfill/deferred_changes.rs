@@ -3,9 +3,9 @@
 //! The sink then gets one change for each key. So it has the old query's rows meanwhile, and never a result over a part of the input.
 
 use super::last_changes::LastChanges;
-use crate::exchange::Router;
-use crate::epochs::watermarks::Watermarks;
 use crate::epochs::reports::Reports;
+use crate::epochs::watermarks::Watermarks;
+use crate::exchange::Router;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, epoch_of, least, send};
 use highwater_core::batch::Batch;
@@ -39,7 +39,7 @@ pub(crate) fn defer_changes<'scope>(
     let mut deferral = Deferral {
         held: Some(LastChanges::new(key, &site)),
         correction_times: 0..site.local.backfill().state_times(first).start,
-        backfill_end: site.local.follower_role().is_none().then_some(first),
+        backfill_end: site.local.beginning().follower.is_none().then_some(first),
         watermarks: Watermarks::new(&sources, scope.peers(), 0),
         awaits_absent_table: sources.iter().any(|source| site.local.host_of(*source as usize).is_some()),
         sources,
@@ -56,7 +56,7 @@ pub(crate) fn defer_changes<'scope>(
                 stash.entry(epoch_of(&message)).or_default().reports.extend(batch.drain(..).map(|(_, report)| report));
             });
             let Some(mut capability) = capabilities.pop() else { return };
-            if let Some(time) = site.local.correction_time().filter(|_| deferral.backfill_end.is_none()) {
+            if let Some(time) = site.local.mode.correction_time().filter(|_| deferral.backfill_end.is_none()) {
                 deferral.correction_times = time..time + 1;
                 deferral.backfill_end = Some(time + 1);
                 stash.entry(time).or_default();

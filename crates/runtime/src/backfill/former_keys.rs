@@ -1,7 +1,7 @@
 //! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::state::key_log).
 
-use crate::state::stored_state::StoredState;
 use crate::epochs::orders::Orders;
+use crate::state::stored_state::StoredState;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};
 use arrow::array::{ArrayRef, AsArray, Int64Array, make_comparator, new_null_array};
@@ -44,7 +44,7 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
             if site.local.is_following() {
                 return capabilities.extend(frontiers[0].frontier().first().map(|open| capability.delayed(open)));
             }
-            site.local.correction_time().iter().for_each(|time| capability.downgrade(time));
+            site.local.mode.correction_time().iter().for_each(|time| capability.downgrade(time));
             let mut out = Output::default();
             let read = site.attempt(|| read_next_groups(&keys, &mut unread, &site, &mut out));
             send(&mut output, &capability, &mut out, &site.counters);
@@ -60,8 +60,7 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
 /// Reads as many of the `unread` key groups as the memory budget allows.
 fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out: &mut Output) -> Result<()> {
     let local = &site.local;
-    let former = local.following.former.get().or(local.backfill().former.as_ref());
-    let (Some(checkpoints), Some(manifest)) = (&local.checkpoints, former) else {
+    let (Some(checkpoints), Some(manifest)) = (local.mode.restores_from(), local.mode.former_checkpoint()) else {
         return Err(Error::internal("the checkpoint with the former keys is missing"));
     };
     let stored = StoredState::new(&checkpoints.store, manifest, &keys.state);

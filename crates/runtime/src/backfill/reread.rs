@@ -2,14 +2,13 @@
 //!
 //! Each worker ends its epochs itself, by their bytes. No watermark is ahead of the checkpoint's, so no window closes that is open there.
 
-use highwater_start::backfill::roles::PastSplit;
-use crate::exchange::Packet;
 use crate::context::local::Local;
 use crate::epochs::assignment::Assignment;
+use crate::epochs::reports::Reports;
+use crate::exchange::Packet;
 use crate::source::footprint::Estimator;
 use crate::source::row_builder::RowBuilder;
-use crate::epochs::reports::Reports;
-use crate::source::{row_builder_of, tracked};
+use crate::source::row_builder_of;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows};
 use highwater_connector::{Polled, RowOrder, Split, SplitStart};
@@ -18,6 +17,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
 use highwater_plan::{Position, SourceStep, StepId};
+use highwater_start::backfill::roles::PastSplit;
 use std::ops::Range;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
@@ -192,7 +192,7 @@ impl Rereader {
             empty_since: None,
         };
         let splits = local.backfill().rereads[&id].iter().filter(is_own).map(reading).collect();
-        let step = tracked(step.clone(), local);
+        let step = step.clone();
         let (row_builder, wall) = (row_builder_of(id, &step, local), local.context.clock.wall());
         Rereader { id, step, row_builder, splits, epoch, bytes: 0, bad_records: 0, wall, local: local.clone() }
     }

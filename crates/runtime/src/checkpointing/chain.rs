@@ -3,9 +3,9 @@
 //! A fold runs all objects through operators, and leaves a base without garbage. It costs the size of the state. Where that is large and the
 //! changes are few, folds are rare, and so small deltas are merged in between: stored as one object, which costs only their own size.
 
+use crate::context::checkpoints::Maintenance;
 use crate::state::joined_deltas::is_joined;
 use crate::state::restore::{Compaction, FOLD_MEMORY_FACTOR};
-use crate::context::checkpoints::Maintenance;
 use highwater_checkpoint::decide::expired;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_core::time::Watermark;

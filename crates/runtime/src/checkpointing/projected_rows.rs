@@ -3,9 +3,9 @@
 //! Each worker reads its key groups of that state. The rows enter the step as input before the first epoch, as in a backfill. So they are
 //! routed by the step's own key, and stored if this run cannot use the projection.
 
-use crate::state::stored_state::StoredState;
 use crate::context::local::Local;
 use crate::spill::stored_runs::OpenTables;
+use crate::state::stored_state::StoredState;
 use crate::steps::poller::Poller;
 use crate::steps::{RowOutput, Rows, Site, send};
 use arrow::array::{ArrayRef, AsArray, Int64Array, new_null_array};
@@ -33,7 +33,7 @@ const DELTA_ROUNDS_MAX: u64 = 64;
 
 /// The projection from which step `id` is restored.
 pub(crate) fn restored_projection(local: &Local, id: StepId) -> Option<&Projection> {
-    local.checkpoints.as_ref()?.beginning.state_of(&local.plan.steps[id].name)?.projection.as_ref()
+    local.beginning().state_of(&local.plan.steps[id].name)?.projection.as_ref()
 }
 
 /// The restored rows of the step at `site`, if they are a projection. They come in rounds, between which later steps can spill.
@@ -81,7 +81,7 @@ impl Reader {
     fn read_round(&mut self, Site { local, id, input, .. }: &Site, out: &mut Output) -> Result<()> {
         let Projection { state, columns, count_column } = &self.projection;
         let missing = || Error::corrupt(format!("the checkpoint lacks the state \"{state}\", or columns of it"));
-        let checkpoints = local.checkpoints.as_ref().ok_or_else(missing)?;
+        let checkpoints = local.mode.restores_from().ok_or_else(missing)?;
         let beginning = &checkpoints.beginning;
         let manifest = beginning.backfill.former.as_ref().or(beginning.manifest.as_ref()).ok_or_else(missing)?;
         let origin = manifest.steps.iter().find(|origin| origin.name == *state).ok_or_else(missing)?;

@@ -1,7 +1,7 @@
 //! Finishes the savepoints that were pinned before a change, beside the commits.
 
-use crate::process::io_thread::{IoThread, Offload};
 use crate::process::budget::Budget;
+use crate::process::io_thread::{IoThread, Offload};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::savepoint::Unfinished;
 use highwater_checkpoint::store::Store;

@@ -6,16 +6,16 @@
 //! kind.
 
 use super::chain::{BUCKET_DELTAS_MAX, Chain};
+use crate::context::checkpoints::Checkpoints;
+use crate::context::local::Local;
+use crate::context::recorder::{Recorded, Unstored};
+use crate::epochs::reports::Reports;
+use crate::epochs::watermarks::Watermarks;
+use crate::exchange::Packet;
+use crate::process::io_thread::IoThread;
 use crate::state::indexes::has_index;
 use crate::state::restore::FoldJob;
-use crate::context::checkpoints::Checkpoints;
 use crate::state::step_checkpoint::{Parts, SharedOutbox, StepDelta};
-use crate::exchange::Packet;
-use crate::context::local::Local;
-use crate::epochs::watermarks::Watermarks;
-use crate::context::recorder::{Recorded, Unstored};
-use crate::process::io_thread::IoThread;
-use crate::epochs::reports::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::{self, ObjectRef, Section};

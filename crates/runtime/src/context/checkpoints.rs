@@ -17,28 +17,17 @@ pub struct Checkpoints {
     pub offload: Offload,
     /// The threads on which the worker's sinks do that work.
     pub(crate) threads: SinkThreads,
-    /// The names of all splits; filled only in worker 0's process.
-    pub names: SplitNames,
     /// The rows after which earlier generations died. If set, sources read row by row.
     pub isolate: Option<Suspect>,
     /// Maintenance of committed checkpoints: folding and sweeping.
     pub maintenance: Maintenance,
-    /// The reservations to release after the first commit; only on worker 0.
-    pub leftovers: Option<Leftovers>,
-    /// The start positions of tables that the checkpoint does not have; only on worker 0.
-    pub(crate) starts: StartPositions,
 }
 
 impl Checkpoints {
     /// For a dataflow that restores `beginning` from `store`, and takes no checkpoints.
     pub(crate) fn for_reading(store: Store, beginning: Beginning) -> Self {
-        let (offload, threads, names, maintenance, starts) = Default::default();
-        Checkpoints { store, beginning, offload, threads, names, isolate: None, maintenance, leftovers: None, starts }
-    }
-
-    /// The positions from which `table` is resumed; `None` if this run chooses where it starts.
-    pub(crate) fn resumed_splits(&self, table: &str) -> Option<&[SplitState]> {
-        self.beginning.splits(table).or_else(|| self.starts.splits(table))
+        let (offload, threads, maintenance) = Default::default();
+        Checkpoints { store, beginning, offload, threads, isolate: None, maintenance }
     }
 }
 

@@ -3,12 +3,12 @@
 //! A join with a bounded table buffers both inputs until one has ended, so the smaller one is read first. The range of its keys then
 //! restricts the other input, as the constants of filters do. Neither changes a result.
 
-use highwater_start::tables::is_lookup_table;
 use highwater_connector::{Gives, RowOrder};
 use highwater_core::batch::BATCH_ROWS;
 use highwater_format::ranges::{Bound, ColumnRanges, ValueRange, ValueSet};
 use highwater_plan::ranges::KeyRanges;
 use highwater_plan::{Action, JoinScope, Plan, SourceStep, StepId, Tick};
+use highwater_start::tables::is_lookup_table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

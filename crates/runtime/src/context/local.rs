@@ -1,115 +1,74 @@
-//! The context that the operators of one worker share.
+//! The context that every step of a worker needs.
+//!
+//! What only sources share is in [`Sources`](crate::source::shared::Sources), and what only worker 0 has is in the
+//! [`Coordinator`](crate::coordinator::Coordinator).
 
-use highwater_start::backfill::roles::Backfill;
-use super::checkpoints::Checkpoints;
-use highwater_start::beginning::FollowerRole;
-use crate::epochs::orders::Order;
-use crate::process::handover::Progress;
-use super::mode::Following;
-use super::recorder::{Recorder, compared_states};
-use crate::metrics::{Metrics, StepCounters};
-use crate::process::control::RunControl;
-use super::replay::Replay;
-use crate::source::absent::AbsentTables;
-use crate::source::acknowledgements::Acknowledgements;
-use crate::source::alignment::Backlogs;
-use crate::source::bootstrap::Bootstrap;
-use crate::source::ceilings::LastReports;
-use crate::source::commits::Rounds;
 use super::file_scans::FileScans;
-use crate::source::logs::Logs;
-use crate::source::snapshots::Snapshots;
-use crate::source::poison_row::LastRead;
-use crate::process::budget::Budget;
-use crate::steps::async_lookup::pacing::LookupRoom;
 use super::left_out::LeftOutChanges;
-use crate::materialized::view_store::ViewStore;
-use crate::materialized::partial_epochs::PartialEpochs;
+use super::mode::Mode;
+use super::recorder::{Recorder, compared_states};
+use crate::epochs::orders::Order;
+use crate::metrics::{Metrics, StepCounters};
+use crate::process::budget::Budget;
+use crate::process::control::RunControl;
+use crate::process::handover::Progress;
 use highwater_connector::Context;
 use highwater_core::error::Error;
 use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
 use highwater_plan::{Interval, Plan, StepId};
+use highwater_start::backfill::roles::Backfill;
+use highwater_start::beginning::Beginning;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use timely::dataflow::operators::probe::Handle;
-use timely::scheduling::Activator;
 
-/// Everything that the operators of one worker share.
+/// A worker's view of its run.
 #[derive(Clone)]
 pub struct Local {
     /// The plan that the dataflow is built from.
     pub plan: Arc<Plan>,
     /// Clock, address of the embedded broker and number of workers, for connectors.
     pub context: Context,
+    /// What the run starts from, and what becomes of its results.
+    pub mode: Mode,
+    /// The number of this worker.
+    pub worker: usize,
+    /// The workers of this process.
+    pub workers: Range<usize>,
     /// Records failures and requests to stop.
     pub control: Arc<RunControl>,
     /// The counters of this process.
     pub metrics: Arc<Metrics>,
     /// The memory that this process may take.
     pub budget: Arc<Budget>,
+    /// The order in which bounded files are read, and the rows that joins let them skip.
+    pub file_scans: Arc<FileScans>,
     /// Passes an epoch when every sink on every worker has finished it.
     pub probe: Handle<Epoch>,
-    /// Set while a source of this worker needs the epoch to end, to stay within its budget.
-    pub early_tick: Rc<EarlyTick>,
-    /// The sources of this worker that have more rows than they could read in their last turn.
-    pub behind: Rc<RefCell<BTreeSet<StepId>>>,
-    /// How far behind in event time the sources of this worker are.
-    pub backlogs: Rc<Backlogs>,
-    /// How many more rows the lookups of this worker can take.
-    pub lookup_room: Rc<LookupRoom>,
-    /// Cumulative busy time of each async function step on this worker, for the backpressure on sources.
-    pub async_busy_time: Rc<RefCell<BTreeMap<StepId, Duration>>>,
-    /// For each source of this worker, a search for the record that has caused an error.
-    pub locators: Rc<RefCell<Vec<Locator>>>,
+    /// What the sources of this worker can do about the failure of a later step.
+    pub origins: Rc<Origins>,
     /// The changes that steps of this worker have left out since its last checkpoint.
     pub left_out: Rc<LeftOutChanges>,
-    /// The workers of this process.
-    pub workers: Range<usize>,
-    /// The number of this worker.
-    pub worker: usize,
-    /// The checkpoint store and the checkpoint that was restored, if there are checkpoints.
-    pub checkpoints: Option<Arc<Checkpoints>>,
-    /// Recorded epochs to replay instead of reading new input. A replay takes no checkpoints and writes no sink.
-    pub replay: Option<Arc<Replay>>,
-    /// The rows of materialized views, for queries.
-    pub view_store: Arc<ViewStore>,
-    /// The epochs that views do not show; on worker 0 only.
-    pub partial_epochs: Rc<PartialEpochs>,
-    /// The last committed checkpoint; on worker 0 only.
-    pub committed: Rc<Cell<Option<Epoch>>>,
-    /// The acknowledgements of this worker's splits that wait for their epochs.
-    pub acknowledgements: Rc<Acknowledgements>,
-    /// The snapshots that sources are reading; on worker 0 only.
-    pub snapshots: Rc<Snapshots>,
-    /// The commits of lake tables that sources are reading; on worker 0 only.
-    pub rounds: Rc<RefCell<Rounds>>,
-    /// The tables whose snapshots are taken while the others go on; on worker 0 only.
-    pub absent: Rc<AbsentTables>,
-    /// The progress of each source through its initial backlog.
-    pub bootstrap: Rc<Bootstrap>,
-    /// The order in which bounded files are read, and the rows that they may skip.
-    pub file_scans: Arc<FileScans>,
-    /// The reports from which the ceilings of watermarks follow; on worker 0 only.
-    pub last_reports: Rc<LastReports>,
-    /// The transaction logs that sources are reading; in use on worker 0 only.
-    pub logs: Rc<Logs>,
-    /// The rows that this worker read last, if there are checkpoints. If it panics they are the suspects.
-    pub last_read: LastRead,
-    /// True once all input has ended; stays false after a request to stop.
-    pub ended: Rc<Cell<bool>>,
     /// Records results and input during a handover.
     pub recorder: Rc<Recorder>,
-    /// The state of a run that has begun as a follower.
-    pub following: Rc<Following>,
+    /// True once all input has ended; stays false after a request to stop.
+    pub ended: Rc<Cell<bool>>,
 }
 
-/// Finds the place of the record for which a step has failed with an error.
-pub type Locator = Box<dyn Fn(StepId, &Error) -> Option<String>>;
+/// The calls by which a step that has failed reaches the sources of its rows.
+#[derive(Default)]
+pub struct Origins {
+    /// For each source, a search for the record that has caused an error.
+    pub locators: RefCell<Vec<Locator>>,
+    /// Turns the error into a restart without its table, if the other tables can go on.
+    pub set_aside: OnceCell<SetAside>,
+}
+
+type Locator = Box<dyn Fn(StepId, &Error) -> Option<String>>;
+type SetAside = Box<dyn Fn(Error, StepId, &Local) -> Error>;
 
 impl Local {
     /// This worker's counters of step `id`.
@@ -122,80 +81,68 @@ impl Local {
         groups_of(self.worker, self.context.workers)
     }
 
+    /// The state and the positions that the run begins with.
+    pub fn beginning(&self) -> &Beginning {
+        self.mode.beginning()
+    }
+
     /// The first epoch of the run.
     pub fn first_epoch(&self) -> Epoch {
-        self.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.beginning.first)
+        self.beginning().first
     }
 
     /// How the run's new steps get their past.
     pub fn backfill(&self) -> &Backfill {
-        self.checkpoints.as_ref().map_or(Backfill::NONE, |checkpoints| &checkpoints.beginning.backfill)
+        &self.beginning().backfill
     }
 
     /// True if the restored checkpoint may have a part of a database's transaction.
     pub fn may_begin_in_transaction(&self) -> bool {
-        let Some(checkpoints) = &self.checkpoints else { return false };
-        let mut of_databases = self.plan.sources().filter(|(source, _)| self.logs.number_of(*source).is_some());
-        of_databases.any(|(_, step)| checkpoints.beginning.may_split_transaction(&step.table))
+        let mut of_databases = self.plan.sources().filter(|(_, step)| step.source.log().is_some());
+        of_databases.any(|(_, step)| self.beginning().may_split_transaction(&step.table))
     }
 
     /// True if this run reads a snapshot of `table`, which an earlier run has read.
     pub fn takes_new_snapshot(&self, table: &str) -> bool {
-        self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.beginning.new_snapshots.contains(table))
+        self.beginning().new_snapshots.contains(table)
     }
 
     /// If `source` is absent at the start of the run, the source whose connection it will join.
     pub fn host_of(&self, source: StepId) -> Option<StepId> {
-        self.checkpoints.as_ref()?.beginning.absent.get(&source).copied()
+        self.beginning().absent.get(&source).copied()
     }
 
     /// True if checkpoints are taken.
     pub fn takes_checkpoints(&self) -> bool {
-        self.checkpoints.is_some() && self.replay.is_none() && !self.backfill().is_former
+        self.mode.checkpoints_to().is_some()
     }
 
     /// Interval between checkpoints; `None` if there are none.
     pub fn checkpoint_interval(&self) -> Option<Interval> {
-        let checkpoints = self.checkpoints.as_ref()?;
-        Some(self.plan.settings.checkpoint_interval_for(checkpoints.store.is_local()))
-    }
-
-    /// Set if the run has begun as a follower.
-    pub(crate) fn follower_role(&self) -> Option<&FollowerRole> {
-        self.checkpoints.as_ref()?.beginning.follower.as_ref()
+        Some(self.plan.settings.checkpoint_interval_for(self.mode.restores_from()?.store.is_local()))
     }
 
     /// True until the takeover. Nothing may be written or acknowledged meanwhile.
-    pub(crate) fn is_following(&self) -> bool {
-        self.is_before_takeover(Epoch::MAX)
-    }
-
-    /// True if the run is a follower in `epoch`.
-    pub(crate) fn is_before_takeover(&self, epoch: Epoch) -> bool {
-        self.follower_role().is_some() && self.following.live_from.get().is_none_or(|live| epoch < live)
-    }
-
-    /// The time at which a follower corrects sinks. It has no other rows.
-    pub(crate) fn correction_time(&self) -> Option<Epoch> {
-        self.following.live_from.get().map(|live| live - 1)
+    pub fn is_following(&self) -> bool {
+        self.mode.is_before_takeover(Epoch::MAX)
     }
 
     /// Carries out the part of `order` that concerns the whole worker.
-    pub(crate) fn on_order(&self, order: &Order) {
-        match order {
-            Order::Record { follower } => match follower.zip(self.checkpoints.as_ref()) {
-                Some((follower, own)) => self.recorder.begin(follower, compared_states(&self.plan, &own.beginning)),
-                None => self.recorder.end(),
-            },
-            Order::GoLive { first, former, .. } => {
-                self.following.live_from.set(Some(*first));
+    pub fn on_order(&self, order: &Order) {
+        match (order, &self.mode) {
+            (Order::Record { follower: Some(follower) }, _) if self.takes_checkpoints() => {
+                self.recorder.begin(*follower, compared_states(&self.plan, self.beginning()));
+            }
+            (Order::Record { .. }, _) => self.recorder.end(),
+            (Order::GoLive { first, former, .. }, Mode::Follower(own, takeover)) => {
+                takeover.live_from.set(Some(*first));
                 self.recorder.end();
                 match former.as_deref().map(serde_json::from_str) {
-                    Some(Ok(manifest)) => _ = self.following.former.set(manifest),
+                    Some(Ok(manifest)) => _ = takeover.former.set(manifest),
                     Some(Err(error)) => self.control.fail(Error::internal(error.to_string())),
                     None => {}
                 }
-                self.checkpoints.iter().for_each(|own| self.control.set_generation(own.beginning.generation));
+                self.control.set_generation(own.beginning.generation);
                 self.control.handover().set_progress(Progress::Live);
             }
             _ => {}

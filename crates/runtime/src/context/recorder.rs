@@ -1,7 +1,5 @@
 //! Collects, on one worker, what a follower cannot get from the bindings: digests of results, and rows that cannot be read again.
 
-use highwater_start::obstacles::last_states;
-use highwater_start::beginning::Beginning;
 use highwater_checkpoint::feed::{BatchOrigin, ComparedStates, Digests, FollowerId, StoredInput};
 use highwater_checkpoint::object::{self, Section};
 use highwater_checkpoint::store::Store;
@@ -11,7 +9,9 @@ use highwater_core::batch::{Batch, WEIGHT, bytes_of};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::operator::Output;
-use highwater_plan::{Emit, Plan, Position, StepId, upstream};
+use highwater_plan::{Emit, Plan, Position};
+use highwater_start::beginning::Beginning;
+use highwater_start::obstacles::last_states;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -26,7 +26,7 @@ const SWEEP_FIRST: u64 = 2;
 const LISTINGS_PER_SWEEP_AGE: u32 = 10;
 
 /// Background work of the committer.
-enum Task {
+pub(super) enum Task {
     Commit(Box<Job>),
     /// Check the log for a newer generation.
     CheckFenced,
@@ -36,14 +36,14 @@ enum Task {
     TakeOver(Option<Box<Leftovers>>),
 }
 
-enum Done {
+pub(super) enum Done {
     Committed,
     Checked,
     Nothing,
 }
 
 /// Writes manifests and log records, and sweeps old objects. It runs outside the worker.
-struct LogWriter {
+pub(super) struct LogWriter {
     store: Store,
     log: Option<Log>,
     generation: u64,
@@ -59,8 +59,25 @@ struct LogWriter {
 }
 
 impl LogWriter {
-    fn work(mut self) -> impl FnMut(Task) -> Result<Done> + Send {
-        move |task| match task {
+    pub fn new(local: &Local, checkpoints: &Checkpoints, leftovers: Option<Leftovers>) -> Result<Self> {
+        let Checkpoints { store, offload, .. } = checkpoints;
+        Ok(LogWriter {
+            store: store.clone(),
+            log: None,
+            generation: checkpoints.beginning.generation,
+            retain: local.plan.settings.checkpoint_retain,
+            clock: Arc::clone(&local.context.clock),
+            commits: 0,
+            listed_at: None,
+            maintenance: checkpoints.maintenance,
+            leftovers,
+            savepoints: SavepointCopier::start(store, offload, Arc::clone(&local.budget))?,
+            sweeper: Sweeper::start(store, offload, Arc::clone(&local.metrics))?,
+        })
+    }
+
+    pub fn work(&mut self, task: Task) -> Result<Done> {
+        match task {
             Task::Commit(job) => self.commit(*job).map(|()| Done::Committed),
             Task::Delete(paths) => paths.iter().try_for_each(|path| self.store.delete(path)).map(|()| Done::Nothing),
             Task::TakeOver(leftovers) => {
@@ -95,6 +112,7 @@ impl LogWriter {
         let ManifestRef { path, blake3, bytes } = job.manifest.write(&self.store)?;
         job.feed.iter().try_for_each(|feed| feed.write(&self.store))?;
         fail::point("commit.manifest")?;
+
         let record = Record::Checkpoint {
             generation: self.generation,
             epoch,
@@ -108,11 +126,13 @@ impl LogWriter {
         let log = read(&mut self.log, &self.store)?;
         log.append(self.generation, record)?;
         fail::point("commit.recorded")?;
+
         // until this commit the earlier definition could be resumed
         if let Some(leftovers) = self.leftovers.take() {
             leftovers.release(&self.store, log);
         }
         self.savepoints.on_commit(log, job.ended);
+
         self.commits += 1;
         let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
         if self.commits % every == first % every {

@@ -19,23 +19,25 @@ use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::{LeavingOut, Plan, Step, StepId};
 use highwater_start::beginning::{Beginning, describe_sink_keys};
 use highwater_start::captions::describe_steps;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 /// Everything to write for the commit of a checkpoint.
-struct Job {
-    manifest: Manifest,
-    ended: bool,
-    stopped: bool,
-    bindings: Vec<Binding>,
+pub(super) struct Job {
+    pub manifest: Manifest,
+    pub ended: bool,
+    pub stopped: bool,
+    pub bindings: Vec<Binding>,
     /// The paths of the objects that workers are reading.
-    pinned: Vec<String>,
-    feed: Option<FeedObject>,
+    pub pinned: Vec<String>,
+    pub feed: Option<FeedObject>,
     /// Size of the objects that were written for the checkpoint.
-    bytes: u64,
+    pub bytes: u64,
 }
 
 /// The state of the run as manifests record it: positions of splits, objects, and how far each shard has published.
-struct ManifestBuilder {
+pub(super) struct ManifestBuilder {
     generation: u64,
     fingerprint: String,
     steps: Vec<(StepId, StepState)>,
@@ -57,15 +59,14 @@ struct ManifestBuilder {
     /// For each step that leaves out changes: its name and its expressions.
     leaving_out: BTreeMap<StepId, (String, LeavingOut)>,
     watermarks: Watermarks,
-    bindings: Vec<Binding>,
+    pub bindings: Vec<Binding>,
     workers: u32,
     /// The last manifest of this generation that was given to the store.
-    last: Option<Manifest>,
+    pub last: Option<Manifest>,
 }
 
 impl ManifestBuilder {
-    fn new(plan: &Plan, workers: usize, checkpoints: &Arc<Checkpoints>) -> Self {
-        let beginning = &checkpoints.beginning;
+    pub fn new(plan: &Plan, workers: usize, beginning: &Beginning, names: SplitNames) -> Self {
         let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
         let state_name = |step: &Step| beginning.state_name(&step.name).to_owned();
         let states = plan.state_descriptors().into_iter().zip(plan.identities()).map(|((id, descriptor), identity)| {
@@ -83,6 +84,7 @@ impl ManifestBuilder {
         add_digests(&mut lineages, plan, &state_name);
         let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
         let captions = describe_steps(plan);
+
         let mut builder = ManifestBuilder {
             generation: beginning.generation,
             fingerprint: beginning.fingerprint.clone(),
@@ -90,7 +92,7 @@ impl ManifestBuilder {
             sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
             inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
             reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
-            names: checkpoints.names.clone(),
+            names,
             sinks: BTreeMap::new(),
             sink_names: plan
                 .sinks()
@@ -119,7 +121,7 @@ impl ManifestBuilder {
     }
 
     /// Goes on from the positions of `beginning`.
-    fn resume(&mut self, beginning: &Beginning) {
+    pub fn resume(&mut self, beginning: &Beginning) {
         self.bindings.clear();
         for (table, splits) in self.sources.values_mut() {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
@@ -127,10 +129,11 @@ impl ManifestBuilder {
     }
 
     /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
-    fn complete(&mut self, epoch: Epoch, mut reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
+    pub fn complete(&mut self, epoch: Epoch, mut reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
         reports.sort_by_key(|report| report.source);
         self.bind(epoch, &reports);
         self.watermarks.complete(reports);
+
         let mut pinned = Vec::new();
         for ack in acks {
             pinned.extend(ack.pinned);
@@ -160,6 +163,7 @@ impl ManifestBuilder {
         if !self.watermarks.checkpoint() {
             return None;
         }
+
         self.forget_splits();
         self.prune();
         let manifest = self.manifest(epoch, wall);
@@ -180,7 +184,7 @@ impl ManifestBuilder {
     }
 
     /// True if a restore of the last checkpoint gives the same as one of `job`, and no record waits to be published.
-    fn is_unchanged(&self, job: &Job) -> bool {
+    pub fn is_unchanged(&self, job: &Job) -> bool {
         let Some(last) = &self.last else { return false };
         let now = &job.manifest;
         let read = job.bindings.iter().flat_map(|binding| &binding.sources).any(|source| !source.splits.is_empty());
@@ -214,6 +218,7 @@ impl ManifestBuilder {
             binding.reached = *reached;
             binding.waits &= report.waits;
             binding.when_all_idle = binding.when_all_idle.max(report.when_all_idle);
+
             for split in &report.splits {
                 let known = splits.entry(split.split).or_insert_with(|| SplitState {
                     number: split.split,
@@ -322,26 +327,21 @@ impl ManifestBuilder {
 
 /// The names of splits, by source and number. Reports have only the number.
 #[derive(Clone, Default)]
-pub struct SplitNames(Arc<Mutex<BTreeMap<(u32, u32), String>>>);
+pub struct SplitNames(Rc<RefCell<BTreeMap<(u32, u32), String>>>);
 
 impl SplitNames {
     /// The name of split `number` of `source`; empty if it was never assigned.
     pub fn name(&self, source: u32, number: u32) -> String {
-        self.lock().get(&(source, number)).cloned().unwrap_or_default()
+        self.0.borrow().get(&(source, number)).cloned().unwrap_or_default()
     }
 
     /// Records the name of split `number` of `source`.
     pub fn note(&self, source: StepId, number: u32, name: &str) {
-        self.lock().insert((source as u32, number), name.to_owned());
+        self.0.borrow_mut().insert((source as u32, number), name.to_owned());
     }
 
     /// Removes the name of split `number` of `source`.
     pub fn forget(&self, source: u32, number: u32) {
-        self.lock().remove(&(source, number));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), String>> {
-        // a panic cannot leave a wrong name behind
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.borrow_mut().remove(&(source, number));
     }
 }

@@ -3,12 +3,12 @@
 //! That always holds within a run. It holds from one run to the next only if a table's watermark is made of processing time, because
 //! new rows would be late otherwise. Any other pipeline starts at the clock's time, so that a restart undoes a clock that was ahead.
 
-use highwater_start::beginning::Beginning;
 use crate::context::local::Local;
 use crate::metrics::REPORTED_LEAD;
 use highwater_core::time::{Micros, format_micros};
 use highwater_plan::expr::Expr;
 use highwater_plan::{Action, Expiry, Plan, SourceStep, Step, StepId, WhenAllIdle};
+use highwater_start::beginning::Beginning;
 use std::sync::atomic::Ordering::Relaxed;
 use tracing::{info, warn};
 
@@ -31,9 +31,8 @@ impl ProcessingTime {
 
     /// Continues from the checkpoint that the run has restored or taken over. `replayed` is the time of a follower's last epoch.
     pub(super) fn resume(&mut self, local: &Local, replayed: Option<Micros>) {
-        let Some(checkpoints) = &local.checkpoints else { return };
         if local.plan.sources().any(|(_, step)| is_timed_by_clock(step)) {
-            self.reached = time_at(&checkpoints.beginning, &local.plan).max(replayed).unwrap_or(Micros::MIN);
+            self.reached = time_at(local.beginning(), &local.plan).max(replayed).unwrap_or(Micros::MIN);
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 const EARLY_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides which epochs end with a checkpoint.
-struct CheckpointSchedule {
+pub(super) struct CheckpointSchedule {
     every: Option<Interval>,
     /// When the last checkpoint was ordered. `None` after a restore: then the first one comes as soon as the sources have read
     /// something, so that readers of the output need not wait for another interval.
@@ -23,20 +23,26 @@ struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    fn new(local: &Local) -> Self {
+    pub fn new(local: &Local) -> Self {
         let is_first_run = local.first_epoch() == 0;
         let last = is_first_run.then(|| local.context.clock.monotonic());
         CheckpointSchedule { every: local.checkpoint_interval(), last, requested: None, admitted: 0 }
     }
 
-    fn is_under_way(&self, local: &Local) -> bool {
-        self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested))
+    /// Makes the next checkpoint due at once.
+    pub fn hurry(&mut self) {
+        self.last = None;
+    }
+
+    fn is_under_way(&self, coordinator: &Coordinator) -> bool {
+        self.requested
+            .is_some_and(|requested| coordinator.committed.get().is_none_or(|committed| committed < requested))
     }
 
     /// The monotonic time at which the interval ends; [`Duration::MAX`] while that would not cause a checkpoint.
-    fn due_at(&self, local: &Local) -> Duration {
+    pub fn due_at(&self, coordinator: &Coordinator) -> Duration {
         match self.every {
-            Some(Interval::Every(every)) if !self.is_under_way(local) => {
+            Some(Interval::Every(every)) if !self.is_under_way(coordinator) => {
                 self.last.map_or(Duration::ZERO, |last| last.saturating_add(every))
             }
             _ => Duration::MAX,
@@ -44,12 +50,13 @@ impl CheckpointSchedule {
     }
 
     /// True if `epoch` ends with a checkpoint. A checkpoint that is due by time waits while another one is under way.
-    fn ends_with_checkpoint(&mut self, epoch: Epoch, local: &Local) -> bool {
+    pub fn ends_with_checkpoint(&mut self, epoch: Epoch, local: &Local, coordinator: &Coordinator) -> bool {
         let now = local.context.clock.monotonic();
         // deltas and staged records are held until a checkpoint, and grow with the rows since the last one
         let admitted = local.budget.admitted();
         let frees_memory = local.recorder.wants_checkpoint()
             || (local.budget.is_short() && admitted - self.admitted > local.budget.staged.limit());
+
         let due = match self.every {
             None => false,
             Some(Interval::Every(every)) => match self.last {
@@ -60,7 +67,7 @@ impl CheckpointSchedule {
             },
             Some(Interval::Epochs(epochs)) => (epoch + 1).is_multiple_of(epochs),
         };
-        if !due || (self.is_under_way(local) && matches!(self.every, Some(Interval::Every(_)))) {
+        if !due || (self.is_under_way(coordinator) && matches!(self.every, Some(Interval::Every(_)))) {
             return false;
         }
         (self.last, self.requested) = (Some(now), Some(epoch));
@@ -72,7 +79,7 @@ impl CheckpointSchedule {
 /// Decides when a run that was asked to stop may do so. Its last checkpoint must have no part of a transaction, or of a snapshot that
 /// cannot be resumed.
 #[derive(Default)]
-struct StopCondition {
+pub(super) struct StopCondition {
     has_warned: bool,
     /// The epoch in which it began to wait for a lake table.
     first_epoch: Option<Epoch>,
@@ -80,7 +87,7 @@ struct StopCondition {
 
 impl StopCondition {
     /// Warns once that a stop waits for the backfill.
-    fn note_backfill(&mut self, local: &Local) {
+    pub fn note_backfill(&mut self, local: &Local) {
         if local.control.stopping() && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 "the pipeline stops once its new steps are backfilled; if it is killed, the next run restarts the backfill"
@@ -88,11 +95,11 @@ impl StopCondition {
         }
     }
 
-    fn is_met(&mut self, epoch: Epoch, local: &Local) -> bool {
-        if local.takes_checkpoints() && local.snapshots.delay_stop(local.control.draining()) {
+    pub fn is_met(&mut self, epoch: Epoch, local: &Local, coordinator: &Coordinator) -> bool {
+        if local.takes_checkpoints() && coordinator.snapshots.delay_stop(local.control.draining()) {
             return false;
         }
-        if local.takes_checkpoints() && local.rounds.borrow().is_reading() {
+        if local.takes_checkpoints() && coordinator.rounds.borrow().is_reading() {
             // the reports of a small commit take a few epochs, too
             let is_slow = epoch > *self.first_epoch.get_or_insert(epoch) + local.plan.settings.inflight_epochs as u64;
             if is_slow && !std::mem::replace(&mut self.has_warned, true) {
@@ -102,7 +109,8 @@ impl StopCondition {
             }
             return false;
         }
-        let cut = local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic());
+
+        let cut = coordinator.sources.logs.cut(epoch, &coordinator.snapshots, local.context.clock.monotonic());
         let is_delayed = cut == Cut::InTransaction && local.takes_checkpoints();
         if is_delayed && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(

@@ -15,35 +15,37 @@ use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::{Action, SourceStep, StepId, Tick};
-use highwater_start::tables::{AWAITED_SNAPSHOT, is_lookup_table};
+use highwater_start::tables::AWAITED_SNAPSHOT;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// The number of workers that read the snapshots of more tables than that. Each needs a connection.
 const SNAPSHOT_WORKERS: usize = 4;
 
 /// Assigns splits to workers.
-struct SplitAssigner {
-    peers: u64,
+pub(super) struct SplitAssigner {
+    coordinator: Rc<Coordinator>,
+    discovery: Discovery,
     assignment: Assignment,
     /// The number of workers that read the snapshots of tables with a log.
     snapshot_workers: usize,
-    /// For the committer, if there is one.
-    names: Option<SplitNames>,
     wall: Micros,
 }
 
 impl SplitAssigner {
     /// Lists and assigns the splits of all sources, and starts to look for new ones. The first epoch begins at `wall`.
-    fn start(local: &Local, peers: u64, wall: Micros) -> Result<(Self, Discovery, Orders)> {
-        let names = local.checkpoints.as_ref().map(|checkpoints| checkpoints.names.clone());
+    pub fn start(local: &Local, coordinator: &Rc<Coordinator>, wall: Micros) -> Result<(Self, Orders)> {
+        let Coordinator { sources, snapshots, .. } = coordinator.as_ref();
+        let starts = &coordinator.prepared.borrow().starts;
         let mut known = BTreeMap::new();
         let mut listed: BTreeMap<StepId, Vec<AssignedSplit>> = BTreeMap::new();
-        let mut of_logs = start_logs(local)?;
-        let mut refusals = match local.checkpoints.as_ref().filter(|own| !own.beginning.absent.is_empty()) {
+        let mut of_logs = start_logs(local, starts)?;
+        let mut refusals = match local.mode.checkpoints_to().filter(|own| !own.beginning.absent.is_empty()) {
             Some(checkpoints) => Refusal::read_before(&checkpoints.store, checkpoints.beginning.generation)?,
             None => BTreeMap::new(),
         };
+
         for (id, source) in local.plan.sources() {
             if let Some(host_id) = local.host_of(id)
                 && let Action::Source(host) = &local.plan.steps[host_id].action
@@ -56,15 +58,18 @@ impl SplitAssigner {
                     refusal: refusals.remove(&source.table),
                     counters: local.counters(id),
                 };
-                local.absent.add(table, host_id, &host.source);
+                sources.absent.add(table, host_id, &host.source);
                 listed.insert(id, vec![AssignedSplit::whole((0, AWAITED_SNAPSHOT.to_owned()))]);
                 continue;
             }
+
             let mut started = of_logs.remove(&id).map(Vec::into_iter);
-            let before = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.resumed_splits(&source.table));
+            let before = starts.resumed_splits(local.beginning(), &source.table);
             let new = match before {
                 Some(before) => added_during_stop(source, before, &local.context),
-                None => first_splits(source, started.take().map(|all| all.map(|split| split.name).collect()), local),
+                None => {
+                    first_splits(source, started.take().map(|all| all.map(|split| split.name).collect()), starts, local)
+                }
             };
             let new = new.map_err(|error| error.within(format!("table \"{}\"", source.table)))?;
             let restored = |split: &SplitState| AssignedSplit {
@@ -79,23 +84,36 @@ impl SplitAssigner {
             let mut splits: Vec<AssignedSplit> = before.unwrap_or_default().iter().map(restored).collect();
             let next = splits.last().map_or(0, |last| last.number + 1);
             splits.extend((next..).zip(new).map(AssignedSplit::whole));
+
             let open = splits.iter().filter(|split| split.watermark != Watermark::END);
             let phases = open.map(|split| (split.number, source.source.phase(split.start.id())));
-            local.snapshots.watch(id, local.logs.number_of(id), local.takes_new_snapshot(&source.table), phases);
-            if local.snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
+            snapshots.watch(id, sources.logs.number_of(id), local.takes_new_snapshot(&source.table), phases);
+            if snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
                 let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");
                 return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));
             }
             known.insert(id, splits.iter().map(|split| (split.number, split.start.name.clone())).collect());
             listed.insert(id, splits);
         }
-        warn_of_idle_workers(&local.plan, listed.values().map(Vec::len).sum(), peers as usize);
-        let assignment = Assignment::new(&local.plan, peers as usize, |id, _| listed[&id].len());
-        let snapshot_workers = if local.logs.tables() > SNAPSHOT_WORKERS { SNAPSHOT_WORKERS } else { usize::MAX };
-        let assigner = SplitAssigner { peers, assignment, snapshot_workers, names, wall };
-        let sources = local.plan.sources().zip(listed.into_values());
-        let orders = sources.flat_map(|((id, source), splits)| assigner.assign(id, source, splits, local)).collect();
-        Ok((assigner, Discovery::start(local, known)?, orders))
+
+        let workers = local.context.workers;
+        warn_of_idle_workers(&local.plan, listed.values().map(Vec::len).sum(), workers);
+        let assigner = SplitAssigner {
+            coordinator: Rc::clone(coordinator),
+            discovery: Discovery::start(local, known)?,
+            assignment: Assignment::new(&local.plan, workers, |id, _| listed[&id].len()),
+            snapshot_workers: if sources.logs.tables() > SNAPSHOT_WORKERS { SNAPSHOT_WORKERS } else { usize::MAX },
+            wall,
+        };
+        let tables = local.plan.sources().zip(listed.into_values());
+        let orders = tables.flat_map(|((id, source), splits)| assigner.assign(id, source, splits, local)).collect();
+        Ok((assigner, orders))
+    }
+
+    /// The orders that follow from the searches that have ended since the last call.
+    pub fn assign_found(&self, local: &Local) -> Result<Orders> {
+        let found = self.discovery.poll(self.coordinator.last_reports.as_ref(), local)?;
+        Ok(found.into_iter().flat_map(|found| self.more(found, local)).collect())
     }
 
     /// The orders that follow from a search during the run.
@@ -105,22 +123,30 @@ impl SplitAssigner {
         orders.retain(|(_, order)| !matches!(order, Order::Read { splits, .. } if splits.is_empty()));
         if !obsolete.is_empty() {
             let forget = Order::Forget { source: source as u32, splits: obsolete };
-            orders.extend((0..self.peers).map(|worker| (worker, forget.clone())));
+            orders.extend((0..local.context.workers as u64).map(|worker| (worker, forget.clone())));
         }
         orders.extend(ceiling.map(|ceiling| (0, Order::Release { source: source as u32, ceiling })));
         orders
     }
 
     /// The orders by which absent tables load their complete snapshots from `epoch` on.
-    fn load_snapshots(&self, epoch: Epoch, local: &Local) -> Orders {
+    pub fn load_snapshots(&self, epoch: Epoch, local: &Local) -> Orders {
+        let Coordinator { sources, snapshots, .. } = self.coordinator.as_ref();
         let load = |(source, start): (StepId, SplitStart)| {
             let phases = [(0, Phase::Snapshot), (1, Phase::AfterSnapshot)];
-            local.snapshots.watch(source, local.logs.number_of(source), true, phases.into_iter());
-            self.names.iter().for_each(|names| names.note(source, 1, &start.name));
+            snapshots.watch(source, sources.logs.number_of(source), true, phases.into_iter());
+            self.note_name(source, 1, &start.name, local);
             let splits = vec![AssignedSplit { number: 1, start, watermark: Watermark::NONE }];
             (0, Order::Read { source: source as u32, splits, wall: self.wall })
         };
-        local.absent.poll(epoch, &local.control, &local.context).into_iter().map(load).collect()
+        sources.absent.poll(epoch, &local.control, &local.context).into_iter().map(load).collect()
+    }
+
+    /// Only checkpoints need the names, and only they forget those of ended splits.
+    fn note_name(&self, source: StepId, number: u32, name: &str, local: &Local) {
+        if local.takes_checkpoints() {
+            self.coordinator.names.note(source, number, name);
+        }
     }
 
     /// Assigns splits: one order for each worker.
@@ -128,11 +154,11 @@ impl SplitAssigner {
         if has_whole_commits(&local.plan, step) {
             let unread = splits.iter().filter(|split| split.watermark != Watermark::END);
             let commits = unread.map(|split| (split.number, step.source.commit_of(split.start.id())));
-            local.rounds.borrow_mut().add(source, &Vec::from_iter(commits));
+            self.coordinator.rounds.borrow_mut().add(source, &Vec::from_iter(commits));
         }
-        let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
+        let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); local.context.workers];
         for split in splits {
-            self.names.iter().for_each(|names| names.note(source, split.number, &split.start.name));
+            self.note_name(source, split.number, &split.start.name, local);
             let worker = match step.source.phase(split.start.id()) {
                 _ if step.source.log().is_none() => self.assignment.worker_of(source, split.number),
                 phase if phase == Phase::AfterSnapshot || split.start.name == AWAITED_SNAPSHOT => 0,
@@ -147,8 +173,13 @@ impl SplitAssigner {
 }
 
 /// The splits of a source that has no position in a checkpoint. They may have been `listed` with those of other tables.
-fn first_splits(step: &SourceStep, listed: Option<Vec<String>>, local: &Local) -> Result<Vec<String>> {
-    if let Some(rewind) = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.rewind) {
+fn first_splits(
+    step: &SourceStep,
+    listed: Option<Vec<String>>,
+    starts: &StartPositions,
+    local: &Local,
+) -> Result<Vec<String>> {
+    if let Some(rewind) = local.beginning().rewind {
         match step.source.rewound_splits(rewind, &local.context)? {
             Some(splits) => return Ok(splits),
             None if rewind == Rewind::Beginning => {}
@@ -158,8 +189,8 @@ fn first_splits(step: &SourceStep, listed: Option<Vec<String>>, local: &Local) -
         }
     }
     let splits = listed.map_or_else(|| reserve_splits(step, local), Ok)?;
-    if let Some(checkpoints) = &local.checkpoints {
-        checkpoints.starts.record(&checkpoints.store, &step.table, &splits)?;
+    if let Some(checkpoints) = local.mode.checkpoints_to() {
+        starts.record(&checkpoints.store, &step.table, &splits)?;
     }
     Ok(splits)
 }

@@ -1,22 +1,19 @@
 //! The parts of a dataflow that only a [backfill](crate::backfill) has.
 
-use crate::operators::{edge_schema, operator_of};
 use super::{Dataflow, Feed};
 use crate::backfill::deferred_changes::defer_changes;
-use highwater_start::backfill::dropped_tables::{ConvertRows, DroppedTable, with_stored_types};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::former_keys::{UndoEntries, read_former_keys};
 use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::{end_past_at, reread};
-use highwater_start::backfill::roles::{Backfill, Correction, FormerStates};
-use highwater_start::backfill::sink_keys::KeyedSink;
-use highwater_start::beginning::Beginning;
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
-use crate::epochs::reports::{broadcast, first_receivers};
+use crate::context::mode::Mode;
+use crate::epochs::reports::{Reports, broadcast, first_receivers};
 use crate::metrics::StepCounters;
+use crate::operators::{edge_schema, operator_of};
 use crate::sink::takes_insertions_only;
-use crate::epochs::reports::Reports;
+use crate::source::tracked;
 use crate::state::operator_state::OperatorState;
 use crate::steps::failing_rows::screen;
 use crate::steps::stateful::Prelude;
@@ -28,6 +25,10 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_operator::transform::AddWeights;
 use highwater_plan::{Action, Emit, Route, SourceStep, StepId, upstream};
+use highwater_start::backfill::dropped_tables::{ConvertRows, DroppedTable, with_stored_types};
+use highwater_start::backfill::roles::{Backfill, Correction, FormerStates};
+use highwater_start::backfill::sink_keys::KeyedSink;
+use highwater_start::beginning::Beginning;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -42,7 +43,8 @@ impl<'scope> Dataflow<'scope, '_> {
             return rows;
         }
         let receivers = first_receivers(&self.local.workers, self.scope.peers());
-        let (past, reports) = reread(self.scope, id, definition, receivers, self.local);
+        let tracked = tracked(definition.clone(), &self.shared.sources.last_read, self.local);
+        let (past, reports) = reread(self.scope, id, &tracked, receivers, self.local);
         self.past_reports.insert(id, broadcast(reports, &self.local.workers));
         self.scope.concatenate([past, rows])
     }
@@ -54,20 +56,19 @@ impl<'scope> Dataflow<'scope, '_> {
         definition: &SourceStep,
         rows: Rows<'scope>,
     ) -> Result<Rows<'scope>> {
-        let Some(checkpoints) = &self.local.checkpoints else { return Ok(rows) };
+        let Some(checkpoints) = self.local.mode.restores_from() else { return Ok(rows) };
         let Beginning { backfill, first, .. } = &checkpoints.beginning;
         let Some(&DroppedTable { step, ref state, .. }) = backfill.converted.get(&id) else { return Ok(rows) };
         let times = backfill.state_times(*first);
         let names = [(self.plan.steps[step].name.clone(), state.name.clone())].into();
         let mut beginning = Beginning::for_replay(backfill.former.clone(), names, *first, Vec::new());
         beginning.backfill.from_state.insert(step);
-        beginning.backfill.is_former = true;
         let local = Local {
             plan: Arc::new(with_stored_types(self.plan, step, state)),
-            checkpoints: Some(Arc::new(Checkpoints::for_reading(checkpoints.store.clone(), beginning))),
+            mode: Mode::Former(Arc::new(Checkpoints::for_reading(checkpoints.store.clone(), beginning))),
             ..self.local.clone()
         };
-        let mut former = Dataflow::new(self.scope, &local)?;
+        let mut former = Dataflow::new(self.scope, &local, self.shared)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         // the steps of the run take no rows before these times
         former.replay_rounds = times.start..times.end.min(times.start + former.replay_rounds.end);
@@ -99,9 +100,9 @@ impl<'scope> Dataflow<'scope, '_> {
     /// The `rows` of step `id`, and before them its earlier ones if it repeats those.
     pub(super) fn with_repetition(&self, id: StepId, rows: Rows<'scope>) -> Result<Rows<'scope>> {
         let (plan, local) = (self.plan, self.local);
-        let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.backfill().repeated.contains(&id)) else {
+        if !local.backfill().repeated.contains(&id) {
             return Ok(rows);
-        };
+        }
         let operator = operator_of(plan, id, local.worker, local.context.workers)?;
         let operator = operator.ok_or_else(|| Error::internal("a step to repeat has no operator"))?;
         let mut state = OperatorState::new(id, operator, false, local);
@@ -114,7 +115,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let sources = plan.watermark_sources(id);
         let (reports, watermarks) = (self.past_reports_of(&sources), self.watermarks(id, &sources));
         let feed = Feed { rows: past.map(screened).collect(), reports, watermarks };
-        let prelude = Prelude::Repetition(checkpoints.beginning.mark_of(&plan.steps[id].name));
+        let prelude = Prelude::Repetition(local.beginning().mark_of(&plan.steps[id].name));
         let repeated = self.operator(id, feed, Rc::new(RefCell::new(state)), None, prelude);
         Ok(self.scope.concatenate([repeated.rows, rows]))
     }
@@ -144,7 +145,7 @@ impl<'scope> Dataflow<'scope, '_> {
 
     /// Builds the last steps before `sinks` a second time, over the `states` that their former query has left.
     fn undo_rows_of(&mut self, states: &FormerStates, sinks: &[StepId]) -> Result<()> {
-        let Some(checkpoints) = &self.local.checkpoints else { return Ok(()) };
+        let Some(checkpoints) = self.local.mode.restores_from() else { return Ok(()) };
         let Beginning { backfill, first, .. } = &checkpoints.beginning;
         let names = states.iter().map(|(id, state)| (self.plan.steps[*id].name.clone(), state.clone())).collect();
         // its rows come before all others
@@ -159,8 +160,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let migrations = states.keys().filter_map(migration_of).collect();
         let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), migrations, ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
-        let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
-        let mut former = Dataflow::new(self.scope, &local)?;
+        let local = Local { mode: Mode::Former(Arc::new(checkpoints)), ..self.local.clone() };
+        let mut former = Dataflow::new(self.scope, &local, self.shared)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         for id in (0..self.plan.steps.len()).filter(|id| local.backfill().emits(*id)) {
             former.outputs[id] = match local.backfill().from_state.contains(&id) {

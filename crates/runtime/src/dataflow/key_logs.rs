@@ -2,17 +2,15 @@
 
 use super::Dataflow;
 use super::coalesce::coalesce;
-use crate::operators::{StepOperator, edge_schema};
 use crate::backfill::edges::OnlyInsertions;
 use crate::backfill::former_keys::read_former_keys;
-use highwater_start::backfill::roles::{KeyRecord, LogRole};
-use highwater_start::backfill::sink_keys::KeyedSink;
-use crate::state::key_log::{KeyLog, LogWriter};
-use crate::context::checkpoints::Checkpoints;
-use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
 use crate::collections::edge::drop_replayed;
+use crate::context::checkpoints::Checkpoints;
+use crate::operators::{StepOperator, edge_schema};
 use crate::sink::takes_insertions_only;
+use crate::state::key_log::{KeyLog, LogWriter};
 use crate::state::operator_state::OperatorState;
+use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
 use crate::steps::stateful::{Prelude, StepInput, stateful};
 use crate::steps::{Rows, Site, router, stateless};
 use highwater_checkpoint::object::{self, Section};
@@ -20,6 +18,8 @@ use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_plan::operator::{OneInput, Operator, Output};
 use highwater_plan::{Route, StepId};
+use highwater_start::backfill::roles::{KeyRecord, LogRole};
+use highwater_start::backfill::sink_keys::KeyedSink;
 use std::cell::RefCell;
 use std::rc::Rc;
 use timely::dataflow::channels::pact::DistributorPact;
@@ -28,7 +28,7 @@ use timely::dataflow::operators::Concatenate;
 impl<'scope> Dataflow<'scope, '_> {
     /// Builds the key log of sink `id`, if it has one.
     pub(super) fn add_key_log(&mut self, id: StepId) -> Result<()> {
-        let checkpoints = self.local.checkpoints.as_ref().filter(|_| self.local.takes_checkpoints());
+        let checkpoints = self.local.mode.checkpoints_to();
         let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return Ok(()) };
         let Some(KeyRecord::Log(role)) = sink.record(&checkpoints.beginning) else { return Ok(()) };
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };

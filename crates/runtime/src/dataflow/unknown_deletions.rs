@@ -1,8 +1,8 @@
 //! Brings the deletions of keys that a pipeline has never read to the [copies](UnknownDeletions) of their table, and to no other reader.
 
 use super::Dataflow;
-use crate::exchange::Packet;
 use crate::collections::edge::drop_replayed;
+use crate::exchange::Packet;
 use crate::steps::{RowOutput, Rows, Site, epoch_of, stateless};
 use arrow::array::{ArrayRef, Int64Array, new_null_array};
 use arrow::datatypes::SchemaRef;

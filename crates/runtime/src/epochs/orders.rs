@@ -95,7 +95,7 @@ pub struct AssignedSplit {
 
 impl AssignedSplit {
     /// A split with this number and name, of which nothing was read.
-    pub(super) fn whole((number, name): (u32, String)) -> Self {
+    pub(crate) fn whole((number, name): (u32, String)) -> Self {
         AssignedSplit { number, start: SplitStart::whole(name), watermark: Watermark::NONE }
     }
 }

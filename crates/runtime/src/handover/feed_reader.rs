@@ -1,7 +1,7 @@
 //! Reads a follower's feeds in order, each once its checkpoint is committed.
 
-use crate::context::mode::StoredBatches;
 use crate::process::handover::give_up;
+use crate::source::shared::StoredBatches;
 use highwater_checkpoint::feed::{Feed, FollowerId};
 use highwater_checkpoint::log::{Binding, Log};
 use highwater_checkpoint::manifest::Manifest;

@@ -1,9 +1,7 @@
 //! The primary's side on worker 0: it has the workers record, admits the follower, and makes a feed of each checkpoint.
 
-use crate::context::recorder::{Recorded, add_digests, compared_states};
-use highwater_start::obstacles::describe_columns;
-use highwater_start::beginning::Beginning;
 use crate::context::local::Local;
+use crate::context::recorder::{Recorded, add_digests, compared_states};
 use crate::epochs::orders::Order;
 use highwater_checkpoint::feed::{Base, Digests, Feed, FollowerId};
 use highwater_checkpoint::log::Binding;
@@ -12,6 +10,8 @@ use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use highwater_plan::Plan;
+use highwater_start::beginning::Beginning;
+use highwater_start::obstacles::describe_columns;
 use tracing::info;
 
 /// Turns requests to admit or dismiss a follower into orders of the metronome.

@@ -2,21 +2,26 @@
 
 use super::feed_reader::{FeedReader, Fetched, poll_interval};
 use super::readiness::{PROBATION_MAX, Readiness};
+use super::shadow::ShadowCheckpoints;
 use super::splits::FollowedSplits;
 use super::start::expect_wanted;
-use crate::process::handover::{Progress, give_up};
 use super::takeover;
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::epochs::orders::{Order, Orders};
+use crate::process::handover::{Progress, give_up};
 use crate::process::io_thread::IoThread;
+use crate::source::shared::Sources;
+use crate::startup::PreparedSources;
 use highwater_checkpoint::feed::Digests;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros};
 use highwater_plan::Interval;
+use highwater_start::StartOptions;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
@@ -34,6 +39,8 @@ pub(crate) enum Beat {
     /// It sends the orders for the open epoch, and opens this one.
     Epoch(Orders, Epoch),
     Wait,
+    /// It sends the orders to go live, and opens the first epoch of these checkpoints.
+    TakeOver(Orders, Arc<Checkpoints>, Box<PreparedSources>),
     /// It goes on as in a run that has begun from these checkpoints.
     Live(Arc<Checkpoints>),
 }
@@ -48,6 +55,8 @@ enum Stage {
 
 pub(crate) struct Pacemaker {
     checkpoints: Arc<Checkpoints>,
+    sources: Rc<Sources>,
+    options: StartOptions,
     stage: Stage,
     reader: Arc<Mutex<FeedReader>>,
     polls: IoThread<(), Result<Option<Fetched>>>,
@@ -70,8 +79,10 @@ pub(crate) struct Pacemaker {
 
 impl Pacemaker {
     /// `None` unless the run is a follower. `waker` runs the metronome.
-    pub fn new(local: &Local, waker: Waker) -> Result<Option<Self>> {
-        let Some((checkpoints, role)) = local.checkpoints.as_ref().zip(local.follower_role()) else { return Ok(None) };
+    pub fn new(local: &Local, sources: &Rc<Sources>, options: &StartOptions, waker: Waker) -> Result<Option<Self>> {
+        let Some((checkpoints, role)) = local.mode.checkpoints_to().zip(local.beginning().follower.as_ref()) else {
+            return Ok(None);
+        };
         let beginning = &checkpoints.beginning;
         let Some((follower, base)) = beginning.follower_id().zip(beginning.manifest.as_ref()) else { return Ok(None) };
         let reader = Arc::new(Mutex::new(FeedReader::new(&checkpoints.store, follower)?));
@@ -84,6 +95,8 @@ impl Pacemaker {
         };
         Ok(Some(Pacemaker {
             checkpoints: Arc::clone(checkpoints),
+            sources: Rc::clone(sources),
+            options: options.clone(),
             stage: Stage::Following,
             reader,
             polls,
@@ -106,7 +119,7 @@ impl Pacemaker {
     }
 
     /// The next thing to do while `epoch` is open.
-    pub fn beat(&mut self, epoch: Epoch, local: &Local) -> Result<Beat> {
+    pub fn beat(&mut self, epoch: Epoch, shadow: &mut ShadowCheckpoints, local: &Local) -> Result<Beat> {
         let handover = local.control.handover();
         if handover.promotion.get().is_none() {
             expect_wanted(local)?;
@@ -115,19 +128,19 @@ impl Pacemaker {
             return Ok(if local.probe.less_than(&epoch) { Beat::Wait } else { Beat::Live(Arc::clone(checkpoints)) });
         }
         if epoch == local.first_epoch() {
-            return Ok(self.store_backfill(epoch, local));
+            return Ok(self.store_backfill(epoch, shadow, local));
         }
         self.fetch(local)?;
-        let pending = local.following.expected.borrow().len();
+        let pending = shadow.expected.len();
 
         if pending < IN_FLIGHT_MAX
             && self.has_room(local)
-            && let Some(orders) = self.replay(epoch, local)?
+            && let Some(orders) = self.replay(epoch, shadow, local)?
         {
             return Ok(Beat::Epoch(orders, epoch + 1));
         }
         match &self.stage {
-            Stage::Following => self.report_progress(local)?,
+            Stage::Following => self.report_progress(shadow.verified, local)?,
             Stage::Started(last) if self.fetched_until == last.epoch && self.feeds.is_empty() && pending == 0 => {
                 return self.go_live(epoch, Manifest::clone(last), local);
             }
@@ -145,14 +158,14 @@ impl Pacemaker {
     }
 
     /// Takes a shadow checkpoint as soon as state is restored and backfilled, so that the takeover need not store that state.
-    fn store_backfill(&mut self, first: Epoch, local: &Local) -> Beat {
+    fn store_backfill(&mut self, first: Epoch, shadow: &mut ShadowCheckpoints, local: &Local) -> Beat {
         if local.probe.less_than(&first) {
             if local.backfill().is_active() {
                 local.control.handover().set_progress(Progress::Backfilling);
             }
             return Beat::Wait;
         }
-        local.following.expected.borrow_mut().insert(first, Digests::new());
+        shadow.expected.insert(first, Digests::new());
         Beat::Epoch(self.splits.empty_epoch(&local.plan, self.wall, true), first + 1)
     }
 
@@ -170,7 +183,7 @@ impl Pacemaker {
             return Ok(());
         }
         if let (Stage::Following, Some(order)) = (&self.stage, local.control.handover().promotion.get()) {
-            let last = takeover::start(local, &self.checkpoints, &mut lock(&self.reader), order)?;
+            let last = takeover::start(local, &self.options, &mut lock(&self.reader), order)?;
             self.stage = Stage::Started(Box::new(last));
         }
         let is_due = match &self.stage {
@@ -184,20 +197,20 @@ impl Pacemaker {
     }
 
     /// The orders that replay the primary's next epoch as `epoch`, if it has been fetched.
-    fn replay(&mut self, epoch: Epoch, local: &Local) -> Result<Option<Orders>> {
+    fn replay(&mut self, epoch: Epoch, shadow: &mut ShadowCheckpoints, local: &Local) -> Result<Option<Orders>> {
         let Some(Fetched { feed, inputs, behind }) = self.feeds.front_mut() else { return Ok(None) };
         let binding = feed.bindings.get(self.ordered).ok_or_else(|| Error::corrupt("a feed has no epochs"))?;
         self.ordered += 1;
         self.wall = binding.wall;
         self.open.push_back((epoch, binding.records()));
-        let mut stored = local.following.inputs.borrow_mut();
+        let mut stored = self.sources.stored_inputs.borrow_mut();
         for (origin, rows) in inputs.remove(&binding.epoch).into_iter().flatten() {
             stored.entry((epoch, origin.table.clone())).or_default().push_back((origin, rows));
         }
         // No source takes the rows of a table that the new version has dropped.
         stored.retain(|(of, _), _| local.probe.less_equal(of));
         let is_end = self.ordered == feed.bindings.len();
-        let mut expected = local.following.expected.borrow_mut();
+        let expected = &mut shadow.expected;
         // A follower that is behind gains by not waiting for a checkpoint of each feed.
         let checkpoint = is_end && (behind.is_none() || expected.is_empty());
         let orders = self.splits.replay(&local.plan, feed, binding, checkpoint)?;
@@ -212,8 +225,8 @@ impl Pacemaker {
         Ok(Some(orders))
     }
 
-    fn report_progress(&mut self, local: &Local) -> Result<()> {
-        let Some(stored) = local.following.verified.get() else { return Ok(()) };
+    fn report_progress(&mut self, verified: Option<Epoch>, local: &Local) -> Result<()> {
+        let Some(stored) = verified else { return Ok(()) };
         while self.unverified.pop_front_if(|end| *end <= stored).is_some() {
             self.verified += 1;
         }
@@ -234,10 +247,11 @@ impl Pacemaker {
         let first = log.last_epoch().unwrap_or(0).max(epoch) + 2;
         let former = (!local.backfill().corrected.is_empty()).then(|| serde_json::to_string(&last));
         let former = former.transpose().map_err(|error| Error::internal(error.to_string()))?;
-        let resumed = Arc::new(takeover::resume(local, &self.checkpoints, log, last, first)?);
-        local.following.resumed.replace(Some(Arc::clone(&resumed)));
-        self.stage = Stage::Resumed(resumed);
+        let (resumed, prepared) = takeover::resume(local, &self.checkpoints, &self.options, log, last, first)?;
+        let resumed = Arc::new(resumed);
+        self.stage = Stage::Resumed(Arc::clone(&resumed));
         let order = Order::GoLive { first, wall: self.wall, former };
-        Ok(Beat::Epoch((0..local.context.workers as u64).map(|worker| (worker, order.clone())).collect(), first))
+        let orders = (0..local.context.workers as u64).map(|worker| (worker, order.clone())).collect();
+        Ok(Beat::TakeOver(orders, resumed, Box::new(prepared)))
     }
 }

@@ -1,16 +1,21 @@
 //! A follower's shadow checkpoints, which are stored but not committed. At each one it compares its results with the primary's.
 
-use crate::process::handover::give_up;
-use crate::context::recorder::{Recorded, add_digests};
 use crate::checkpointing::writer::Ack;
-use crate::context::local::Local;
+use crate::context::recorder::{Recorded, add_digests};
+use crate::process::handover::give_up;
 use highwater_checkpoint::feed::{Digests, FollowerId};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;
-use std::collections::BTreeSet;
+use highwater_core::time::Epoch;
+use highwater_start::beginning::Beginning;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(crate) struct ShadowCheckpoints {
+    /// The primary's digests for each shadow checkpoint in progress.
+    pub(super) expected: BTreeMap<Epoch, Digests>,
+    /// The last shadow checkpoint that is stored and verified.
+    pub(super) verified: Option<Epoch>,
     digests: Digests,
     /// The paths of the objects that workers have acknowledged, and that were needed at the last checkpoint.
     objects: BTreeSet<String>,
@@ -23,14 +28,13 @@ impl ShadowCheckpoints {
     }
 
     /// Fails unless the results up to `manifest` are those of the primary.
-    pub fn verify(&mut self, manifest: &Manifest, recorded: Vec<Recorded>, local: &Local) -> Result<()> {
+    pub fn verify(&mut self, manifest: &Manifest, recorded: Vec<Recorded>, beginning: &Beginning) -> Result<()> {
         recorded.into_iter().for_each(|share| add_digests(&mut self.digests, share.digests));
-        let expected = local.following.expected.borrow_mut().remove(&manifest.epoch).unwrap_or_default();
+        let expected = self.expected.remove(&manifest.epoch).unwrap_or_default();
 
         let differs = |state: &&String| expected.get(*state).unwrap_or(&0) != self.digests.get(*state).unwrap_or(&0);
-        let Some(state) = local.follower_role().and_then(|role| role.compared.keys().find(differs)) else {
-            local.following.verified.set(Some(manifest.epoch));
-            local.early_tick.wake();
+        let Some(state) = beginning.follower.as_ref().and_then(|role| role.compared.keys().find(differs)) else {
+            self.verified = Some(manifest.epoch);
             return Ok(());
         };
         let caption = manifest.lineages.get(state).map_or(state, |lineage| &lineage.caption);

@@ -1,6 +1,5 @@
 //! Turns the primary's bindings into the reports that the follower's workers have to make.
 
-use highwater_start::beginning::Beginning;
 use crate::epochs::assignment::Assignment;
 use crate::epochs::orders::{AssignedSplit, Order, Orders};
 use crate::source::recorded::recorded_report;
@@ -11,6 +10,7 @@ use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Report, SplitReport, Watermark};
 use highwater_plan::{Plan, SourceStep, StepId};
+use highwater_start::beginning::Beginning;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 

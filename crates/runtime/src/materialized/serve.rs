@@ -4,21 +4,22 @@
 //! back. After a restart a view is opened from its stored layers, or else collections send their rows again; these belong to the epoch before the first one, which is that of
 //! the checkpoint. The changes of [partial epochs](super::partial_epochs) are published with the next whole one.
 
+use super::partial_epochs::PartialEpochs;
 use super::view_store::ViewStore;
 use super::view_writer::ViewWriter;
+use crate::context::local::Local;
+use crate::epochs::reports::Reports;
+use crate::epochs::watermarks::Watermarks;
+use crate::exchange::Router;
+use crate::source::absent::AbsentTables;
+use crate::source::commits::has_whole_commits;
 use crate::state::indexes::StoredIndex;
 use crate::state::step_checkpoint::StepDelta;
-use crate::exchange::Router;
-use crate::context::local::Local;
-use crate::epochs::watermarks::Watermarks;
-use crate::epochs::reports::Reports;
-use crate::source::commits::has_whole_commits;
 use crate::steps::epoch_buffer::EpochBuffer;
 use crate::steps::stateful::StepOutputs;
 use crate::steps::{Rows, Site, epoch_of, least};
-use highwater_core::batch::Batch;
 use highwater_core::batch::changes::added;
-use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
@@ -54,6 +55,8 @@ pub fn serve<'scope>(
     mut views: Vec<ViewInput<'scope>>,
     reports: Stream<'scope, Epoch, Reports>,
     view_store: Arc<ViewStore>,
+    partial_epochs: Rc<PartialEpochs>,
+    absent: Rc<AbsentTables>,
     local: &Local,
 ) -> Result<StepOutputs<'scope>> {
     // only worker 0 has the rows of views
@@ -72,12 +75,13 @@ pub fn serve<'scope>(
     let lakes = local.plan.sources().filter(|(id, step)| has_whole_commits(&local.plan, step) && is_viewed(id));
     let lakes: Vec<u32> = lakes.map(|(id, _)| id as u32).collect();
     if !lakes.is_empty() {
-        local.partial_epochs.watch();
+        partial_epochs.watch();
     }
     for ViewInput { rows, router, site, watermarks, .. } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
-        if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
-            local.partial_epochs.watch();
+        let read = local.plan.sources_of(site.id);
+        if local.plan.sources().any(|(id, step)| read.contains(&id) && step.source.log().is_some()) {
+            partial_epochs.watch();
         }
         let sources = local.plan.sources_of(site.id).into_iter();
         awaited.push(Vec::from_iter(sources.filter(|source| local.host_of(*source).is_some())));
@@ -89,10 +93,10 @@ pub fn serve<'scope>(
     }
     let awaits_columns = local.backfill().has_incomplete_rows();
     if awaits_columns {
-        local.partial_epochs.watch();
+        partial_epochs.watch();
     }
     if awaits_columns || local.may_begin_in_transaction() {
-        local.partial_epochs.insert(local.first_epoch() - 1);
+        partial_epochs.insert(local.first_epoch() - 1);
     }
     let mut reports = builder.new_input(reports, Pipeline);
     let (_, done) = builder.new_output();
@@ -103,8 +107,6 @@ pub fn serve<'scope>(
     let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
     // the time of all rows from state
     let restored = local.backfill().state_times(first).end.saturating_sub(1);
-    let partial_epochs = Rc::clone(&local.partial_epochs);
-    let absent = Rc::clone(&local.absent);
     builder.build(move |_| {
         // the last epoch that was given to the writers, if it is not published
         let mut withheld: Option<Epoch> = None;

@@ -6,9 +6,9 @@
 use super::chunks::{Chunk, Chunks};
 use super::layer::Layer;
 use super::usage::Usage;
-use crate::state::indexes::StoredIndex;
 use crate::context::local::Local;
 use crate::spill::downloads::Downloads;
+use crate::state::indexes::StoredIndex;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;

@@ -88,7 +88,7 @@ impl ViewWriter {
     pub fn open(site: Site, index: Option<StoredIndex>, mark: Watermark) -> Result<Self> {
         let mut writer = ViewWriter::new(site);
         writer.stored = index.map(StoredView::new);
-        if let Some((stored, checkpoints)) = writer.stored.as_mut().zip(writer.site.local.checkpoints.as_ref())
+        if let Some((stored, checkpoints)) = writer.stored.as_mut().zip(writer.site.local.mode.restores_from())
             && let Some((totals, layers)) = stored.open(&checkpoints.store, &writer.schema, &writer.usage)?
         {
             writer.layers = layers;

@@ -1,7 +1,6 @@
 //! The counters in Prometheus' format. docs/reference/metrics.md lists them; a test compares it with what is served.
 
-use super::{Metrics, Role, SplitProgress, StepCounters};
-use super::usage;
+use super::{Metrics, Role, SplitProgress, StepCounters, usage};
 use highwater_connector::table_status::TableState;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark};

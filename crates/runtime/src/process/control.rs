@@ -1,9 +1,9 @@
 //! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
 
 use super::handover::Handover;
-use highwater_start::suspect::Suspect;
 use highwater_core::error::Error;
 use highwater_core::error::poison::lock;
+use highwater_start::suspect::Suspect;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
@@ -120,7 +120,12 @@ impl RunControl {
     /// True on process 0 once the run has committed a checkpoint before the end of its input, and the sinks of this process have taken it.
     /// The commit alone would prove too little: an exactly-once sink writes only after it.
     pub fn has_worked(&self) -> bool {
-        self.has_committed.load(Ordering::Acquire) && self.untried_publishers.load(Ordering::Acquire) == 0
+        self.has_committed() && self.untried_publishers.load(Ordering::Acquire) == 0
+    }
+
+    /// True on process 0 once the run has committed a checkpoint before the end of its input.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.has_committed.load(Ordering::Acquire)
     }
 
     pub(crate) fn on_commit(&self) {

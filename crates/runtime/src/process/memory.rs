@@ -4,12 +4,11 @@
 //! consumers shrink. Only beyond the limit, or beyond the budget in a full container, does the run fail. A thread does the checking, because
 //! a worker may allocate for seconds without returning: in a restore, or when a hash table doubles.
 
+use super::budget::{Budget, Parts, Pressure};
 use super::container::Container;
 use super::control::RunControl;
 use super::huge_pages;
-use crate::metrics::usage;
-use crate::metrics::Metrics;
-use super::budget::{Budget, Parts, Pressure};
+use crate::metrics::{Metrics, usage};
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, Result};
 use highwater_core::memory::{self, Part, Purpose};

@@ -4,8 +4,8 @@
 //! environment. Its standard input is a pipe that only the parent holds open, so a child that outlives its parent notices that.
 //! Signals are sent only to children that have not been reaped, so never to a process that was not started here.
 
-use highwater_mesh::{Peers, SECRET_ENV, Secret};
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_mesh::{Peers, SECRET_ENV, Secret};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;

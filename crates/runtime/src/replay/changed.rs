@@ -1,14 +1,9 @@
 //! Replays of another definition than the one that has run: what it would have written, had it been submitted before the recorded epochs.
 
 use super::scans::{ScanReason, Scans};
-use crate::context::replay::{Extras, Replay};
 use super::{RunningReplay, launch, splits};
-use highwater_start::backfill::{BackfillOptions, Decision};
-use highwater_start::beginning::{Beginning, migrations, skips};
-use highwater_start::options::StartFrom;
-use crate::startup::checkpoint_to_restore;
+use crate::context::replay::{Extras, Replay};
 use highwater_checkpoint::history::RecordedEpochs;
-use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::{Binding, Log, SourceBinding};
 use highwater_checkpoint::manifest::{Manifest, SourceState};
 use highwater_checkpoint::store::Store;
@@ -16,6 +11,9 @@ use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{SplitReport, Watermark};
 use highwater_plan::{Action, Plan, SourceStep};
+use highwater_start::backfill::{BackfillOptions, Decision};
+use highwater_start::beginning::Beginning;
+use highwater_start::{Purpose, Start, StartFrom, Stored, checkpoint_to_restore, prepare};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The way in which a definition is replayed.
@@ -56,21 +54,18 @@ impl ChangedReplay {
         change: Change,
         context: &Context,
     ) -> Result<Self> {
-        let mut manifest = recorded.checkpoint.clone().map_or_else(|| newest_checkpoint(store), Ok)?;
-        translate(&mut manifest, &plan);
-        // the stop before a change publishes them
-        manifest.targets.mark_published();
+        let checkpoint = recorded.checkpoint.clone().map_or_else(|| newest_checkpoint(store), Ok)?;
         let mut notes = Vec::new();
-        let decision = decide(&manifest, &plan, change, &mut notes, context)?;
-        match decision.expect_possible() {
-            Err(refusal) if recorded.checkpoint.is_none() => {
-                notes.push(format!("a submission would be refused: {refusal}"))
-            }
-            possible => possible?,
+        let Start { decision, mut beginning, refusal, unchecked, .. } =
+            prepare_change(&plan, store, &checkpoint, change, &mut notes, context)?;
+        match refusal {
+            Some(refusal) if recorded.checkpoint.is_some() => return Err(refusal),
+            Some(refusal) => notes.push(format!("a submission would be refused: {refusal}")),
+            None => {}
         }
-        let stored_sources = manifest.sources.clone();
-        let states = decision.restore(&mut manifest);
-        remove_former_splits(&mut recorded, &stored_sources, &manifest);
+        notes.extend(unchecked.iter().map(|question| format!("a submission also checks {question}")));
+        let manifest = beginning.manifest.as_ref().ok_or_else(|| Error::internal("a diff has no checkpoint"))?;
+        remove_former_splits(&mut recorded, &checkpoint.sources, manifest);
 
         let mut needed_scans = BTreeMap::new();
         for (_, step) in plan.sources() {
@@ -84,18 +79,15 @@ impl ChangedReplay {
                 ));
             }
         }
-        let mut unread = unrepeatable_tables(&plan, &manifest);
+        let mut unread = unrepeatable_tables(&plan, manifest);
         unread.extend(needed_scans.keys().cloned());
         recorded.remove_tables(&unread);
 
-        let mut beginning = Beginning::for_replay(None, BTreeMap::new(), recorded.first(), skips(&Log::read(store)?));
-        if let Some(checkpoint) = &mut recorded.checkpoint {
-            checkpoint.sources.clone_from(&manifest.sources);
-            beginning.states = states;
-            beginning.migrations = migrations(&decision.matches);
-            beginning.backfill = decision.backfill.clone();
-            beginning.manifest = Some(manifest);
+        match &mut recorded.checkpoint {
+            Some(checkpoint) => checkpoint.sources.clone_from(&manifest.sources),
+            None => beginning = Beginning { skips: beginning.skips, ..Beginning::default() },
         }
+        beginning.first = recorded.first();
         Ok(ChangedReplay {
             decision,
             needed_scans,
@@ -138,26 +130,35 @@ impl ChangedReplay {
     }
 }
 
-/// Decides as a start would. A diff loses nothing, so where that needs `--allow-dropped-state`, it adds a note and goes on with the flag.
-fn decide(
-    manifest: &Manifest,
+/// Prepares the start from `checkpoint`. A diff loses nothing, so where that needs `--allow-dropped-state`, it adds a note and goes on with
+/// the flag.
+fn prepare_change(
     plan: &Plan,
+    store: &Store,
+    checkpoint: &Manifest,
     change: Change,
     notes: &mut Vec<String>,
     context: &Context,
-) -> Result<Decision> {
-    let Change::After(options) = change else {
-        let options = BackfillOptions { drop_state: true, ..BackfillOptions::default() };
-        return Decision::showing(manifest, plan, options, context, &Default::default(), true);
+) -> Result<Start> {
+    let log = Log::read(store)?;
+    let prepare_with = |options: BackfillOptions, purpose| {
+        let mut stored = Stored::with(store, &log, Some(checkpoint.clone()));
+        // The stop before a change publishes them.
+        stored.assume_published();
+        prepare(plan, stored, &options.into(), purpose, context)
     };
-    let decision = Decision::new(manifest, plan, options, context)?;
-    if options.drop_state || decision.expect_possible().is_ok() {
-        return Ok(decision);
+    let Change::After(options) = change else {
+        return prepare_with(BackfillOptions { drop_state: true, ..BackfillOptions::default() }, Purpose::Baseline);
+    };
+    let start = prepare_with(options, Purpose::Diff)?;
+    if options.drop_state || start.refusal.is_none() {
+        return Ok(start);
     }
-    let with_flag = Decision::new(manifest, plan, BackfillOptions { drop_state: true, ..options }, context)?;
-    if !decision.dropped.is_empty() {
-        notes.push(format!("the change needs --allow-dropped-state, for {}", decision.dropped.join(", ")));
-    } else if with_flag.expect_possible().is_ok() {
+
+    let with_flag = prepare_with(BackfillOptions { drop_state: true, ..options }, Purpose::Diff)?;
+    if !start.decision.dropped.is_empty() {
+        notes.push(format!("the change needs --allow-dropped-state, for {}", start.decision.dropped.join(", ")));
+    } else if with_flag.refusal.is_none() {
         notes.push("the change needs --allow-dropped-state".to_owned());
     }
     Ok(with_flag)

@@ -1,10 +1,8 @@
 //! Replays recorded epochs without the state before them, so that their input and results can become a test.
 
 use super::changed::{newest_checkpoint, unrepeatable_tables};
-use crate::context::replay::{Extras, Replay};
 use super::{RunningReplay, launch, splits};
-use highwater_start::beginning::{Beginning, skips};
-use highwater_start::comparison::Comparison;
+use crate::context::replay::{Extras, Replay};
 use highwater_checkpoint::history::RecordedEpochs;
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::log::Log;
@@ -12,6 +10,8 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_plan::Plan;
+use highwater_start::beginning::{Beginning, skips};
+use highwater_start::comparison::Comparison;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

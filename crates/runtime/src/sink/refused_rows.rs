@@ -37,7 +37,7 @@ impl RefusedRows {
         let local = &site.local;
         let plan = &local.plan;
         let mut source = plan.source_of_refused_rows(site.id);
-        let has_skip_flag = local.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.beginning.skip_refused);
+        let has_skip_flag = local.beginning().skip_refused;
         if source.is_none() && has_skip_flag && !plan.is_behind_dead_letters(site.id) {
             source = plan.sources_of(site.id).first().copied();
         }
@@ -45,7 +45,7 @@ impl RefusedRows {
         if source.is_none() && !emits_only_dead_letters(plan, from) {
             return Ok(None);
         }
-        let check = match local.replay {
+        let check = match local.mode.recorded() {
             Some(_) => RowCheck::offline(plan, site.id),
             None => RowCheck::open(plan, site.id, &local.context)?,
         };

@@ -3,9 +3,9 @@
 //! All rows go to worker 0. An epoch is sent when it is complete, and then counts as written.
 
 use super::ProgressStream;
-use crate::exchange::Router;
 use crate::context::local::Local;
 use crate::context::replay::EpochResults;
+use crate::exchange::Router;
 use crate::steps::poller::Poller;
 use crate::steps::{Rows, Site, least};
 use crossbeam_channel::{Sender, TrySendError};

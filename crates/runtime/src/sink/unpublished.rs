@@ -1,22 +1,23 @@
 //! Publishes the records that an earlier generation has left, before a run that cannot take them over begins (ADR 6).
 
-use highwater_start::changed_sinks::drop_outputs;
-use crate::state::step_checkpoint::{Staged, holds_output};
-use crate::context::local::Local;
-use crate::process::control::RunControl;
-use crate::process::io_thread::Offload;
 use super::groups::members::{Member, group_member_of, published_groups};
 use super::groups::publisher::GroupDriver;
 use super::publisher::{Refusals, check_history, publish_staged};
 use super::shared_commits::{commit_leftovers, shared_commits_of};
-use highwater_checkpoint::manifest::{Manifest, StoredTarget};
+use crate::context::local::Local;
+use crate::process::control::RunControl;
+use crate::process::io_thread::Offload;
+use crate::state::step_checkpoint::{Staged, holds_output};
+use highwater_checkpoint::manifest::StoredTarget;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::store::Store;
-use highwater_connector::{Context, Delivery, Publisher, ShardName};
+use highwater_connector::{Context, Publisher, ShardName};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Backoff, Epoch};
 use highwater_plan::{Plan, SinkStep, StepId};
+use highwater_start::beginning::Beginning;
+use highwater_start::unpublished::{Reason, Unpublished};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -31,37 +32,20 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: D
 /// Maximum number of shards that are published at the same time. Opening a publisher mostly waits for its target.
 const PARALLEL_MAX: usize = 16;
 
-/// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
-    /// Rows go to other shards, as when the number of workers has changed.
-    Rescaled,
-    /// The checkpoint is not restored.
-    Rewound,
-    /// A follower has made its outboxes before the checkpoint was taken.
-    Followed,
-    /// The input had ended.
-    Ended,
-}
-
 /// An attempt to publish a shard, or all shards that commit together. It gets the [`Refusals`] of the first one.
 type Attempt<'a> = Box<dyn FnMut(&mut Refusals) -> Result<()> + Send + 'a>;
 
-/// Publishes the records in `manifest`, and removes them from it.
+/// Publishes the `unpublished` records for the generation that has this `beginning`.
 pub(crate) fn publish_all(
     local: &Local,
     store: &Store,
-    incarnation: &str,
-    manifest: &mut Manifest,
-    reason: Reason,
-    generation: u64,
-    skip_refused: bool,
+    beginning: &Beginning,
+    unpublished: &Unpublished,
 ) -> Result<()> {
     let (plan, context) = (local.plan.as_ref(), &local.context);
-    // a sink with a single shard has the same one with any number of workers
-    let is_due =
-        |sink: &SinkStep| sink.delivery == Delivery::ExactlyOnce && (reason != Reason::Rescaled || !sink.sink.single());
-    let sinks = BTreeMap::from_iter(plan.sinks().filter(|(_, sink)| is_due(sink)));
+    let Beginning { ref incarnation, generation, skip_refused, .. } = *beginning;
+    let Unpublished { ref manifest, reason } = *unpublished;
+    let sinks = BTreeMap::from_iter(unpublished.sinks(plan));
     let describe = |id: StepId, shard: usize| {
         let step = &plan.steps[id].name;
         let name = shard_name(plan, sinks[&id], manifest.targets.present.get(step), incarnation, shard);
@@ -105,9 +89,7 @@ pub(crate) fn publish_all(
             attempts.push((refusals, Box::new(attempt)));
         }
     }
-    run_in_parallel(local, attempts)?;
-    drop_outputs(manifest, &sinks.keys().map(|id| plan.steps[*id].name.clone()).collect());
-    Ok(())
+    run_in_parallel(local, attempts)
 }
 
 /// Runs `attempts` until all have succeeded or one has failed for good. A simulation has no further threads.

@@ -3,10 +3,10 @@
 //! Otherwise a start would join the first rows with whatever part of the table it has read by then. Every worker sees all reports, so each
 //! decides by itself. Only the reading waits: epochs and checkpoints go on, and a replay needs none of this.
 
-use highwater_start::tables::is_lookup_table;
 use highwater_connector::Split;
 use highwater_core::time::{Epoch, Report};
 use highwater_plan::{Action, Plan, StepId, Tick};
+use highwater_start::tables::is_lookup_table;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //!
 //! A source with a [ceiling](super::ceilings) is also searched whenever its watermark has moved.
 
-use super::ceilings::{combined_sources, has_ceiling};
+use super::ceilings::{LastReports, combined_sources, has_ceiling};
 use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -102,11 +102,11 @@ impl Discovery {
     }
 
     /// Requests the searches that watermarks wait for, and returns the results of finished ones. Never blocks.
-    pub fn poll(&self, local: &Local) -> Result<Vec<Found>> {
-        if local.last_reports.take_changed() {
+    pub fn poll(&self, reports: Option<&LastReports>, local: &Local) -> Result<Vec<Found>> {
+        if let Some(reports) = reports.filter(|reports| reports.take_changed()) {
             for searcher in &self.searchers {
                 let Some(combined) = &searcher.combined else { continue };
-                let ceiling = local.last_reports.ceiling(searcher.source, combined, local.context.workers);
+                let ceiling = reports.ceiling(searcher.source, combined, local.context.workers);
                 if std::mem::replace(&mut *lock(&searcher.wanted), ceiling) != ceiling {
                     // a full channel wakes the thread as well
                     _ = searcher.wake.try_send(());

@@ -7,7 +7,6 @@ use crate::process::io_thread::IoThread;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::{Follower, SplitStart};
 use highwater_core::error::Result;
-use highwater_plan::Plan;
 use tracing::{debug, warn};
 
 /// For each follower, the positions of its table's splits.
@@ -22,10 +21,10 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Starts the followers of `plan`. There are none if they are not `wanted`, or if no source has one.
-    pub fn start(plan: &Plan, local: &Local, checkpoints: &Checkpoints, wanted: bool) -> Result<Self> {
-        let pipeline = &plan.settings.name;
-        let found = plan.sources().filter(|_| wanted);
+    /// Starts the followers of the sources, if the run reports its positions.
+    pub fn start(local: &Local, checkpoints: &Checkpoints) -> Result<Self> {
+        let pipeline = &local.plan.settings.name;
+        let found = local.plan.sources().filter(|_| checkpoints.maintenance.follow);
         let (tables, mut followers): (Vec<String>, Vec<Box<dyn Follower>>) =
             found.filter_map(|(_, step)| Some((step.table.clone(), step.source.follower(pipeline)?))).unzip();
         if followers.is_empty() {

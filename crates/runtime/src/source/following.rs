@@ -1,10 +1,10 @@
 //! A source in a [follower](crate::handover): it reads the rows of each epoch that the metronome orders, and makes the report that comes with the order.
 
 use super::recorded::{Goals, recorded_report};
+use super::stored_columns::project;
 use super::{Event, Reader, Turn};
 use crate::epochs::orders::{AssignedSplit, Order};
 use crate::process::handover::give_up;
-use super::stored_columns::project;
 use highwater_connector::{Polled, Split, SplitStart};
 use highwater_core::batch::bytes_of;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -107,7 +107,7 @@ impl Reader {
 
     /// Emits the batches that the primary has stored of the open epoch.
     fn take_stored_input(&mut self, outbox: &mut Vec<Event>) -> Result<()> {
-        let batches = self.local.following.inputs.borrow_mut().remove(&(self.epoch, self.step.table.clone()));
+        let batches = self.sources.stored_inputs.borrow_mut().remove(&(self.epoch, self.step.table.clone()));
         for (origin, rows) in batches.into_iter().flatten() {
             let turn = self.splits.iter().flatten().position(|open| open.number == origin.split);
             let turn = turn.ok_or_else(|| Error::corrupt("a feed has stored rows of a split that is not open"))?;

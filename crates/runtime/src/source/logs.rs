@@ -45,6 +45,7 @@ pub enum TurnEnd {
 }
 
 /// The logs that the sources of a plan read.
+#[derive(Default)]
 pub struct Logs {
     logs: Vec<RefCell<Log>>,
     /// For each source that reads a log, its index in `logs`.

@@ -4,12 +4,13 @@
 //! checkpoint and no stop. So a source divides the time that those steps have spent on its worker by the rows whose epochs are finished.
 //! That holds whatever filters, aggregates and exchanges lie between.
 
-use crate::steps::async_calls::{BusyTimes, ROUNDS_MIN, TARGET};
 use crate::context::local::Local;
 use crate::process::io_thread::Offload;
+use crate::steps::async_calls::{BusyTimes, ROUNDS_MIN, TARGET};
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, StepId, Tick, upstream};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The rows in flight at the start, unless a function is asynchronous and so declared as slow. Tiny epochs would make rows late that are in
@@ -23,6 +24,7 @@ const GROWTH_MAX: usize = 8;
 pub(super) struct Pacer {
     /// The steps behind the source that run external code.
     steps: Vec<StepId>,
+    async_busy_times: Rc<BusyTimes>,
     target: Duration,
     rows_min: usize,
     /// The number of rows that may be in flight.
@@ -37,7 +39,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// None if `source` has no such steps behind it, or if its epochs do not end by real time.
-    pub fn new(source: StepId, local: &Local) -> Option<Self> {
+    pub fn new(source: StepId, async_busy_times: &Rc<BusyTimes>, local: &Local) -> Option<Self> {
         let plan = &local.plan;
         let (Tick::Every(tick), Offload::Threads) = (plan.settings.tick, &local.budget.offload) else { return None };
         let is_behind = |id: &StepId| upstream(&plan.steps, *id, |step| &step.inputs).any(|from| from == source);
@@ -47,6 +49,7 @@ impl Pacer {
         let is_slow = steps.iter().any(|id| plan.steps[*id].action.concurrency().is_some());
         Some(Pacer {
             steps,
+            async_busy_times: Rc::clone(async_busy_times),
             target: TARGET.max(2 * tick),
             rows_min,
             allowed: if is_slow { rows_min } else { FIRST_ROWS },
@@ -84,7 +87,7 @@ impl Pacer {
         }
         let time_in = |id: &StepId| match &local.plan.steps[*id].action {
             action @ Action::Transform(_) if action.concurrency().is_some() => {
-                local.async_busy_time.borrow().get(id).copied().unwrap_or_default()
+                self.async_busy_times.borrow().get(id).copied().unwrap_or_default()
             }
             _ => local.counters(*id).busy_time(),
         };

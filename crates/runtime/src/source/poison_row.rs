@@ -5,15 +5,14 @@
 //! each, so that a panic happens before the next row is recorded. That identifies a single row. Rows that the log lists
 //! as skipped are treated as bad records when they are read.
 
-use std::sync::Mutex;
-use highwater_start::suspect::{Skip, Suspect};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::Refused;
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_core::time::Clock;
-use std::sync::{Arc, PoisonError};
+use highwater_start::suspect::{Skip, Suspect};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 

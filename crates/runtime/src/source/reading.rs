@@ -93,7 +93,7 @@ impl Reader {
         let budget = &self.local.budget;
         if footprint.is_full(self.epoch) {
             budget.end_early(self.epoch);
-            self.local.early_tick.wake();
+            self.sources.early_tick.wake();
         }
         // an epoch must be able to reach its number of rows, and a database's transaction is split only as a last resort
         let must_go_on = ends_by_rows || (is_awaited && !budget.is_short());
@@ -133,17 +133,17 @@ impl Reader {
         let half_full = self.in_flight.back().is_some_and(|(epoch, bytes)| *epoch == self.epoch && *bytes > budget / 2);
         let has_enough_calls = self.pacer.as_ref().is_some_and(|pacer| pacer.is_full(self.epoch));
         if half_full || has_enough_calls || self.in_flight_bytes >= budget {
-            self.local.early_tick.request();
+            self.sources.early_tick.request();
         }
         // with twice the budget, every transaction that fits into the budget fits into the epoch
-        let is_awaited = self.local.logs.begin_turn(self.id, self.epoch)
+        let is_awaited = self.sources.logs.begin_turn(self.id, self.epoch)
             || self.commits.as_ref().is_some_and(CommitReader::is_awaited);
         let budget = if is_awaited { budget.saturating_mul(2) } else { budget };
         // the calls for a commit of appended rows may take hours
         let is_paced = !is_awaited || (self.commits.is_some() && self.step.source.gives() == Gives::Rows);
         let room_for_calls = self.pacer.as_ref().filter(|_| is_paced).map_or(usize::MAX, Pacer::room);
         let waits_for_memory = self.waits_for_memory(rows_per_split != u64::MAX, is_awaited);
-        let room = if waits_for_memory { 0 } else { self.local.lookup_room.least(&self.lookups).min(room_for_calls) };
+        let room = if waits_for_memory { 0 } else { self.sources.lookup_room.least(&self.lookups).min(room_for_calls) };
         if self.in_flight_bytes >= budget || room == 0 {
             self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
         }
@@ -180,7 +180,7 @@ impl Reader {
                 _ => TurnEnd::Empty,
             };
             let now = self.local.context.clock.monotonic();
-            self.local.logs.end_turn(self.id, self.epoch, end, now);
+            self.sources.logs.end_turn(self.id, self.epoch, end, now);
             // a lookup may be full of rows that other workers have read for later epochs, and that wait for this one
             let may_be_stuck = end == TurnEnd::Progressing && room == 0 && !self.is_finishing();
             let end = if may_be_stuck { TurnEnd::Empty } else { end };
@@ -190,7 +190,7 @@ impl Reader {
     }
 
     pub(super) fn set_behind(&self, is_behind: bool) {
-        let mut behind = self.local.behind.borrow_mut();
+        let mut behind = self.sources.behind.borrow_mut();
         _ = if is_behind { behind.insert(self.id) } else { behind.remove(&self.id) };
     }
 
@@ -254,7 +254,7 @@ impl Reader {
         let aligns_watermarks = limits.rows_per_split == u64::MAX && self.step.time.is_some();
         let limit = if aligns_watermarks && !limits.is_awaited { self.alignment.limit() } else { Watermark::END };
         // the epochs that checkpoints record must have all rows, for replays and for queries that are added later
-        let may_skip = self.local.checkpoints.is_none();
+        let may_skip = self.local.mode.restores_from().is_none();
         let needed = may_skip.then(|| self.local.file_scans.needed_ranges(&self.local.plan, self.id)).flatten();
         while self.has_room(limits.in_flight_bytes)
             && let Some(turn) = queue.pop(limit)
@@ -355,7 +355,7 @@ impl Reader {
             outbox.push(Event::DeadLetters(dead_letters(&self.step.table, refused)?));
         }
         if rows.num_rows() > 0 {
-            if self.local.replay.is_none() {
+            if self.local.mode.recorded().is_none() {
                 let [first, last] = [0, polled - 1].map(|row| open.split.place(row));
                 let refused = refused.iter().map(|refused| refused.origin.place.clone()).collect();
                 self.emitted.push(Emitted { rows: rows.clone(), first, last, refused });

@@ -6,9 +6,9 @@
 use super::bootstrap::Backlog;
 use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
+use crate::context::replay::Replay;
 use crate::epochs::assignment::Assignment;
 use crate::epochs::orders::AssignedSplit;
-use crate::context::replay::Replay;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
 use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};
@@ -271,7 +271,7 @@ impl Reader {
             },
         };
         let goal_rows = goal.rows;
-        if let Some(inputs) = self.local.replay.as_ref().and_then(|replay| replay.extras.inputs.as_ref()) {
+        if let Some(inputs) = self.local.mode.recorded().and_then(|replay| replay.extras.inputs.as_ref()) {
             lock(inputs).on_batch(self.id, &rows);
         }
         self.take(turn, rows, bytes, &mut refused, outbox)?;
@@ -289,7 +289,7 @@ impl Reader {
         };
         let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
         // A follower, too, may have another definition of the watermark.
-        let has_own_watermarks = self.local.replay.as_ref().is_none_or(|replay| replay.extras.has_own_watermarks);
+        let has_own_watermarks = self.local.mode.recorded().is_none_or(|replay| replay.extras.has_own_watermarks);
         let position = open.split.position();
         let reached = match &follow.ahead {
             Some(_) => position > goal.position,

@@ -105,7 +105,7 @@ impl Reader {
             _ => Watermark::NONE,
         };
         let mut cursors = Vec::new();
-        let holds_log = self.local.absent.holds_logs() && self.local.logs.number_of(self.id).is_some();
+        let holds_log = self.sources.absent.holds_logs() && self.sources.logs.number_of(self.id).is_some();
         for open in self.splits.iter_mut().flatten() {
             cursors.extend(open.split.cursor().map(|cursor| (open.number, cursor)));
             if !holds_log {
@@ -113,7 +113,7 @@ impl Reader {
                 if acknowledgement.is_some() && !self.local.takes_checkpoints() {
                     warn_of_open_files(&self.step, &self.local.plan);
                 }
-                self.local.acknowledgements.add(self.epoch, acknowledgement);
+                self.sources.acknowledgements.add(self.epoch, acknowledgement);
             }
         }
         self.epoch += 1;

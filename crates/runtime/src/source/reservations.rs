@@ -7,6 +7,7 @@
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::source::leftovers::Leftovers;
+use crate::source::start_positions::StartPositions;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::reservations::Reserved;
@@ -31,11 +32,11 @@ pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
 
 /// Lets each connector start its tables with a log [together](highwater_connector::Source::read_together). Returns their splits that have not
 /// ended, but for new tables that are left to [`reserve_splits`].
-pub fn start_logs(local: &Local) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
+pub fn start_logs(local: &Local, starts: &StartPositions) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
     let mut by_connector: BTreeMap<TypeId, (Vec<StepId>, Vec<LogTable>)> = BTreeMap::new();
     for (id, step) in local.plan.sources() {
         let Some(log) = step.source.log().filter(|_| local.host_of(id).is_none()) else { continue };
-        let restored = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.resumed_splits(&step.table));
+        let restored = starts.resumed_splits(local.beginning(), &step.table);
         let splits = restored.map(|splits| {
             splits.iter().filter(|split| split.watermark != Watermark::END).map(|split| split.start.clone()).collect()
         });
@@ -59,7 +60,7 @@ pub fn start_logs(local: &Local) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
 
 /// The owner of what `step` reserves; none in a run that will not be resumed.
 pub fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
-    let checkpoints = local.checkpoints.as_ref().filter(|checkpoints| checkpoints.maintenance.follow)?;
+    let checkpoints = local.mode.checkpoints_to().filter(|checkpoints| checkpoints.maintenance.follow)?;
     Some(owner(&local.plan, &checkpoints.store, step))
 }
 
@@ -68,13 +69,14 @@ pub fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
 pub fn record_reservations(
     local: &Local,
     checkpoints: &Checkpoints,
+    starts: &StartPositions,
     from_latest: bool,
     more_releasers: &[Arc<dyn Releaser>],
 ) -> Result<Option<Leftovers>> {
     let releasers = releasers(&local.plan, more_releasers);
     let Checkpoints { store, beginning, .. } = checkpoints;
     let used = find_used(&local.plan, store, |step| {
-        checkpoints.resumed_splits(&step.table).into_iter().flatten().map(|split| split.start.clone()).collect()
+        starts.resumed_splits(beginning, &step.table).into_iter().flatten().map(|split| split.start.clone()).collect()
     })?;
     // The positions of a table that is read are in the checkpoints, so its record has none.
     let mut expected = used.clone();

@@ -11,15 +11,20 @@ use highwater_start::resumption::{is_lasting, needed_sources};
 
 /// Turns an `error` that concerns only source `id` into a restart without its table, if the others can go on. The run itself cannot, because
 /// the table may have given a part of a transaction.
-pub fn restart_without_table(error: Error, id: StepId, step: &SourceStep, local: &Local) -> Error {
-    let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints() && !local.is_following())
-    else {
+pub fn restart_without_table(
+    error: Error,
+    id: StepId,
+    step: &SourceStep,
+    absent: &AbsentTables,
+    local: &Local,
+) -> Error {
+    let Some(checkpoints) = local.mode.checkpoints_to().filter(|_| !local.is_following()) else {
         return error;
     };
-    let is_present = |other: StepId| local.host_of(other).is_none() || local.absent.has_joined(other, u64::MAX);
+    let is_present = |other: StepId| local.host_of(other).is_none() || absent.has_joined(other, u64::MAX);
     let mut others = local.plan.sources().filter(|(other, _)| *other != id && is_present(*other));
-    let is_starting = local.committed.get().is_none();
-    let backfill = if is_starting { local.backfill() } else { Backfill::NONE };
+    let is_starting = !local.control.has_committed();
+    let backfill = if is_starting { local.backfill() } else { &Backfill::default() };
     if !is_lasting(&error)
         || !local.plan.is_of_mirror(&step.table)
         || !others.any(|(_, host)| step.source.can_join(host.source.as_ref()))
@@ -34,10 +39,10 @@ pub fn restart_without_table(error: Error, id: StepId, step: &SourceStep, local:
 }
 
 /// As [`restart_without_table`], if step `id` is the copy of a mirrored table and `error` is about a row that no checkpoint has yet.
-pub fn restart_after_refusal(error: Error, id: StepId, local: &Local) -> Error {
+pub fn restart_after_refusal(error: Error, id: StepId, absent: &AbsentTables, local: &Local) -> Error {
     let plan = &local.plan;
     let (Action::Sink(sink), Some(checkpoints), ErrorKind::Data) =
-        (&plan.steps[id].action, &local.checkpoints, error.kind())
+        (&plan.steps[id].action, local.mode.checkpoints_to(), error.kind())
     else {
         return error;
     };
@@ -45,7 +50,7 @@ pub fn restart_after_refusal(error: Error, id: StepId, local: &Local) -> Error {
     let copy = plan.copies.iter().find(|copy| copy.sink == sink.table);
     let Some((source, step)) = copy.and_then(|copy| find_source(&copy.source)) else { return error };
     let status = TableStatus::set_aside(&step.table, &error);
-    let restart = restart_without_table(error, source, step, local);
+    let restart = restart_without_table(error, source, step, absent, local);
     if !restart.is_replan() {
         return restart;
     }
@@ -62,10 +67,11 @@ pub fn restart_after_refusal(error: Error, id: StepId, local: &Local) -> Error {
 /// With `'scan.on-gap' = 'snapshot'`, records a gap in the checkpoint store and turns it into a retryable error, so that the pipeline
 /// restarts with a new snapshot. Other errors are returned unchanged.
 pub fn restart_after_gap(error: Error, step: &SourceStep, local: &Local) -> Error {
-    if !error.is_gap() || !step.source.snapshots_after_gap() || local.replay.is_some() || local.is_following() {
+    if !error.is_gap() || !step.source.snapshots_after_gap() || local.mode.recorded().is_some() || local.is_following()
+    {
         return error;
     }
-    let Some(checkpoints) = &local.checkpoints else {
+    let Some(checkpoints) = local.mode.checkpoints_to() else {
         return error.help("run it again; with a 'checkpoint_store' it would take a new snapshot by itself");
     };
     let log_of = |step: &SourceStep| step.source.log().map(|log| log.name);

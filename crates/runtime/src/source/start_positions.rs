@@ -10,6 +10,7 @@ use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Rewind, Watermark};
 use highwater_plan::SourceStep;
+use highwater_start::beginning::Beginning;
 use std::collections::BTreeMap;
 use tracing::info;
 
@@ -56,9 +57,9 @@ impl StartPositions {
         Ok(positions)
     }
 
-    /// The splits that an earlier run has chosen for `table`.
-    pub fn splits(&self, table: &str) -> Option<&[SplitState]> {
-        self.resumed.get(table).map(Vec::as_slice)
+    /// The positions from which `table` is resumed: those of `beginning`, or those that an earlier run has chosen. `None` if this run chooses.
+    pub fn resumed_splits<'a>(&'a self, beginning: &'a Beginning, table: &str) -> Option<&'a [SplitState]> {
+        beginning.splits(table).or_else(|| self.resumed.get(table).map(Vec::as_slice))
     }
 
     /// Stores the first `splits` of `table`, if its start is relative.

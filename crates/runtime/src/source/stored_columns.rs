@@ -2,13 +2,9 @@
 
 use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringBuilder, StructArray};
 use arrow::datatypes::{Field, Fields, Schema};
-use highwater_checkpoint::feed::Base;
 use highwater_connector::Gives;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Watermark;
-use highwater_plan::{Plan, SourceStep};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Projects a `stored` batch onto the columns of `schema`. `gives` says whether it has plain rows, upserts or a changelog.

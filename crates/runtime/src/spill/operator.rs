@@ -4,12 +4,12 @@
 //! of the slice's keys and given the epoch, and the state that it leaves is appended to the epoch's run. So the disk is read and written in
 //! order, once an epoch, and only one slice of the state is in memory.
 
-use crate::process::budget::Budget;
 use super::by_token::ByToken;
 use super::scheme::{Access, Scheme};
 use super::table::{DiskTable, Header};
 use super::timers::{self, Timers};
 use super::tree::Tree;
+use crate::process::budget::Budget;
 use highwater_checkpoint::spilled::{SpilledState, SpilledTable};
 use highwater_checkpoint::sstable::SsTable;
 use highwater_checkpoint::store::Store;

@@ -3,8 +3,8 @@
 //! Joins and rankings over collections have no deltas, but their state is a function of the sum of their input. A new snapshot is taken
 //! once the input has outgrown the last one, so a recording costs a constant for each input row.
 
-use crate::process::budget::Budget;
 use super::tree::{Tree, TreeOptions};
+use crate::process::budget::Budget;
 use highwater_checkpoint::object::{decode_table, encode_table};
 use highwater_checkpoint::spilled::SpilledTable;
 use highwater_checkpoint::sstable::SsTable;

@@ -1,8 +1,8 @@
 //! One of an operator's tables on disk: its rows as the records of a tree.
 
-use crate::process::budget::Budget;
 use super::scheme::{Access, Scheme};
 use super::tree::{Fold, Tree, TreeOptions};
+use crate::process::budget::Budget;
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::convert::{IpcSchemaEncoder, fb_to_schema};
 use base64::prelude::{BASE64_STANDARD, Engine};

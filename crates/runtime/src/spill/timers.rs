@@ -2,8 +2,8 @@
 //!
 //! A timer is never cancelled, and may fire early or twice. That is harmless: the key's operator is restored and finds nothing to do.
 
-use crate::process::budget::Budget;
 use super::tree::{Tree, TreeOptions};
+use crate::process::budget::Budget;
 use highwater_core::error::Result;
 use highwater_core::state::records::{Combine, Records, Token, TokenRange};
 use highwater_core::time::{Micros, Watermark};

@@ -3,9 +3,9 @@
 //! A merge advances by one SSTable at a time, and its inputs lose the tokens that it has passed. So a merge needs no second copy of its
 //! runs on the disk, a checkpoint can be taken in the middle of it, and new small runs need not wait for the end of a large merge.
 
-use crate::process::budget::{Budget, Reservation};
 use super::downloads::Downloads;
 use super::runs::{Run, Runs, bytes_in};
+use crate::process::budget::{Budget, Reservation};
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::spilled::Fragment;
 use highwater_checkpoint::sstable::{SsTable, SsTableRef, SsTableWriter};

@@ -20,51 +20,51 @@ use tracing::warn;
 /// Interval at which changes that a target has refused are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-    /// Stores the schemas, and alters the copies.
-    pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &Store) -> Result<()> {
-        let plan = local.plan.as_ref();
-        if schemas.now != schemas.before {
-            schemas.now.write(store, schemas.generation, false)?;
-        }
-        if !schemas.with_unknown_rows.is_empty() {
-            Repair::request(
-                store,
-                schemas.with_unknown_rows,
-                "its table was renamed or not copied for a while, so it may have deleted rows",
-            )?;
-        }
-        let mut has_applied = false;
-        let mut refused = Vec::new();
-        for (id, sink) in plan.sinks() {
-            let copy = schemas.now.copies.get_mut(&plan.steps[id].name);
-            let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
-            let changes = copy.pending_changes();
-            fail::point("schemas.stored")?;
-            let is_comparable =
-                plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());
-            let is_late = schemas.before.copies.get(&plan.steps[id].name).is_some_and(|before| !before.pending.is_empty());
-            let is_harmless = changes.iter().all(can_wait);
-            match sink.sink.evolution().map_or(Ok(()), |evolution| evolution.apply(&changes)) {
-                Ok(()) => {
-                    if is_late && is_comparable && !is_harmless {
-                        Repair::request(store, vec![sink.table.clone()], "it has followed a migration late")?;
-                    }
-                    copy.pending.clear();
-                    copy.stale_columns.clear();
-                }
-                // The publisher sets the copy aside if rows do not fit it.
-                Err(error) if error.kind() != ErrorKind::Unavailable && (is_comparable || is_harmless) => {
-                    warn!("{error}; this is tried again while the other tables continue");
-                    refused.push((Arc::clone(&sink.sink), changes));
-                }
-                Err(error) => return Err(error.external()),
-            }
-            fail::point("schemas.altered")?;
-            has_applied = true;
-        }
-        retry_in_background(refused, local)?;
-        if has_applied { schemas.now.write(store, schemas.generation, true) } else { Ok(()) }
+/// Stores the schemas, and alters the copies.
+pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &Store) -> Result<()> {
+    let plan = local.plan.as_ref();
+    if schemas.now != schemas.before {
+        schemas.now.write(store, schemas.generation, false)?;
     }
+    if !schemas.with_unknown_rows.is_empty() {
+        Repair::request(
+            store,
+            schemas.with_unknown_rows,
+            "its table was renamed or not copied for a while, so it may have deleted rows",
+        )?;
+    }
+    let mut has_applied = false;
+    let mut refused = Vec::new();
+    for (id, sink) in plan.sinks() {
+        let copy = schemas.now.copies.get_mut(&plan.steps[id].name);
+        let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
+        let changes = copy.pending_changes();
+        fail::point("schemas.stored")?;
+        let is_comparable =
+            plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());
+        let is_late = schemas.before.copies.get(&plan.steps[id].name).is_some_and(|before| !before.pending.is_empty());
+        let is_harmless = changes.iter().all(can_wait);
+        match sink.sink.evolution().map_or(Ok(()), |evolution| evolution.apply(&changes)) {
+            Ok(()) => {
+                if is_late && is_comparable && !is_harmless {
+                    Repair::request(store, vec![sink.table.clone()], "it has followed a migration late")?;
+                }
+                copy.pending.clear();
+                copy.stale_columns.clear();
+            }
+            // The publisher sets the copy aside if rows do not fit it.
+            Err(error) if error.kind() != ErrorKind::Unavailable && (is_comparable || is_harmless) => {
+                warn!("{error}; this is tried again while the other tables continue");
+                refused.push((Arc::clone(&sink.sink), changes));
+            }
+            Err(error) => return Err(error.external()),
+        }
+        fail::point("schemas.altered")?;
+        has_applied = true;
+    }
+    retry_in_background(refused, local)?;
+    if has_applied { schemas.now.write(store, schemas.generation, true) } else { Ok(()) }
+}
 
 /// Tries the `refused` changes until one sink takes them, and then restarts the run, which repairs that copy.
 fn retry_in_background(refused: Vec<(Arc<dyn Sink>, Vec<SchemaChange>)>, local: &Local) -> Result<()> {

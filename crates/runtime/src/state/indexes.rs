@@ -8,13 +8,13 @@
 //! with the first checkpoint.
 
 use super::projections::choose_projection;
-use highwater_start::beginning::Beginning;
-use highwater_start::backfill::roles::KeyRecord;
 use crate::context::local::Local;
 use highwater_checkpoint::spilled::{SpilledState, SpilledTable};
 use highwater_checkpoint::sstable::SsTable;
 use highwater_core::batch::keys::KEY_GROUPS;
 use highwater_plan::{Action, JoinAlgorithm, Plan, ReduceAlgorithm, Step, StepId, upstream};
+use highwater_start::backfill::roles::KeyRecord;
+use highwater_start::beginning::Beginning;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Indexes {
     /// The indexes of the run that `local` belongs to.
     pub fn of(local: &Local) -> Self {
         let mut indexes = Indexes::default();
-        let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else {
+        let Some(checkpoints) = local.mode.checkpoints_to() else {
             return indexes;
         };
         let plan = local.plan.as_ref();

@@ -5,8 +5,6 @@
 //! as parts of the next checkpoint.
 
 use crate::context::checkpoints::Checkpoints;
-use highwater_start::backfill::roles::KeyRecord;
-use highwater_start::backfill::sink_keys::KeyedSink;
 use arrow::array::{ArrayRef, Int64Array, make_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use highwater_checkpoint::decide::parts_of;
@@ -19,6 +17,8 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::Plan;
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{Operator, Output};
+use highwater_start::backfill::roles::KeyRecord;
+use highwater_start::backfill::sink_keys::KeyedSink;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ use highwater_core::state::records::Combine;
 use highwater_operator::join::forgetting_join::merged_entries::{merge_entries, newest_entries};
 use highwater_operator::migration::TableMigration;
 use highwater_plan::state::Migration;
-use highwater_plan::{Action, JoinScope, Plan, Position, SortColumn, StepId, upstream};
+use highwater_plan::{Action, JoinScope, StepId};
 
 /// Merging the entries of a join takes about this many times their stored size in memory.
 const MERGE_MEMORY_FACTOR: u64 = 16;

@@ -2,16 +2,15 @@
 
 mod index;
 
+use super::indexes::StoredIndex;
+use crate::context::checkpoints::Checkpoints;
+use crate::context::local::Local;
+use crate::metrics::{StateGauge, StepCounters};
+use crate::operators::{StepOperator, operator_of};
 use crate::process::budget::{KEY_BYTES_MAX, ROW_OVERHEAD, Reservation};
 use crate::spill::operator::SpilledOperator;
 use crate::spill::recording::RecordedOperator;
 use crate::spill::scheme::{Access, Scheme};
-use highwater_start::custom_state::check_first_delta;
-use super::indexes::StoredIndex;
-use crate::context::checkpoints::Checkpoints;
-use crate::context::local::Local;
-use crate::operators::{StepOperator, operator_of};
-use crate::metrics::{StateGauge, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::{SCRATCH_DIRECTORY, SsTable};
@@ -25,6 +24,7 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::StepId;
 use highwater_plan::operator::{MultiInputOperator, Output};
+use highwater_start::custom_state::check_first_delta;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};

@@ -1,15 +1,15 @@
 //! Chooses the inputs of collections that store no rows, because these are columns of another step's state (ADR 52).
 
-use highwater_start::beginning::Beginning;
 use highwater_checkpoint::manifest::Projection;
 use highwater_operator::changes::upsert;
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{
     Action, AggregateAlgorithm, Aggregation, CollectionInputStep, Emit, OutputColumn, Plan, Position, StepId, Transform,
 };
+use highwater_start::beginning::Beginning;
 
 /// The projection that stands for the rows of step `id` in the checkpoints of the run that starts with `beginning`.
-pub(super) fn choose_projection(plan: &Plan, id: StepId, beginning: &Beginning) -> Option<Projection> {
+pub(crate) fn choose_projection(plan: &Plan, id: StepId, beginning: &Beginning) -> Option<Projection> {
     let step = &plan.steps[id];
     if !matches!(&step.action, Action::CollectionInput(spec) if *spec == CollectionInputStep::default()) {
         return None;

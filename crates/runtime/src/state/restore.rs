@@ -1,19 +1,18 @@
 //! Reads the deltas of a checkpoint into operators: to begin a run, and to fold deltas into bases.
 
 use super::indexes::Indexes;
+use super::joined_deltas::{is_joined, join_deltas, split_deltas};
 use super::key_log::{compact_key_logs, passes_for_key_logs};
 use super::migration::read_migrated;
+use super::operator_state::OperatorState;
 use super::projections::choose_projection;
-use highwater_start::beginning::Beginning;
-use crate::context::checkpoints::Checkpoints;
 use super::stored_state::{StoredState, fetch_in_order, visible_groups};
-use highwater_start::custom_state::{check_divisible, is_partitioned_custom};
-use super::joined_deltas::{is_joined, join_deltas, split_deltas};
+use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
-use crate::operators::operator_of;
+use crate::context::mode::Mode;
 use crate::legacy::partition_keys::with_stored_key;
 use crate::metrics::startup::Startup;
-use super::operator_state::OperatorState;
+use crate::operators::operator_of;
 use bytes::Bytes;
 use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
@@ -25,13 +24,15 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::operator::if_implemented;
 use highwater_plan::{Action, Input, Plan, Route, StepId};
+use highwater_start::beginning::Beginning;
+use highwater_start::custom_state::{check_divisible, is_partitioned_custom};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use tracing::{info, warn};
 
 /// A fold takes about this many times the size of its objects in memory.
-pub(super) const FOLD_MEMORY_FACTOR: u64 = 16;
+pub(crate) const FOLD_MEMORY_FACTOR: u64 = 16;
 
 /// Limit for the number of passes of a fold, each of which reads all deltas.
 const FOLD_PASSES_MAX: u64 = 8;
@@ -39,12 +40,13 @@ const FOLD_PASSES_MAX: u64 = 8;
 /// The states of this worker's stateful steps, restored from the checkpoint that the run begins from. They take their `indexes`.
 pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<StepId, OperatorState>> {
     let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
-    let is_built =
-        |id: &StepId| !plan.is_in_recursion(*id) && (!local.backfill().is_former || local.backfill().emits(*id));
+    let is_built = |id: &StepId| {
+        !plan.is_in_recursion(*id) && (!matches!(local.mode, Mode::Former(_)) || local.backfill().emits(*id))
+    };
     for id in (0..plan.steps.len()).filter(is_built) {
         let Some(operator) = operator_of(plan, id, local.worker, local.context.workers)? else { continue };
         let tracked = local.takes_checkpoints() && !plan.steps[id].action.over_collections();
-        let state = match &local.checkpoints {
+        let state = match local.mode.restores_from() {
             Some(checkpoints) if choose_projection(plan, id, &checkpoints.beginning).is_some() => {
                 let restored = checkpoints.beginning.state_of(&plan.steps[id].name);
                 let has_stored_rows = restored.is_some_and(|state| state.projection.is_none());
@@ -54,7 +56,9 @@ pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<
         };
         states.insert(id, state);
     }
-    let Some(checkpoints @ Checkpoints { beginning, .. }) = local.checkpoints.as_deref() else { return Ok(states) };
+    let Some(checkpoints @ Checkpoints { beginning, .. }) = local.mode.restores_from().map(AsRef::as_ref) else {
+        return Ok(states);
+    };
     let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\": restore", plan.steps[id].name));
     let (mut saved, new): (BTreeMap<_, _>, BTreeMap<_, _>) = states
         .iter_mut()

@@ -6,9 +6,9 @@
 //! it, although its epoch is not known yet. The checkpoint then names its parts. Parts that no checkpoint names are swept.
 //! The newest parts also stay in memory while there is room, so that the publisher need not read them back.
 
-use crate::process::io_thread::IoThread;
-use crate::process::budget::Reservation;
 use super::operator_state::OperatorState;
+use crate::process::budget::Reservation;
+use crate::process::io_thread::IoThread;
 use highwater_checkpoint::object::{ObjectRef, Section, SectionInfo, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;

@@ -10,9 +10,11 @@ use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_operator::transform::Transforms;
-use highwater_plan::Stage;
 use highwater_plan::operator::{Operator, Output};
-use std::collections::VecDeque;
+use highwater_plan::{Stage, StepId};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
@@ -26,6 +28,9 @@ pub(crate) const TARGET: Duration = Duration::from_secs(2);
 /// Rounds of concurrent calls that are in flight however slow they are, so that one slow call does not leave the others idle.
 pub(crate) const ROUNDS_MIN: usize = 4;
 
+/// The cumulative busy time of each of these steps on a worker, for the backpressure on its sources.
+pub type BusyTimes = RefCell<BTreeMap<StepId, Duration>>;
+
 /// Limit for the batches that are evaluated at a time. Small ones that wait meanwhile are joined.
 const THREADS_MAX: usize = 16;
 
@@ -33,7 +38,13 @@ const THREADS_MAX: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Builds the step at `site`, which runs `stages` over append-only rows with at most `concurrency` open calls.
-pub fn async_calls<'scope>(input: Rows<'scope>, site: Site, stages: &[Stage], concurrency: usize) -> Rows<'scope> {
+pub fn async_calls<'scope>(
+    input: Rows<'scope>,
+    site: Site,
+    stages: &[Stage],
+    concurrency: usize,
+    busy_times: Rc<BusyTimes>,
+) -> Rows<'scope> {
     let scope = input.scope();
     let mut builder = OperatorBuilder::new(site.name(), scope);
     let mut batches = builder.new_input(input, Pipeline);
@@ -48,6 +59,7 @@ pub fn async_calls<'scope>(input: Rows<'scope>, site: Site, stages: &[Stage], co
         queued: VecDeque::new(),
         running: VecDeque::new(),
         accounted_until: Duration::ZERO,
+        busy_times,
         site: site.clone(),
     };
     builder.build(move |_| {
@@ -83,6 +95,7 @@ struct Calls {
     running: VecDeque<Running>,
     /// The time up to which the step's load is known.
     accounted_until: Duration,
+    busy_times: Rc<BusyTimes>,
     site: Site,
 }
 
@@ -138,7 +151,7 @@ impl Calls {
             let waited = now.saturating_sub(std::mem::replace(&mut self.accounted_until, now).max(*since));
             // calls that leave most of the concurrency unused are no load, however long they take
             let share = TARGET.mul_f64(*rows as f64 / (ROUNDS_MIN * self.concurrency) as f64);
-            *self.site.local.async_busy_time.borrow_mut().entry(self.site.id).or_default() += waited.min(share);
+            *self.busy_times.borrow_mut().entry(self.site.id).or_default() += waited.min(share);
             self.running.pop_front();
         }
         Ok(())

@@ -28,8 +28,9 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{Emit, LookupRetry, LookupStep};
 use joiner::Joiner;
-use pacing::Pace;
+use pacing::{LookupRoom, Pace};
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use timely::container::NoopBuilder;
@@ -56,7 +57,7 @@ pub fn async_lookup<'scope>(
     input: Rows<'scope>,
     pact: impl ParallelizationContract<Epoch, Packet>,
     step: &LookupStep,
-    schema: &SchemaRef,
+    room: Rc<LookupRoom>,
     site: Site,
 ) -> Result<Rows<'scope>> {
     let scope = input.scope();
@@ -67,7 +68,7 @@ pub fn async_lookup<'scope>(
     let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
     let wake = scope.worker().sync_activator_for(builder.operator_info().address.to_vec());
     let activator = scope.activator_for(builder.operator_info().address);
-    let mut lookup = AsyncLookup::new(step, Arc::clone(schema), &site, wake)?;
+    let mut lookup = AsyncLookup::new(step, room, &site, wake)?;
     lookup.publish_room();
     builder.build(move |_| {
         let mut waiting: BTreeMap<u64, (Capability<Epoch>, Waiting)> = BTreeMap::new();
@@ -163,6 +164,8 @@ struct AsyncLookup {
     threads: Option<Threads>,
     /// Since when a run that is stopping has waited without an answer.
     unanswered_since: Option<Duration>,
+    /// Tells the sources of this worker how many rows it can take.
+    room: Rc<LookupRoom>,
     site: Site,
 }
 
@@ -194,7 +197,8 @@ struct Threads {
 }
 
 impl AsyncLookup {
-    fn new(step: &LookupStep, schema: SchemaRef, site: &Site, wake: SyncActivator) -> Result<Self> {
+    fn new(step: &LookupStep, room: Rc<LookupRoom>, site: &Site, wake: SyncActivator) -> Result<Self> {
+        let schema = Arc::clone(&site.local.plan.steps[site.id].schema);
         let given = step.lookup.schema();
         let request_keys: SchemaRef = Arc::new(given.project(step.lookup.key()).map_err(from_arrow)?);
         let fields = request_keys.fields().iter().map(|field| SortField::new(field.data_type().clone()));
@@ -213,6 +217,7 @@ impl AsyncLookup {
             backlog: VecDeque::new(),
             threads: Some(Threads::start(&step.table, &step.lookup, limits, &site.local.context, &wake)?),
             unanswered_since: None,
+            room,
             site: site.clone(),
         })
     }
@@ -345,7 +350,7 @@ impl AsyncLookup {
     }
 
     fn publish_room(&self) {
-        self.site.local.lookup_room.set(self.site.id, self.pace.room(self.open.len()));
+        self.room.set(self.site.id, self.pace.room(self.open.len()));
     }
 
     /// Hands queued requests to idle threads.

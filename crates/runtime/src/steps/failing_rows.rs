@@ -17,8 +17,6 @@ use highwater_format::json::objects_of;
 use highwater_operator::transform::Transforms;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Position, StepId};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;

@@ -25,7 +25,7 @@ impl InputEnds {
     pub fn of(Site { id, local, .. }: &Site) -> Option<Self> {
         let Action::Join(spec) = &local.plan.steps[*id].action else { return None };
         let JoinScope::WithTable { table } = spec.scope else { return None };
-        let is_only_run = local.checkpoints.is_none();
+        let is_only_run = local.mode.restores_from().is_none();
         let keys = is_only_run.then(|| spec.sides.each_ref().map(|side| vec![ValueRange::NONE; side.keys.len()]));
         Some(InputEnds { spec: Arc::clone(spec), table, is_only_run, has_ended: [false; 2], keys })
     }

@@ -6,7 +6,6 @@
 
 use super::Site;
 use super::kept_rows::{Compared, KeptRows, hashes};
-use highwater_start::backfill::dropped_tables::Recovery;
 use crate::state::operator_state::OperatorState;
 use arrow::array::BooleanArray;
 use arrow::compute::filter_record_batch;
@@ -18,6 +17,7 @@ use highwater_core::time::{Report, Reset};
 use highwater_operator::changes::upsert::ROWS;
 use highwater_plan::Action;
 use highwater_plan::operator::Output;
+use highwater_start::backfill::dropped_tables::Recovery;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl StaleKeys {
         // such rows may have placeholders for their times and positions, so the snapshot has to replace them
         let is_approximated =
             site.local.backfill().converted.get(&from).is_some_and(|table| table.recovery == Recovery::Approximated);
-        site.local.logs.number_of(from).map(|_| StaleKeys {
+        source.source.log().map(|_| StaleKeys {
             key: key.clone(),
             kept_rows: KeptRows::of(site)
                 .filter(|_| !source.has_only_values() && !source.source.keeps_only_keys() && !is_approximated),

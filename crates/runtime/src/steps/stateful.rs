@@ -7,11 +7,11 @@ use super::merged_epochs::MergedEpochs;
 use super::poller::Poller;
 use super::stale_keys::{StaleKeys, restore_row_index};
 use super::{RowOutput, Rows, Site, epoch_of, least, send};
-use crate::state::step_checkpoint::{StepCheckpointer, StepDelta};
-use crate::exchange::Packet;
-use crate::epochs::watermarks::Watermarks;
 use crate::epochs::reports::Reports;
+use crate::epochs::watermarks::Watermarks;
+use crate::exchange::Packet;
 use crate::state::operator_state::OperatorState;
+use crate::state::step_checkpoint::{StepCheckpointer, StepDelta};
 use arrow::datatypes::SchemaRef;
 use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::Action;
@@ -252,7 +252,7 @@ pub fn stateful<'scope>(
                 if let (Some(checkpointer), Some(capability), true) =
                     (&checkpointer, &stashed.step_deltas, watermarks.checkpoint())
 // The records that a follower stages wait for its first commit.
-&& !(checkpointer.outbox.is_some() && site.local.is_before_takeover(epoch))
+&& !(checkpointer.outbox.is_some() && site.local.mode.is_before_takeover(epoch))
                 {
                     let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
                         return;

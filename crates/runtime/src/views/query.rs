@@ -10,13 +10,12 @@ mod source;
 pub(super) use cache::PlanCache;
 pub use memory::QueryMemory;
 
-use crate::materialized::view_store::Snapshot;
 use super::{ViewInfo, Views};
-use crate::materialized::view_store::ViewStore;
+use crate::materialized::view_store::{Snapshot, ViewStore};
 use crate::metrics::Metrics;
+use crate::metrics::usage::anonymous_memory;
 use crate::process::control::RunControl;
 use crate::process::memory::release_freed_memory;
-use crate::metrics::usage::anonymous_memory;
 use crate::worker::run_on_this_thread;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};

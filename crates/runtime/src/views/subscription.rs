@@ -3,17 +3,15 @@
 //! The SELECT of a subscription, which chooses columns, expressions and a WHERE, is applied to each batch of changes. An epoch
 //! whose changes cancel out gives no changes, but still its progress.
 
-use crate::materialized::chunks::size_of_rows;
-use super::query::{QueryConnectors, wait};
-use crate::materialized::scan::Scan;
-use crate::materialized::view_store::{Lagged, Recent, ViewChanges};
-use crate::materialized::view_store::ViewStore;
 use super::Views;
+use super::query::{QueryConnectors, wait};
+use crate::materialized::chunks::size_of_rows;
+use crate::materialized::scan::Scan;
+use crate::materialized::view_store::{Lagged, Recent, ViewChanges, ViewStore};
 use crate::process::control::RunControl;
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::batch::changes::{added, consolidated, with_unit_weights};
-use highwater_core::batch::with_weight;
-use highwater_core::batch::{Batch, batch_of, from_arrow};
+use highwater_core::batch::{Batch, batch_of, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::transform::Transforms;

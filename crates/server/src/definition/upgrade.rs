@@ -11,14 +11,11 @@ use crate::cluster::state::Pipeline;
 use crate::model::outputs::{Effect, OutdatedOutput, OutputEffect, OutputKind};
 use crate::problem::Problem;
 use highwater_checkpoint::decide::{Match, Verdict};
-use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::Manifest;
-use highwater_connector::Context;
-use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Caption, Plan, StepId, upstream};
-use highwater_runtime::backfill::{BackfillOptions, Decision};
-use highwater_runtime::handover::obstacle;
+use highwater_start::Start;
+use highwater_start::backfill::Decision;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -57,19 +54,22 @@ pub struct DryRun {
     /// The reason, if a running pipeline would be restarted instead
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_reason: Option<String>,
+    /// The questions that only the start itself will ask
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchecked: Vec<String>,
     /// The error that the submission would get; null if it would be taken
     pub refusal: Option<Problem>,
 }
 
 impl DryRun {
-    /// Compares `plan` with the checkpoint that it would restore.
-    pub fn new(plan: &Plan, manifest: &Manifest, options: BackfillOptions, context: &Context) -> Result<DryRun> {
-        let manifest = &mut manifest.clone();
-        translate(manifest, plan);
-        let mut decision = Decision::new(manifest, plan, options, context)?;
-        let matches = decision.matches.clone();
-        let of_past = decision.expect_possible().and_then(|()| decision.check_targets(false, context));
-        decision.outdated.extend(of_past.clone().unwrap_or_default());
+    /// Describes the `start` that was prepared for `plan`.
+    pub fn new(plan: &Plan, start: Start) -> DryRun {
+        let Start { checkpoint, mut decision, refusal, late_refusal, obstacle, target_warnings, unchecked, .. } = start;
+        let name = plan.settings.name.clone();
+        let Some(manifest) = &checkpoint else { return DryRun { name, ..DryRun::default() } };
+        decision.outdated.extend(target_warnings);
+
+        let matches = &decision.matches;
         let named = |step: &str| format!("step \"{step}\"");
         let steps = |verdicts: &[Verdict]| {
             let matches = matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
@@ -87,8 +87,9 @@ impl DryRun {
         let captions =
             listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
         let lineages = plan.lineages(|step| step.name.clone());
-        Ok(DryRun {
-            name: plan.settings.name.clone(),
+
+        DryRun {
+            name,
             checkpoint: Some(manifest.epoch),
             effects: plan
                 .outputs()
@@ -102,10 +103,11 @@ impl DryRun {
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
             handover: false,
-            restart_reason: obstacle(plan, manifest, &decision),
-            refusal: of_past.err().as_ref().map(Problem::of),
+            restart_reason: obstacle,
+            unchecked: unchecked.into_iter().map(str::to_owned).collect(),
+            refusal: refusal.or(late_refusal).as_ref().map(Problem::of),
             dropped: decision.dropped,
-        })
+        }
     }
 
     /// The effect if all state is rebuilt from the input.
@@ -118,6 +120,7 @@ impl DryRun {
             output.notes.clear();
             output.warning = None;
         }
+        self.unchecked.clear();
         DryRun { refusal: None, pasts: BTreeMap::new(), outdated: BTreeMap::new(), ..self }
     }
 }

@@ -13,7 +13,6 @@ mod recompute;
 mod sinks;
 mod snapshots;
 
-use crate::captions::describe_steps;
 use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
 use super::inexact::find_inexact;
@@ -21,6 +20,7 @@ use super::kept_inputs::kept_inputs;
 use super::resyncs::{Resyncs, adjust_matches};
 use super::roles::{KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
+use crate::captions::describe_steps;
 use crate::changed_sinks::{SinkChange, SinkChanges};
 use crate::comparison::Comparison;
 use highwater_checkpoint::decide::{Match, Verdict};
@@ -34,16 +34,17 @@ use std::collections::{BTreeMap, BTreeSet};
 const EARLIER_RELEASE: &str = "the checkpoint is of an earlier release";
 
 impl Decision {
-    /// Decides how `plan` starts from `manifest`, which has been [translated](highwater_checkpoint::legacy::translate) for it.
+    /// The decision alone, for a `manifest` that has been [translated](highwater_checkpoint::legacy::translate) for `plan`.
+    /// [`prepare`](crate::prepare()) gives the whole start.
     ///
     /// # Errors
     /// Those of [`Comparison::new`], and of a source that is asked whether it still has its rows.
     pub fn new(manifest: &Manifest, plan: &Plan, options: BackfillOptions, context: &Context) -> Result<Decision> {
-        Decision::showing(manifest, plan, options, context, &Resyncs::new(), false)
+        Decision::make(manifest, plan, options, context, &Resyncs::new(), false)
     }
 
     /// As [`Decision::new`], with the `resyncs` of mirrored tables. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
-    pub(crate) fn showing(
+    pub(crate) fn make(
         manifest: &Manifest,
         plan: &Plan,
         options: BackfillOptions,

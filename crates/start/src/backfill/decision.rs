@@ -1,13 +1,13 @@
-//! The outcome of comparing a plan with its checkpoint. A start, the server's dry run and `diff` all follow it.
+//! The outcome of comparing a plan with its checkpoint: the part of a [`Start`](crate::Start) that concerns state and backfills.
 
-use highwater_checkpoint::object::SectionKind;
-use crate::captions::describe_steps;
 use super::empty_targets::EmptyTarget;
 use super::inexact::InexactOutput;
 use super::roles::Backfill;
+use crate::captions::describe_steps;
 use crate::comparison::Comparison;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::object::SectionKind;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Plan, StepId};
@@ -54,6 +54,11 @@ impl Decision {
 
     pub(crate) fn expect_nothing_lost(&self) -> Result<()> {
         self.refusal_of_losses.clone().map_or(Ok(()), Err)
+    }
+
+    /// True if some target is filled only if it is empty.
+    pub(crate) fn fills_targets(&self) -> bool {
+        !self.empty_targets.is_empty()
     }
 
     /// Asks the targets that are to be filled, and refuses those that may have their past already. Returns warnings for those that are

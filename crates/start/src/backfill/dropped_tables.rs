@@ -21,11 +21,13 @@ use std::sync::Arc;
 /// A database table whose step cannot restore the rows that the checkpoint has of it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DroppedTable {
+    /// The name of the table.
     pub table: String,
     /// The step that keeps its newest rows.
     pub step: StepId,
     /// The state in the checkpoint.
     pub state: StepState,
+    /// What the stored rows are still good for.
     pub recovery: Recovery,
 }
 
@@ -118,6 +120,7 @@ fn can_convert(plan: &Plan, step: StepId, state: &StepState) -> bool {
 
 /// Casts the stored rows of a table to its new types. A value that does not fit becomes a placeholder, which the snapshot replaces.
 pub struct ConvertRows {
+    /// The columns of the key.
     pub key: Vec<usize>,
     /// The new columns of the table, and the weight.
     pub schema: SchemaRef,

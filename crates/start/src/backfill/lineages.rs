@@ -1,16 +1,16 @@
 //! What a run's checkpoints record of each state, sink and view, for the decision at the next start.
 
-use crate::captions::describe_steps;
 use super::derived::is_derived;
 use super::inexact::ageing_steps;
 use super::roles::{Backfill, holds_rows, input_states};
+use crate::captions::describe_steps;
 use highwater_checkpoint::manifest::StoredLineage;
 use highwater_plan::{Action, Emit, Lineage, Plan, Step, StepId, Trace};
 use std::collections::BTreeMap;
 
 impl Backfill {
     /// The lineages that the run's checkpoints have, by the `name` that each step has in them.
-    pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
+    pub fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
         let outputs = plan.outputs_by_step();
         let captions = describe_steps(plan);
         let ageing = ageing_steps(plan);

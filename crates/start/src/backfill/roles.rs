@@ -34,10 +34,11 @@ pub enum Correction {
 pub enum KeyRecord {
     /// They are the keys of the last state before the sink.
     State,
+    /// They are written to a key log.
     Log(LogRole),
 }
 
-/// The way in which a run writes a [key log](highwater_runtime::state::key_log).
+/// The way in which a run writes a key log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LogRole {
     /// The name of the log in objects.
@@ -93,8 +94,6 @@ pub struct Backfill {
     pub(super) needs_refill: BTreeSet<StepId>,
     /// The steps that were filled from what was left in a source, in this run or an earlier one.
     pub(super) with_gaps: BTreeSet<StepId>,
-    /// True in the dataflow that computes the former rows of sinks.
-    pub is_former: bool,
 }
 
 /// Which [digests](highwater_plan::Lineage) of an outdated sink are true all the same.
@@ -107,7 +106,9 @@ pub(super) struct KnownKeys {
 /// A split to read again.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PastSplit {
+    /// Its number among the splits of its source.
     pub number: u32,
+    /// The position at which reading begins.
     pub start: SplitStart,
     /// The position at which the checkpoint goes on.
     pub end: u64,
@@ -116,34 +117,9 @@ pub struct PastSplit {
 }
 
 impl Backfill {
-    /// No backfill.
-    pub const NONE: &Backfill = &Backfill {
-        takers: BTreeSet::new(),
-        from_state: BTreeSet::new(),
-        repeated: BTreeSet::new(),
-        kept_by: BTreeMap::new(),
-        rereads: BTreeMap::new(),
-        converted: BTreeMap::new(),
-        deferred: BTreeSet::new(),
-        rewritten_later: BTreeSet::new(),
-        completed_columns: BTreeMap::new(),
-        awaited_columns: BTreeMap::new(),
-        null_columns: BTreeMap::new(),
-        awaited_tables: BTreeSet::new(),
-        corrected: BTreeMap::new(),
-        key_records: BTreeMap::new(),
-        former: None,
-        indexes: Vec::new(),
-        outdated: BTreeMap::new(),
-        began_late: BTreeSet::new(),
-        needs_refill: BTreeSet::new(),
-        with_gaps: BTreeSet::new(),
-        is_former: false,
-    };
-
     /// True if any step takes rows before the first epoch for it.
     pub fn is_active(&self) -> bool {
-        !self.takers.is_empty() && !self.is_former
+        !self.takers.is_empty()
     }
 
     /// True if step `id` may emit rows before the first epoch for it.
@@ -195,7 +171,7 @@ impl Backfill {
     pub fn of_former_rows(plan: &Plan, sinks: &[StepId]) -> Backfill {
         let steps = sinks.iter().flat_map(|sink| back_to_state(plan, *sink));
         let (from_state, takers) = steps.partition(|id| holds_rows(&plan.steps[*id]));
-        Backfill { takers, from_state, is_former: true, ..Backfill::default() }
+        Backfill { takers, from_state, ..Backfill::default() }
     }
 }
 

@@ -9,12 +9,14 @@ use highwater_connector::Changes;
 use highwater_core::batch::{type_name, with_weight};
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{Action, Emit, OutputColumn, Plan, RetractionMatching, SinkStep, StepId, Transform, upstream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A sink from which a row can be deleted if only its key is known.
 pub struct KeyedSink<'a> {
     plan: &'a Plan,
+    /// The sink's index in the plan.
     pub id: StepId,
+    /// Its definition.
     pub step: &'a SinkStep,
     /// The columns of the PRIMARY KEY, in the order of the table's columns.
     pub key: Vec<usize>,
@@ -89,13 +91,13 @@ impl<'a> KeyedSink<'a> {
     }
 
     /// The keys as the log called `name` has them.
-    pub(super) fn keys_in_log(&self, name: &str) -> SinkKeys {
+    pub fn keys_in_log(&self, name: &str) -> SinkKeys {
         let columns = self.describe_columns(0..);
         SinkKeys { state: name.to_owned(), is_log: true, columns, count_column: Some(self.key.len()) }
     }
 
     /// The step whose state has exactly the keys that the query gives. The state is named after the step.
-    pub(super) fn keys_in_state(&self) -> Option<(StepId, SinkKeys)> {
+    pub fn keys_in_state(&self) -> Option<(StepId, SinkKeys)> {
         let (id, columns) = self.trace_key()?;
         let step = &self.plan.steps[id];
         let mut count_column = None;

@@ -2,9 +2,9 @@
 
 use super::{Notice, Notices, Order, Orders, Target, required};
 use crate::checkpointing::Commits;
-use crate::state::step_checkpoint::Staged;
 use crate::sink::jobs::{Failure, Jobs};
 use crate::sink::publisher::stored_records;
+use crate::state::step_checkpoint::Staged;
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::store::Store;

@@ -1,9 +1,9 @@
 //! The state of a join or a ranking over collections as a [stored index](crate::state::indexes).
 
 use super::{OperatorState, Place};
-use crate::state::indexes::StoredIndex;
 use crate::spill::recording;
 use crate::spill::recording::RecordedOperator;
+use crate::state::indexes::StoredIndex;
 use highwater_checkpoint::spilled::{SpilledState, SpilledTable};
 use highwater_checkpoint::sstable::SsTable;
 use highwater_checkpoint::store::Store;

@@ -2,11 +2,11 @@
 //!
 //! A query is charged with the state of its steps and with its result. These are estimates, so the growth of the process is watched, too.
 
-use crate::operators::merges_rows_directly;
 use crate::metrics::Metrics;
-use crate::process::memory::release_freed_memory;
 use crate::metrics::usage::{anonymous_memory, available_memory};
+use crate::operators::merges_rows_directly;
 use crate::process::budget::{Budget, ROW_OVERHEAD, Reservation};
+use crate::process::memory::release_freed_memory;
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, JoinScope, Plan, Step};

@@ -1,10 +1,10 @@
 //! The source of a query: it streams the needed columns of a view, and uses an index where a WHERE allows that.
 
-use crate::metrics::Metrics;
-use crate::views::ViewInfo;
 use crate::materialized::index::Keys;
 use crate::materialized::scan::Scan;
 use crate::materialized::view_rows::ViewRows;
+use crate::metrics::Metrics;
+use crate::views::ViewInfo;
 use arrow::array::{ArrayRef, Scalar};
 use arrow::compute::filter_record_batch;
 use arrow::compute::kernels::cmp::eq;

@@ -4,8 +4,8 @@ use super::Decider;
 use crate::backfill::derived::is_derived;
 use crate::backfill::lineages::sink_columns;
 use crate::backfill::roles::{holds_rows, input_states};
-use crate::changed_sinks::SinkChange;
 use crate::backfill::ties::may_break_ties_differently;
+use crate::changed_sinks::SinkChange;
 use highwater_plan::copies::source_of;
 use highwater_plan::{Action, SinkStep, StepId, Trace};
 

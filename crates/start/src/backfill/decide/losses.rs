@@ -3,9 +3,9 @@
 //! [Derived](crate::backfill::derived) state is no loss, unless a sink or view that it has fed is left with wrong rows.
 
 use super::Decider;
-use crate::captions::{describe_outputs, describe_table};
 use crate::backfill::derived::is_derived;
 use crate::backfill::dropped_tables::former_state;
+use crate::captions::{describe_outputs, describe_table};
 use crate::comparison::{Advice, Loss, is_sink_of_mirror, removed_sources, successor_of};
 use arrow::datatypes::DataType;
 use highwater_checkpoint::decide::{Match, Verdict};

@@ -1,11 +1,11 @@
 //! Decides which sinks are filled, written again or corrected.
 
 use super::{Decider, lineages_with};
-use crate::captions::describe_output;
 use crate::backfill::empty_targets::EmptyTarget;
 use crate::backfill::roles::{Correction, FormerStates, KnownKeys, back_to_state, holds_rows, input_states};
 use crate::backfill::sink_keys::{KeyedSink, can_delete};
 use crate::backfill::supply::{Supplies, has_results_in_state};
+use crate::captions::describe_output;
 use crate::changed_sinks::{STOP_FIRST, SinkChange, has_unpublished};
 use highwater_connector::Changes;
 use highwater_core::error::{Error, Result};

@@ -11,7 +11,7 @@ impl Decider<'_> {
         self.plan.sources_of(id).into_iter().filter_map(|source| self.decision.backfill.converted.get(&source))
     }
 
-    /// Lets the keyed sinks that are written again [wait](highwater_runtime::backfill::deferred_changes) for snapshots.
+    /// Lets the keyed sinks that are written again wait for snapshots.
     pub(super) fn await_snapshots(&mut self) {
         let plan = self.plan;
         let awaited = self.decision.backfill.awaited_columns.clone();

@@ -1,0 +1,370 @@
+//! The one function that decides a start, for every purpose in the same order.
+//!
+//! ```text
+//! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers ─ ask the sources
+//! ```
+
+use crate::backfill::{BackfillOptions, Decision};
+use crate::beginning::{Beginning, migrations};
+use crate::captions::{describe_output, describe_step};
+use crate::changed_schemas::ChangedSchemas;
+use crate::changed_sinks::{SinkChanges, drop_outputs, targets_of};
+use crate::custom_state;
+use crate::obstacles::{follower_role, missing_columns, obstacle};
+use crate::options::{StartFrom, StartOptions};
+use crate::resumption::{Resumption, read_gaps};
+use crate::stored::Stored;
+use crate::unpublished::{Reason, Unpublished};
+use highwater_checkpoint::decide::match_states;
+use highwater_checkpoint::feed::Base;
+use highwater_checkpoint::gaps::Gaps;
+use highwater_checkpoint::legacy::translate;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::store::Store;
+use highwater_connector::Context;
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Plan, SinkStep, StepId};
+use std::collections::BTreeMap;
+use tracing::{info, warn};
+
+/// What a start is prepared for. That decides whom [`prepare`] asks.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    /// The planner scores one of several candidate plans. Only states are matched, and nobody is asked.
+    Fit,
+    /// The old side of `diff`. Keyed sinks get the rows that they have once more, so that the comparison has those.
+    Baseline,
+    /// The new side of `diff`. Sources are asked for the past, but no target is asked.
+    Diff,
+    /// A preview, which also asks the targets that are to be filled. Every run makes one before it fences the running generation.
+    DryRun,
+    /// A run that has fenced the generation before it, so that its checkpoint is final.
+    Run(Generation<'a>),
+    /// The follower with this number, which begins beside the running generation at the checkpoint of this base.
+    Follow(Generation<'a>, u64, &'a Base),
+    /// A follower that has its state already, and goes on from its primary's last checkpoint.
+    TakeOver(Generation<'a>),
+}
+
+/// The generation that a run is, or that a follower is to become.
+#[derive(Clone, Copy)]
+pub struct Generation<'a> {
+    /// The pipeline's checkpoint store.
+    pub store: &'a Store,
+    /// Its number in the log of that store.
+    pub number: u64,
+    /// True if its workers are in more than one process.
+    pub is_distributed: bool,
+}
+
+/// Everything that a start will do, and the reasons why it may not.
+#[derive(Default)]
+pub struct Start {
+    /// The checkpoint as it was compared with the plan, before anything is dropped from it.
+    pub checkpoint: Option<Manifest>,
+    /// The states that are kept and lost, the backfills and the corrections of sinks, each explained in words.
+    pub decision: Decision,
+    /// What the workers restore, and where the sources resume.
+    pub beginning: Beginning,
+    /// The copies of mirrored tables that are altered first.
+    pub schemas: ChangedSchemas,
+    /// The records that are published first.
+    pub unpublished: Option<Unpublished>,
+    /// The gaps that earlier runs have found in their sources.
+    pub gaps: Gaps,
+    /// The reason why the plan may not start. Nothing is changed then.
+    pub refusal: Option<Error>,
+    /// A reason that lets copies be altered and records be published first, since these are committed in any case.
+    pub late_refusal: Option<Error>,
+    /// The reason why the plan cannot take over from the running generation, and needs a restart.
+    pub obstacle: Option<String>,
+    /// For each sink that is filled although its target has rows, that in words.
+    pub target_warnings: BTreeMap<StepId, String>,
+    /// The questions that a run asks, and that were not asked for this purpose.
+    pub unchecked: Vec<&'static str>,
+}
+
+/// Decides how `plan` starts from what is `stored`.
+///
+/// # Errors
+/// If the store or a source does not answer, or the checkpoint is of a newer release. A plan that may not start is no error, but has a
+/// [refusal](Start::refusal).
+pub fn prepare(
+    plan: &Plan,
+    mut stored: Stored,
+    options: &StartOptions,
+    purpose: Purpose,
+    context: &Context,
+) -> Result<Start> {
+    let checkpoint = stored.checkpoint.take();
+    let mut preparation = Preparation { plan, stored, options, purpose, context, start: Start::default() };
+    match (checkpoint, purpose) {
+        (Some(manifest), Purpose::Fit) => preparation.fit(manifest),
+        (Some(manifest), Purpose::TakeOver(generation)) => preparation.take_over(manifest, generation),
+        (checkpoint, _) => preparation.begin(checkpoint)?,
+    }
+    Ok(preparation.start)
+}
+
+struct Preparation<'a> {
+    plan: &'a Plan,
+    stored: Stored,
+    options: &'a StartOptions,
+    purpose: Purpose<'a>,
+    context: &'a Context,
+    start: Start,
+}
+
+impl Preparation<'_> {
+    fn begin(&mut self, mut checkpoint: Option<Manifest>) -> Result<()> {
+        let plan = self.plan;
+        self.start.beginning = Beginning {
+            incarnation: self.stored.incarnation.clone(),
+            fingerprint: blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string(),
+            first: self.stored.next_epoch,
+            wall: self.stored.wall,
+            skips: self.stored.skips.clone(),
+            skip_refused: self.options.skip_refused,
+            targets: targets_of(plan),
+            ..Beginning::default()
+        };
+        if matches!(self.purpose, Purpose::DryRun | Purpose::Follow(..)) {
+            self.start.refusal = custom_state::check_plan(plan).err();
+            self.expect_planned_for(checkpoint.as_ref())?;
+        }
+        if let Some(manifest) = &mut checkpoint {
+            translate(manifest, plan);
+        }
+
+        if let Purpose::Run(Generation { store, number, .. }) | Purpose::Follow(Generation { store, number, .. }, ..) =
+            self.purpose
+        {
+            self.start.beginning.generation = number;
+            self.start.schemas =
+                ChangedSchemas::find(plan, store, number, checkpoint.as_mut(), self.options.accept_gap)?;
+        }
+        match checkpoint {
+            Some(manifest) => self.resume(manifest)?,
+            None => self.begin_without_state(),
+        }
+
+        if let (Purpose::Run(generation), None) = (self.purpose, &self.start.refusal) {
+            self.start.late_refusal = self.ask_sources(generation).err();
+        }
+        self.note_unchecked();
+        Ok(())
+    }
+
+    /// Fails if the planner has guessed its choices, and they are not those of the checkpoint.
+    fn expect_planned_for(&self, checkpoint: Option<&Manifest>) -> Result<()> {
+        if self.plan.choices.is_guess && checkpoint.is_some_and(|manifest| !manifest.is_of_plan(self.plan)) {
+            return Err(Error::unavailable("it could not be read while the pipeline was planned")
+                .help("plan and start the pipeline again")
+                .within(format!("checkpoint store {}", self.stored.location)));
+        }
+        Ok(())
+    }
+
+    /// A first start, or one that reads its input again into the same targets.
+    fn begin_without_state(&mut self) {
+        let StartFrom::Input(rewind) = self.options.from else { return };
+        self.start.beginning.rewind = Some(rewind);
+        let Some(mut abandoned) = self.stored.abandoned.take() else { return };
+
+        let sinks = SinkChanges::new(&abandoned, self.plan);
+        if matches!(self.purpose, Purpose::DryRun) && !self.options.drop_state {
+            self.refuse(sinks.expect_published(&abandoned, self.plan));
+        }
+        sinks.apply(&mut abandoned, self.plan);
+        self.drop_published_records(&mut abandoned);
+        self.start.beginning.targets = abandoned.targets.clone();
+        self.start.unpublished = Some(Unpublished { manifest: abandoned, reason: Reason::Rewound });
+    }
+
+    fn resume(&mut self, mut manifest: Manifest) -> Result<()> {
+        let plan = self.plan;
+        if let Purpose::Follow(..) = self.purpose {
+            // The primary publishes these, or else the takeover.
+            manifest.outputs.clear();
+            if !self.start.schemas.are_none() {
+                self.start.obstacle = Some("the copies of its mirror have to be altered".to_owned());
+                return Ok(());
+            }
+        }
+
+        // A pipeline that has finished reads no source again.
+        let is_finished = self.stored.has_ended && matches!(self.purpose, Purpose::DryRun);
+        let options = BackfillOptions { from_now: self.options.from_now || is_finished, ..self.options.backfill() };
+        let shows_keyed_sinks = matches!(self.purpose, Purpose::Baseline);
+        let schemas = &self.start.schemas;
+        let mut decision = Decision::make(&manifest, plan, options, self.context, &schemas.resyncs, shows_keyed_sinks)?;
+        let rewritten_later = plan.sources().filter(|(_, step)| schemas.rewritten_later.contains(&step.table));
+        decision.backfill.rewritten_later = rewritten_later.map(|(id, _)| id).collect();
+        self.start.decision = decision;
+        self.start.checkpoint = Some(manifest.clone());
+
+        self.start.obstacle = match self.purpose {
+            Purpose::DryRun => obstacle(plan, &manifest, &self.start.decision),
+            Purpose::Follow(.., base) => {
+                obstacle(plan, &manifest, &self.start.decision).or_else(|| missing_columns(plan, base))
+            }
+            _ => None,
+        };
+        if is_finished {
+            self.finish(manifest);
+        } else {
+            self.refuse(self.start.decision.expect_possible());
+            self.ask_targets();
+            self.restore(manifest);
+        }
+        Ok(())
+    }
+
+    /// Nothing is left to do for a pipeline whose input has ended, except to publish what it has committed.
+    fn finish(&mut self, manifest: Manifest) {
+        self.refuse(self.start.decision.comparison.expect_same_inputs());
+        self.refuse(self.start.decision.expect_nothing_lost());
+
+        let mut outputs = self.plan.outputs().map(|id| &self.plan.steps[id].name);
+        let new = outputs.find(|name| !manifest.predates_lineages() && !manifest.lineages.contains_key(*name));
+        self.start.late_refusal = new.map(|new| {
+            Error::invalid(format!("the pipeline has finished, so the new {} would get no rows", describe_output(new)))
+                .help("run it as a pipeline of its own, or rewrite all tables with --reprocess beginning")
+        });
+        self.start.beginning.finished = true;
+        self.start.unpublished = Some(Unpublished { manifest, reason: Reason::Ended });
+    }
+
+    /// Refuses to fill a target that may have its past already. A run has asked in its dry run.
+    fn ask_targets(&mut self) {
+        let is_repeated = match self.purpose {
+            _ if self.start.refusal.is_some() => return,
+            Purpose::DryRun => self.stored.fruitless_plan.as_ref() == Some(&self.start.beginning.fingerprint),
+            Purpose::Follow(..) if self.start.obstacle.is_none() => false,
+            _ => return,
+        };
+        match self.start.decision.check_targets(is_repeated, self.context) {
+            Ok(warnings) => self.start.target_warnings = warnings,
+            Err(error) => self.start.refusal = Some(error),
+        }
+    }
+
+    /// Leaves `manifest` the states, positions and records that the run goes on with, and gives it to the workers.
+    fn restore(&mut self, mut manifest: Manifest) {
+        let plan = self.plan;
+        let Start { decision, beginning, .. } = &mut self.start;
+        decision.comparison.sinks.apply(&mut manifest, plan);
+        beginning.targets = manifest.targets.clone();
+        beginning.states = decision.restore(&mut manifest);
+        beginning.migrations = migrations(&decision.matches);
+        beginning.backfill = decision.backfill.clone();
+        beginning.first = beginning.first.max(manifest.epoch + 1) + decision.backfill.epochs();
+        if let Purpose::Follow(_, number, base) = self.purpose {
+            beginning.follower = Some(follower_role(plan, decision, &beginning.states, number, base));
+        }
+
+        if self.options.from == StartFrom::Latest {
+            self.drop_published_records(&mut manifest);
+        }
+        // Earlier releases chose the shard of a row by its exact key.
+        let workers = self.context.workers;
+        let has_equivalent_keys = plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
+        let moves_keys = workers > 1 && manifest.predates_lineages() && has_equivalent_keys;
+        if matches!(self.purpose, Purpose::Run(_)) && (manifest.workers as usize != workers || moves_keys) {
+            self.start.unpublished = Some(Unpublished::take(&mut manifest, plan, Reason::Rescaled));
+        }
+        self.start.beginning.manifest = Some(manifest);
+    }
+
+    /// Removes the records that a sink would [repeat](highwater_connector::Staging::repeats), although a clean stop has published them.
+    fn drop_published_records(&self, manifest: &mut Manifest) {
+        let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
+        let sinks = self.plan.sinks().filter(|(_, sink)| self.stored.has_stopped_cleanly && repeats(sink));
+        drop_outputs(manifest, &sinks.map(|(id, _)| self.plan.steps[id].name.clone()).collect());
+    }
+
+    /// Lets the sources check their positions, and chooses the tables that take a new snapshot.
+    fn ask_sources(&mut self, generation: Generation) -> Result<()> {
+        let Start { beginning, decision, gaps, .. } = &mut self.start;
+        *gaps = read_gaps(self.plan, generation.store, beginning.manifest.as_ref())?;
+        let mut resumption = Resumption::new(self.plan, gaps, self.options.accept_gap, generation.is_distributed);
+        if let Some(manifest) = &mut beginning.manifest {
+            resumption.resume_sources(manifest, &decision.snapshots, self.context)?;
+        }
+        if let Purpose::Run(_) = self.purpose {
+            beginning.absent = resumption.choose_absent(beginning.manifest.as_ref(), &beginning.backfill)?;
+        }
+        beginning.new_snapshots = &resumption.new_snapshots | &beginning.backfill.awaited_tables;
+        Ok(())
+    }
+
+    /// Only the sinks and the sources are left to decide, because the follower has its state.
+    fn take_over(&mut self, mut last: Manifest, generation: Generation) {
+        if self.stored.has_stopped_cleanly {
+            last.targets.mark_published();
+        }
+        let sinks = SinkChanges::new(&last, self.plan);
+        if let Some(step) = sinks.unpublished(&last, self.plan).first() {
+            let former = describe_output(step);
+            self.start.obstacle = Some(format!("the former {former} has records that may not be published"));
+            return;
+        }
+        self.start.checkpoint = Some(last.clone());
+
+        sinks.apply(&mut last, self.plan);
+        self.drop_published_records(&mut last);
+        self.start.unpublished = Some(Unpublished::take(&mut last, self.plan, Reason::Followed));
+        self.start.beginning.manifest = Some(last);
+
+        self.start.late_refusal = self.ask_sources(generation).err();
+        let new_snapshot = self.start.beginning.new_snapshots.first();
+        self.start.obstacle = new_snapshot.map(|table| format!("table \"{table}\" takes a new snapshot"));
+    }
+
+    fn fit(&mut self, mut manifest: Manifest) {
+        translate(&mut manifest, self.plan);
+        // State from a newer release fits no plan, which the run reports.
+        self.start.decision.matches = match_states(&manifest, self.plan).unwrap_or_default();
+        self.start.checkpoint = Some(manifest);
+    }
+
+    fn note_unchecked(&mut self) {
+        let is_diff = matches!(self.purpose, Purpose::Diff);
+        let is_dry_run = matches!(self.purpose, Purpose::DryRun);
+        let resumes = self.start.beginning.manifest.is_some();
+        let questions = [
+            (is_dry_run, "whether the sources still have their unread input"),
+            ((is_dry_run || is_diff) && !self.plan.mirrors.is_empty(), "whether mirrored tables have been altered"),
+            (is_diff && self.start.decision.fills_targets(), "whether the targets that get earlier rows are empty"),
+        ];
+        self.start.unchecked.extend(questions.iter().filter(|(applies, _)| resumes && *applies).map(|(_, text)| text));
+    }
+
+    /// Keeps the first refusal.
+    fn refuse(&mut self, check: Result<()>) {
+        self.start.refusal = self.start.refusal.take().or(check.err());
+    }
+}
+
+impl Start {
+    /// Fails with the [refusal](Start::refusal), and otherwise logs the warnings about targets.
+    pub fn accept(&self, plan: &Plan) -> Result<()> {
+        self.refusal.clone().map_or(Ok(()), Err)?;
+        for (id, warning) in &self.target_warnings {
+            warn!(step = plan.steps[*id].name, "{} {warning}", describe_step(plan, *id));
+        }
+        Ok(())
+    }
+
+    /// Logs what happens to the state.
+    pub fn report(&self, plan: &Plan) {
+        let Some(checkpoint) = &self.checkpoint else { return };
+        if !self.beginning.finished {
+            return self.decision.report(plan, checkpoint);
+        }
+        if !self.decision.edited.is_empty() || !self.decision.pasts.is_empty() && !checkpoint.predates_lineages() {
+            warn!("the pipeline has finished, so its changed queries have no effect without --reprocess beginning");
+        }
+        info!(epoch = checkpoint.epoch, "the input had ended: nothing is left to do");
+    }
+}

@@ -1,0 +1,114 @@
+//! Chooses the checkpoint that a start restores, and collects what the pipeline's log knows beside it.
+//!
+//! A restart takes the newest checkpoint, and so does a plain rollback, which only changes the definition. A start from a savepoint or from an
+//! earlier checkpoint takes the one that [`StartFrom`] names.
+
+use crate::beginning::skips;
+use crate::options::StartFrom;
+use crate::suspect::Skip;
+use highwater_checkpoint::log::{Committed, Log, Record};
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::savepoint;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Micros};
+
+/// What earlier runs have left for a start.
+#[derive(Default)]
+pub struct Stored {
+    /// The checkpoint to restore; `None` if the run begins without state.
+    pub checkpoint: Option<Manifest>,
+    /// The store that has the objects of `checkpoint`, if that is a savepoint.
+    pub savepoint_store: Option<Store>,
+    /// True if the input had ended at `checkpoint`.
+    pub(crate) has_ended: bool,
+    /// The newest checkpoint of a pipeline that reads its input again. Its records are still to be published.
+    pub(crate) abandoned: Option<Manifest>,
+    /// True if a run has stopped since the newest checkpoint, and so has published it.
+    pub(crate) has_stopped_cleanly: bool,
+    /// The fingerprint of the newest run's plan, if that run has taken no checkpoint.
+    pub(crate) fruitless_plan: Option<String>,
+    /// The first epoch after all that were ever committed.
+    pub(crate) next_epoch: Epoch,
+    /// The processing time of the last epoch of `checkpoint`.
+    pub(crate) wall: Option<Micros>,
+    pub(crate) location: String,
+    pub(crate) incarnation: String,
+    pub(crate) skips: Vec<Skip>,
+}
+
+impl Stored {
+    /// Reads the checkpoint that `from` names.
+    ///
+    /// # Errors
+    /// `Invalid` if there is no such checkpoint or savepoint, and those of the store.
+    pub fn read(store: &Store, log: &Log, from: &StartFrom) -> Result<Stored> {
+        let mut stored = Stored::choose(store, log, from)?;
+        if matches!(from, StartFrom::Input(_)) {
+            stored.abandoned = Stored::choose(store, log, &StartFrom::Latest)?.checkpoint;
+        }
+
+        let restored = stored.checkpoint.as_ref().and_then(|manifest| log.checkpoint(manifest.epoch));
+        stored.wall = restored.and_then(|committed| Some(committed.bindings.last()?.wall));
+        stored.next_epoch = log.last_epoch().map_or(0, |epoch| epoch + 1);
+        let mut records = log.records().iter().rev().map(|(_, record)| record);
+        if let Some(Record::Start { fingerprint, .. }) =
+            records.find(|record| matches!(record, Record::Start { .. } | Record::Checkpoint { .. }))
+        {
+            stored.fruitless_plan = Some(fingerprint.clone());
+        }
+        Ok(stored)
+    }
+
+    /// For a caller that has its `checkpoint` already, as a follower has from its primary.
+    pub fn with(store: &Store, log: &Log, checkpoint: Option<Manifest>) -> Stored {
+        let is_later_stop = |latest: &Committed<'_>, (number, record): &(u64, Record)| {
+            *number > latest.number && matches!(record, Record::Stop { .. })
+        };
+        let latest = log.latest_checkpoint();
+        Stored {
+            checkpoint,
+            has_stopped_cleanly: latest.is_some_and(|latest| log.records().iter().any(|it| is_later_stop(&latest, it))),
+            location: store.location().to_owned(),
+            incarnation: log.incarnation().unwrap_or_default().to_owned(),
+            skips: skips(log),
+            ..Stored::default()
+        }
+    }
+
+    /// As [`Stored::read`], but only the checkpoint is certain to be filled in.
+    pub fn choose(store: &Store, log: &Log, from: &StartFrom) -> Result<Stored> {
+        let mut stored = Stored::with(store, log, None);
+        let committed = match from {
+            StartFrom::Input(_) => None,
+            StartFrom::Latest => log.latest_checkpoint(),
+            StartFrom::Checkpoint(epoch) => Some(log.checkpoint(*epoch).ok_or_else(|| {
+                Error::invalid(format!("there is no checkpoint {epoch}"))
+                    .help("`highwater state ls` lists those that are kept")
+            })?),
+            StartFrom::Savepoint(name) => {
+                (stored.savepoint_store, stored.checkpoint) = Some(savepoint::open_savepoint(name, store)?).unzip();
+                None
+            }
+        };
+
+        if let Some(committed) = committed {
+            stored.checkpoint = Some(Manifest::read(store, &committed.manifest_ref())?);
+            stored.has_ended = committed.ended;
+        }
+        if *from == StartFrom::Latest && stored.has_stopped_cleanly {
+            stored.assume_published();
+        }
+        Ok(stored)
+    }
+
+    /// Counts the records of the checkpoint as published, as they are once its run has stopped.
+    pub fn assume_published(&mut self) {
+        self.checkpoint.iter_mut().for_each(|manifest| manifest.targets.mark_published());
+    }
+}
+
+/// The checkpoint in `store` that a run would restore; `None` if it would begin without state.
+pub fn checkpoint_to_restore(store: &Store, from: &StartFrom) -> Result<Option<Manifest>> {
+    Ok(Stored::choose(store, &Log::read(store)?, from)?.checkpoint)
+}
