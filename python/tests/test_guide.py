@@ -16,7 +16,7 @@ BROKER = "127.0.0.1:9092"
 BLOCK = re.compile(r"^```(\w+) (\S+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("guide", ["python.md", "python-functions.md", "python-connectors.md"])
+@pytest.mark.parametrize("guide", ["python.md", "python-functions.md"])
 def test_the_guide_holds(project, guide):
     follow_guide(project, (ROOT / "docs/guides" / guide).read_text())
 
@@ -49,6 +49,26 @@ def follow_guide(project, guide):
             assert re.fullmatch(pattern, re.sub(r" +\n", "\n", printed), re.DOTALL), f"{command} printed\n{printed}"
             commands += 1
     assert commands >= 3
+
+
+@pytest.mark.parametrize("rate", [4, 100])
+def test_the_recipe_that_calls_a_model_holds(project, rate):
+    """At the higher rate the model refuses calls, which are repeated."""
+    port = project.free_port()
+    examples = shutil.copytree(ROOT / "examples/python", project.folder / "examples/python")
+    shutil.copy(ROOT / "examples/tickets.csv", examples.parent)
+    for name in ["classify.py", "classify.sql", "mock_model.py"]:
+        text = (examples / name).read_text()
+        (examples / name).write_text(text.replace("8000", str(port)).replace("'rate' = '4'", f"'rate' = '{rate}'"))
+    # Calls are also repeated until the model has started.
+    project.jobs.append(subprocess.Popen([sys.executable, examples / "mock_model.py"]))
+
+    recipe = (ROOT / "docs/recipes/calling-a-model.md").read_text()
+    command, expected = re.search(r"^```console wheel\n\$ highwater (.*?)\n(.*?)^```", recipe, re.DOTALL | re.MULTILINE).groups()
+    done = project.run(*command.split())
+    assert done.returncode == 0, done.stderr
+    row = re.compile(r"(\d+) \| (\w+)")
+    assert sorted(row.findall(done.stdout)) == row.findall(expected) != []
 
 
 def test_a_real_model_sorts_the_texts_of_a_topic(project):

@@ -13,7 +13,7 @@ folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,l
 # check_types NAME ARGUMENTS…: each program is checked by itself, since their modules have the same names.
 check_types() { "$python" -m mypy --strict --cache-dir "${python%/bin/python}/mypy/$1" "${@:2}"; }
 without_libraries=(--ignore-missing-imports --allow-subclassing-any)
-check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.py} "$worker" examples/python/{fraud,topics}.py benches/python/*.py
+check_types product "${without_libraries[@]}" python/{highwater_sql,build_hook.py} "$worker" examples/python/{classify,fraud,mock_model,topics}.py benches/python/*.py
 check_types tools "${without_libraries[@]}" tools/{docs,foreign} tools/feeds/clickhouse.py tools/runner/run.py tools/superset/charts.py
 check_types scoring "${without_libraries[@]}" examples/scoring/{feed,train}.py tools/scoring/main.py
 check_types lake "${without_libraries[@]}" benches/lake

@@ -41,7 +41,7 @@ mod pipelines {
     highwater_testkit::test_each_file! {
         "pipelines/tests", "sql", super::check_file:
         dead_letters deduplicate enrich filter_project filter_project_yaml late_rows late_rows_yaml lookup_join
-        missing_event nexmark_q5 nexmark_q8 sessions top_words windowed_word_count windowed_word_count_kafka
+        missing_event nexmark_q5 nexmark_q8 routing sessions top_words windowed_word_count windowed_word_count_kafka
         windowed_word_count_yaml word_count word_count_kafka word_count_yaml
     }
 }
