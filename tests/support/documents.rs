@@ -7,10 +7,13 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The pages at the top of the repository and all those of docs/.
+/// Pages for contributors, which lie beside what they describe.
+const BESIDE_CODE: [&str; 3] = ["benches/README.md", "tests/program/faults/README.md", "tools/drill/README.md"];
+
+/// The pages at the top of the repository, all those of docs/, and those [`BESIDE_CODE`].
 pub fn pages() -> Vec<PathBuf> {
     let top = entries(root()).into_iter().filter(|path| is_page(path));
-    top.chain(pages_in("docs")).collect()
+    top.chain(pages_in("docs")).chain(BESIDE_CODE.map(|page| root().join(page))).collect()
 }
 
 /// The pages in `folder` and below it. Panics if there are none: a test of no pages would pass.

@@ -1,5 +1,5 @@
 //! The program under faults: its processes killed and frozen, its broker lost, its store full or damaged, its network cut. What a reader of
-//! committed records sees is what the test counts itself. docs/learn/faults.md lists which fault is tested where.
+//! committed records sees is what the test counts itself. README.md lists which fault is tested where.
 
 mod brokers;
 mod deaths;
