@@ -1,4 +1,4 @@
-//! The connector `python`: tables that the user's code reads or writes. docs/guides/python-connectors.md describes them.
+//! The connector `python`: tables that the user's code reads or writes. docs/guides/python-functions.md describes them.
 //!
 //! They use the worker program and the protocol of functions, in processes of their own, because their code holds connections and may hang.
 //! No worker of the dataflow waits for such a process while it runs.
