@@ -274,7 +274,7 @@ mod tests {
     use crate::tls::authority::Authority;
     use std::fs;
 
-    /// The layout of docs/operations/operations.md as node `a` sees it, and the one token that it accepts.
+    /// The layout of docs/operations/cluster.md as node `a` sees it, and the one token that it accepts.
     fn layout(root: &Path) -> (Policy, String) {
         let authority = Authority::open(&root.join("certs")).unwrap();
         for folder in ["certs/a", "certs/b", "moved/c"] {

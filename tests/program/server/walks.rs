@@ -95,7 +95,7 @@ fn walk(page: &str) -> Vec<String> {
 
 #[test]
 fn the_walk_from_one_server_to_three_holds() {
-    assert!(walk("docs/operations/operations.md").contains(&"c.log".to_owned()));
+    assert!(walk("docs/operations/cluster.md").contains(&"c.log".to_owned()));
 }
 
 #[test]

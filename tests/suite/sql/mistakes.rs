@@ -63,7 +63,7 @@ fn each_is_answered() {
 #[test]
 fn the_index_of_errors_has_what_is_said() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let index = fs::read_to_string(root.join("docs/reference/errors.md")).expect("it is in the repository");
+    let index = fs::read_to_string(root.join("docs/operations/troubleshooting.md")).expect("it is in the repository");
     let (_, index) = index.split_once("## Messages about a definition").expect("the index has its heading");
     let (index, _) = index.split_once("\n## ").expect("another section follows");
     let answers: Vec<String> =

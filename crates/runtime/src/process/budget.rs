@@ -1,4 +1,4 @@
-//! The memory budget of a process, and its division among the consumers (docs/operations/memory.md has the table).
+//! The memory budget of a process, and its division among the consumers (docs/operations/sizing.md has the table).
 //!
 //! The consumers' own counts are estimates. So `process/memory.rs` compares what the kernel counts with the budget, and the parts shrink
 //! with the [`Pressure`] that it finds.
