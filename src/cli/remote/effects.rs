@@ -70,6 +70,9 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
         text += &format!("\n  {verdict:width$} {subject}");
         text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
     }
+    if dry_run.refusal.is_none() {
+        text.extend(dry_run.unchecked.iter().map(|question| format!("\nnot checked: {question}")));
+    }
     match &dry_run.restart_reason {
         _ if dry_run.refusal.is_some() => {}
         Some(reason) => text += &format!("\nthe output would pause for a restart: {reason}"),

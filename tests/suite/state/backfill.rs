@@ -4,6 +4,7 @@ mod edits;
 mod handover;
 mod keyed_sinks;
 mod open_windows;
+mod previews;
 mod projections;
 
 use crate::support::landing::{Run, net_rows, newest_manifest};
@@ -166,6 +167,11 @@ impl World {
         connectors
     }
 
+    fn with_store(&self, statements: &str) -> String {
+        let folder = self.folder.path().display();
+        format!("SET 'checkpoint_store' = '{folder}/store'; SET 'checkpoint_interval' = '20 ms';{statements}")
+    }
+
     /// Starts `statements`, which write the keyed `tables` that are called `t…`.
     fn start(&mut self, statements: &str, start_options: StartOptions) -> Run {
         self.start_as(None, statements, start_options)
@@ -173,22 +179,12 @@ impl World {
 
     fn start_as(&mut self, follower: Option<u64>, statements: &str, start_options: StartOptions) -> Run {
         let connectors = self.connectors(statements);
-        let store = format!(
-            "SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';",
-            self.folder.path().display()
-        );
         let environment = Environment {
             start_options,
             maintenance: self.maintenance,
             ..Environment::new(Arc::new(SystemClock::default()))
         };
-        Run::start_as(
-            follower,
-            &self.text(&format!("{store}{statements}"), true),
-            connectors,
-            self.workers,
-            environment,
-        )
+        Run::start_as(follower, &self.text(&self.with_store(statements), true), connectors, self.workers, environment)
     }
 
     /// Runs `statements` until they have read `events`, which happen meanwhile.
