@@ -25,6 +25,10 @@ static CONSTRAINT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"WATERMARK FOR [^,)]*|PRIMARY KEY \(\w+\) NOT ENFORCED").unwrap());
 static INSTANT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(\d{4}-\d\d-\d\d)T([\d:.]+)(?:Z|\+00:00)").unwrap());
 
+/// Parts of the queries that CI compares beside its sample, because the inferences have differed for them.
+const ALWAYS: [&str; 4] =
+    ["AT TIME ZONE", "LATERAL (SELECT t.n, t.k", "i.sku || tag", "AS degrees FROM readings) AS q"];
+
 /// The value of a field in the sample.
 fn sampled(data_type: &DataType) -> Value {
     match data_type {
@@ -89,7 +93,7 @@ fn answer(definition: &str, settings: &[(String, String)]) -> Result<Answer> {
     let connectors = Builtin::default().with_sink("result", Arc::new(sink.clone()));
     let plan = sql::plan(Text { name: "slt", sql: definition }, settings, &connectors)?;
     let warnings = plan.warnings.clone();
-    let (schema, mut rows, _) = run_into(plan, &sink, 1)?;
+    let (schema, mut rows, _) = run_into(plan, &sink, 1).map_err(|error| error.within(warnings.join("; ")))?;
     for (cell, field) in rows.iter_mut().flat_map(|row| row.iter_mut().zip(schema.fields())) {
         if !field.data_type().is_string() {
             *cell = INSTANT.replace_all(cell, "$1 $2").into_owned();
@@ -103,6 +107,7 @@ fn answer(definition: &str, settings: &[(String, String)]) -> Result<Answer> {
 fn find_silent_difference(old: &Answer, found: Result<Answer>) -> Option<String> {
     let found = match found {
         Ok(found) => found,
+        Err(error) if error.to_string().contains("can fail for rows that the join leaves out") => return None,
         Err(error) => return Some(format!("it fails: {error}")),
     };
     let types = |answer: &Answer| Vec::from_iter(answer.schema.fields().iter().map(|field| field.data_type().clone()));
@@ -132,7 +137,11 @@ fn each_query_has_the_result_of_the_legacy_inference_or_a_warning() {
                     }
                     continue;
                 }
-                Record::Query { sql, .. } if number % depth(3, 1) == 0 || sql.contains("AT TIME ZONE") => sql,
+                Record::Query { sql, .. }
+                    if number % depth(3, 1) == 0 || ALWAYS.iter().any(|part| sql.contains(part)) =>
+                {
+                    sql
+                }
                 _ => continue,
             };
             let tables = inferring_definition(&statements, &database, folder.path());

@@ -7,7 +7,7 @@ use super::postgres::string_of;
 use crate::text::configuration::is_utc;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, DFSchema, ScalarValue};
+use datafusion_common::{Column, DFSchema, ExprSchema, ScalarValue};
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, cast, lit};
 use highwater_core::batch::variant::{has_variant, is_variant, replace_variant_types, retype};
@@ -33,24 +33,28 @@ pub(crate) struct InferredTypes {
 
 /// Other types for some columns of tables and views.
 #[derive(Clone, Default)]
-pub(crate) struct OtherTypes(BTreeMap<String, ColumnTypes>);
+pub(crate) struct OtherTypes {
+    relations: BTreeMap<String, ColumnTypes>,
+    /// In a correlated subquery, the columns of the queries around it, with their other types.
+    outer: Vec<DFSchema>,
+}
 
 impl OtherTypes {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.relations.is_empty()
     }
 
     /// The columns of `relation` that have other types.
     pub fn of_relation(&self, relation: &str) -> ColumnTypes {
-        self.0.get(relation).cloned().unwrap_or_default()
+        self.relations.get(relation).cloned().unwrap_or_default()
     }
 
     /// Replaces the other types of `relation`.
     pub fn set(&mut self, relation: &str, columns: ColumnTypes) {
         if columns.is_empty() {
-            self.0.remove(relation);
+            self.relations.remove(relation);
         } else {
-            self.0.insert(relation.to_owned(), columns);
+            self.relations.insert(relation.to_owned(), columns);
         }
     }
 
@@ -79,7 +83,13 @@ impl OtherTypes {
     pub fn of_inputs(&self, node: &LogicalPlan) -> Row<'_> {
         let mut row = Row { types: self, columns: Vec::new(), own: DFSchema::empty(), other: DFSchema::empty() };
         for input in node.inputs() {
-            row.add(input.schema(), self.of_plan(input));
+            // The right side of a LATERAL join reads the left.
+            let others = if matches!(node, LogicalPlan::Join(_)) && is_lateral(input) {
+                row.of_subquery(input)
+            } else {
+                self.of_plan(input)
+            };
+            row.add(input.schema(), others);
         }
         row
     }
@@ -97,10 +107,11 @@ impl OtherTypes {
         let (qualifier, field) = plan.schema().qualified_field(index);
         let found = match plan {
             LogicalPlan::TableScan(scan) => {
-                self.0.get(scan.table_name.table()).and_then(|columns| columns.get(field.name())).cloned()
+                self.relations.get(scan.table_name.table()).and_then(|columns| columns.get(field.name())).cloned()
             }
             LogicalPlan::Projection(projection) => inputs.other_type(&projection.expr[index]),
             LogicalPlan::Distinct(Distinct::On(distinct)) => inputs.other_type(&distinct.select_expr[index]),
+            LogicalPlan::Subquery(query) => self.of_plan(&query.subquery).into_iter().nth(index),
             LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) => {
                 return inputs.columns.iter().filter_map(|types| types.get(index).cloned()).collect();
             }
@@ -141,6 +152,13 @@ impl Row<'_> {
         self.columns.push(others);
     }
 
+    /// The other types of `query`, which may read these columns.
+    fn of_subquery(&self, query: &LogicalPlan) -> Vec<DataType> {
+        let mut types = self.types.clone();
+        types.outer.push(self.other.clone());
+        types.of_plan(query)
+    }
+
     pub fn own_type(&self, value: &Expr) -> Option<DataType> {
         value.get_type(&self.own).ok()
     }
@@ -175,7 +193,11 @@ impl Row<'_> {
                 Expr::ScalarFunction(call) if self.passes_on_texts(call) => {
                     self.own_type(&part).map(|own| replace_variant_types(&own, &DataType::Utf8))
                 }
-                Expr::ScalarSubquery(query) => self.types.of_plan(&query.subquery).into_iter().next(),
+                Expr::ScalarSubquery(query) => self.of_subquery(&query.subquery).into_iter().next(),
+                Expr::OuterReferenceColumn(_, column) => {
+                    let field = self.types.outer.iter().rev().find_map(|outer| outer.field_from_column(column).ok());
+                    field.map(|field| field.data_type().clone())
+                }
                 _ => None,
             };
             Ok(known.map_or(Transformed::no(part), |known| Transformed::yes(cast(lit(ScalarValue::Null), known))))
@@ -190,6 +212,13 @@ pub(crate) fn local_conversion(call: &Expr) -> Option<&Expr> {
     let [time, zone] = &call.args[..] else { return None };
     let is_to_utc = string_of(zone).is_some_and(|zone| is_utc(zone) || zone == "+00:00");
     (call.name() == "at_time_zone" && !is_to_utc).then_some(time)
+}
+
+fn is_lateral(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::SubqueryAlias(alias) => is_lateral(&alias.input),
+        other => matches!(other, LogicalPlan::Subquery(_)),
+    }
 }
 
 fn may_differ(data_type: &DataType) -> bool {

@@ -12,8 +12,8 @@ use crate::text::dialect::normal;
 use crate::text::reads::relations_in;
 use crate::text::{Insert, Kind};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
-use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Column, DFSchema, JoinType};
 use datafusion_expr::planner::ContextProvider;
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast};
 use highwater_connector::Options;
@@ -96,6 +96,7 @@ impl Session<'_> {
             for value in node.expressions() {
                 warnings.extend(self.conflicts_in(&value, &schema, [&of_0_3, &kept], start));
             }
+            warnings.extend(self.early_casts_below(node, start));
             Ok(TreeNodeRecursion::Continue)
         });
 
@@ -161,9 +162,44 @@ impl Session<'_> {
                 warnings.push(format!(
                     "{place}: the text of {column} differs from that of 0.3.0, which inferred times without an offset. {ADVICE}"
                 ));
+            } else if joins_documents(part) && value.column_refs().into_iter().any(|column| is_untyped(kept, column)) {
+                let (place, _) = self.first_column(value, start);
+                warnings.push(format!(
+                    "{place}: || joins two fields as JSON values if the sample had no type for them, and 0.3.0 joined their texts. \
+                     For the texts, cast one of them to STRING"
+                ));
             }
             Ok(TreeNodeRecursion::Continue)
         });
+        warnings
+    }
+
+    /// A warning for each untyped field that is cast on a side of `node`, if that is an outer join. A cast of a STRING waits for the join.
+    fn early_casts_below(&self, node: &LogicalPlan, start: Location) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let LogicalPlan::Join(join) = node else { return warnings };
+        let padded = match join.join_type {
+            JoinType::Left => vec![&join.right],
+            JoinType::Right => vec![&join.left],
+            JoinType::Full => vec![&join.left, &join.right],
+            _ => Vec::new(),
+        };
+        for side in padded {
+            let side = if let LogicalPlan::SubqueryAlias(alias) = side.as_ref() { &alias.input } else { side };
+            let LogicalPlan::Projection(projection) = side.as_ref() else { continue };
+            let kept = self.catalog.inferred_types.kept.of_inputs(side);
+            let is_early_cast = |part: &Expr| {
+                Ok(matches!(part, Expr::Cast(Cast { expr, field })
+                    if !is_printed(field.data_type()) && kept.difference(expr).is_some_and(|(own, _)| is_variant(&own))))
+            };
+            for value in projection.expr.iter().filter(|value| value.exists(is_early_cast).unwrap_or(false)) {
+                let (place, column) = self.first_column(value, start);
+                warnings.push(format!(
+                    "{place}: the sample had no type for {column}, so its cast can fail for rows that the join leaves out, which it \
+                     did not in 0.3.0. Write TRY_CAST, or declare the column"
+                ));
+            }
+        }
         warnings
     }
 
@@ -223,6 +259,21 @@ fn printed_operands<'a>(value: &'a Expr, schema: &DFSchema) -> Vec<&'a Expr> {
         }
         _ => Vec::new(),
     }
+}
+
+/// True for `||` of two variants that are read as they are, from a column, a field or an element.
+fn joins_documents(value: &Expr) -> bool {
+    fn is_read(operand: &Expr) -> bool {
+        match operand {
+            Expr::ScalarFunction(call) => call.name() == "get_field" && is_read(&call.args[0]),
+            other => matches!(other, Expr::Column(_) | Expr::LambdaVariable(_)),
+        }
+    }
+    matches!(value, Expr::ScalarFunction(call) if call.name() == "json_concat" && call.args.iter().all(is_read))
+}
+
+fn is_untyped(kept: &Row, column: &Column) -> bool {
+    kept.difference(&Expr::Column(column.clone())).is_some_and(|(own, other)| with_texts(&own, &other) != own)
 }
 
 fn is_printed(data_type: &DataType) -> bool {
