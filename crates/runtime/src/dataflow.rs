@@ -33,7 +33,7 @@ use crate::process::io_thread::Offload;
 use crate::sink::groups::members::{Member, group_member_of, published_groups};
 use crate::sink::groups::operator::publish_group;
 use crate::sink::groups::publisher::GroupDriver;
-use crate::sink::publisher::{Refusals, publisher};
+use crate::sink::shard::{Refusals, publisher};
 use crate::sink::refused_rows::RefusedRows;
 use crate::sink::shared_commits::{Target, publish_together, shared_commits_of};
 use crate::sink::staging::Staging;

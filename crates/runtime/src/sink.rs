@@ -8,9 +8,9 @@
 
 pub(crate) mod groups;
 mod jobs;
-pub(crate) mod publisher;
 pub(crate) mod refused_rows;
 mod row_check;
+pub(crate) mod shard;
 pub(crate) mod shared_commits;
 pub(crate) mod staging;
 mod stop_timer;

@@ -2,7 +2,7 @@
 
 use crate::context::checkpoints::Checkpoints;
 use crate::process::io_thread::IoThread;
-use crate::sink::publisher::{BACKOFF, newer_generation};
+use crate::sink::shard::{BACKOFF, newer_generation};
 use crate::sink::stop_timer::StopTimer;
 use crate::steps::Site;
 use highwater_core::error::{Error, ErrorKind, Result};

@@ -14,7 +14,7 @@ mod write;
 use crate::checkpointing::Commits;
 use crate::context::checkpoints::Checkpoints;
 use crate::sink::jobs;
-use crate::sink::publisher::check_history;
+use crate::sink::shard::check_history;
 use crate::state::step_checkpoint::{SharedOutbox, Staged, holds_output};
 use crate::steps::Site;
 use crate::steps::poller::Poller;

@@ -2,7 +2,7 @@
 
 use super::groups::members::{Member, group_member_of, published_groups};
 use super::groups::publisher::GroupDriver;
-use super::publisher::{Refusals, check_history, publish_staged};
+use super::shard::{Refusals, check_history, publish_staged};
 use super::shared_commits::{commit_leftovers, shared_commits_of};
 use crate::context::local::Local;
 use crate::process::control::RunControl;

@@ -8,7 +8,7 @@ use crate::context::local::Local;
 use crate::exchange::Packet;
 use crate::metrics::StepCounters;
 use crate::sink::jobs::{Failure, Jobs};
-use crate::sink::publisher::MARKER_CHECK_INTERVAL;
+use crate::sink::shard::MARKER_CHECK_INTERVAL;
 use crate::state::step_checkpoint::SharedOutbox;
 use crate::steps::Site;
 use crate::steps::poller::Poller;

@@ -2,7 +2,7 @@
 
 use super::backlog::{Shards, StoredBacklog};
 use super::members::{Member, group_member_of};
-use crate::sink::publisher::{Refusals, check_history, check_not_ahead};
+use crate::sink::shard::{Refusals, check_history, check_not_ahead};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::repairs::Repair;

@@ -4,7 +4,7 @@ use super::{Notice, Notices, Progress, Target, required};
 use crate::context::checkpoints::Checkpoints;
 use crate::exchange::Packet;
 use crate::sink::jobs::Jobs;
-use crate::sink::publisher::{check_history, check_not_ahead};
+use crate::sink::shard::{check_history, check_not_ahead};
 use crate::steps::poller::Poller;
 use highwater_connector::commits::{Committable, Committer, maintenance_interval};
 use highwater_connector::{Context, ShardName, Sink};

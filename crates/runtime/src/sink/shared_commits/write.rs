@@ -3,7 +3,7 @@
 use super::{Notice, Notices, Order, Orders, Target, required};
 use crate::checkpointing::Commits;
 use crate::sink::jobs::{Failure, Jobs};
-use crate::sink::publisher::stored_records;
+use crate::sink::shard::stored_records;
 use crate::state::step_checkpoint::Staged;
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::ObjectRef;
