@@ -10,11 +10,10 @@ mod unknown_deletions;
 pub use crate::{exchange, operators};
 
 use crate::checkpointing::projected_rows::{read_projected_rows, restored_projection};
-use crate::checkpointing::writer::{self, part_writer, writer};
+use crate::checkpointing::writer::{self, writer};
 use crate::collections::Collections;
 use crate::collections::edge::{drop_replayed, keep_epochs};
 use crate::collections::recursion::recurse;
-use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::coordinator::Coordinator;
 use crate::coordinator::committer::committer;
@@ -30,16 +29,10 @@ use crate::materialized::serve::{ViewInput, serve};
 use crate::materialized::view_store::ViewStore;
 use crate::operators::{StepOperator, edge_schema, merges_rows_directly};
 use crate::process::io_thread::Offload;
-use crate::sink::groups::members::{Member, group_member_of, published_groups};
-use crate::sink::groups::operator::publish_group;
-use crate::sink::groups::publisher::GroupDriver;
-use crate::sink::shard::{Refusals, publisher};
+use crate::sink::exactly_once::ExactlyOnceSinks;
 use crate::sink::refused_rows::RefusedRows;
-use crate::sink::shared_commits::{Target, publish_together, shared_commits_of};
-use crate::sink::staging::Staging;
+use crate::sink::sink;
 use crate::sink::tap::tap;
-use crate::sink::unpublished::shard_name;
-use crate::sink::{sink, takes_insertions_only};
 use crate::source::omitted_values::HeldEpochs;
 use crate::source::restarts::restart_after_refusal;
 use crate::source::shared::Sources;
@@ -47,9 +40,7 @@ use crate::source::source;
 use crate::state::indexes::Indexes;
 use crate::state::operator_state::OperatorState;
 use crate::state::restore::operator_states;
-use crate::state::step_checkpoint::{
-    Outbox, SharedOutbox, StepCheckpointer, StepDelta, holds_output, without_sections,
-};
+use crate::state::step_checkpoint::{SharedOutbox, StepCheckpointer, StepDelta};
 use crate::steps::async_calls::async_calls;
 use crate::steps::async_lookup::async_lookup;
 use crate::steps::failing_rows::{screen, screen_by};
@@ -66,7 +57,6 @@ use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation}
 use highwater_operator::aggregate::session::PreSessions;
 use highwater_operator::ordered::top::local::LocalTop;
 use highwater_operator::transform::{AddWeights, Transforms};
-use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, Aggregation, Emit, Grouping, GroupingSets, LookupStep, Old, Plan, Route, SinkStep, SourceStep, StepId,
 };
@@ -167,10 +157,7 @@ struct Dataflow<'scope, 'a> {
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
     written: Vec<Rows<'scope>>,
     staged: Vec<Rows<'scope>>,
-    /// The exactly-once sinks, with the outbox of this worker's shard.
-    publishing: BTreeMap<StepId, (&'a SinkStep, Option<SharedOutbox>, Site)>,
-    /// Those of them that are published together.
-    groups: Vec<Vec<Member>>,
+    exactly_once: ExactlyOnceSinks<'a>,
     /// In a replay: the inputs of the sinks, which are shown instead of written.
     tapped: Vec<(Rows<'scope>, Router, Site)>,
     views: Vec<ViewInput<'scope>>,
@@ -218,8 +205,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             log_parts: channel(),
             written: Vec::new(),
             staged: Vec::new(),
-            publishing: BTreeMap::new(),
-            groups: published_groups(&local.plan, local.beginning().skip_refused),
+            exactly_once: ExactlyOnceSinks::new(local),
             tapped: Vec::new(),
             views: Vec::new(),
         })
@@ -575,26 +561,11 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         if self.local.mode.recorded().is_some() {
             self.tapped.push((self.input(id, 0), router(&Route::Single, &site.input, &site), site));
         } else if definition.delivery == Delivery::ExactlyOnce {
-            let checkpoints = self.local.mode.checkpoints_to().ok_or_else(|| {
-                Error::invalid("it is to be written exactly once, which needs checkpoints")
-                    .within(format!("table \"{}\"", definition.table))
-                    .help("SET 'checkpoint_store' to a directory")
-            })?;
-            let may_set_aside = self.groups.iter().flatten().any(|member| member.id == id && member.may_set_aside);
-            let (operator, outbox) = staging(
-                id,
-                definition,
-                may_set_aside,
-                self.scope.index(),
-                self.scope.peers(),
-                self.local,
-                checkpoints,
-            )?;
-            let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
+            let (staging, outbox) = self.exactly_once.stage(id, definition)?;
+            let operator = StepOperator { operator: Box::new(staging), inputs: vec![site.input] };
             let state = Rc::new(RefCell::new(OperatorState::new(id, operator, false, self.local)));
-            let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
+            let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox));
             self.staged.push(staged);
-            self.publishing.insert(id, (definition, outbox, site));
         } else {
             self.written.push(routed(self.coalesced_input(id), &input.route, site, |rows, pact, site| match pact {
                 Pact::Pipeline => sink(rows, Pipeline, definition, input.from, site),
@@ -633,50 +604,13 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             log_parts: self.log_parts.1,
         };
         let reports = inputs.reports.clone();
-        let outboxes = self.publishing.values().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
+        let outboxes = self.exactly_once.outboxes.clone().into_iter();
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;
         let sources = Rc::clone(&shared.sources);
         let outputs = Rc::new(RefCell::new(Arc::new(checkpoints.beginning.outputs())));
         let commits = committer(acks, reports, Rc::clone(&outputs), shared.coordinator.as_ref(), local, checkpoints)?;
         let commits = observed(commits, move |committed| sources.acknowledgements.run(|epoch| epoch <= *committed));
-        let Checkpoints { store, beginning, .. } = checkpoints.as_ref();
-        for members in self.groups {
-            let describe = |member: &Member, shard: usize| {
-                let stored = beginning.targets.present.get(&member.step);
-                let name =
-                    shard_name(&local.plan, self.publishing[&member.id].0, stored, &beginning.incarnation, shard);
-                (
-                    Refusals::new(name, store, beginning.generation, beginning.skip_refused),
-                    beginning.published(&member.step, shard),
-                )
-            };
-            let outboxes = members.iter().filter_map(|member| self.publishing[&member.id].1.clone()).collect();
-            let site = &self.publishing[&members[0].id].2;
-            let driver = (scope.index() == 0)
-                .then(|| GroupDriver::new(members, scope.peers(), &describe, store, &local.context));
-            publish_group(commits.clone(), Rc::clone(&outputs), outboxes, driver, site, checkpoints)?;
-        }
-        for (definition, outbox, site) in self.publishing.into_values() {
-            let stored = checkpoints.beginning.targets.present.get(&local.plan.steps[site.id].name);
-            let name = |shard| shard_name(&local.plan, definition, stored, &checkpoints.beginning.incarnation, shard);
-            match outbox {
-                _ if group_member_of(definition.sink.as_ref()).is_some() => {}
-                Some(outbox) if shared_commits_of(definition.sink.as_ref()).is_some() => {
-                    let target = Target {
-                        sink: Arc::clone(&definition.sink),
-                        shards: (0..scope.peers()).map(name).collect(),
-                        outbox,
-                        site,
-                        checkpoints: Arc::clone(checkpoints),
-                    };
-                    publish_together(commits.clone(), target)?;
-                }
-                outbox => {
-                    let shard = outbox.as_ref().map(|outbox| name(outbox.borrow().shard as usize));
-                    publisher(commits.clone(), definition, shard.zip(outbox), site, checkpoints)?;
-                }
-            }
-        }
+        self.exactly_once.publish(&commits, &outputs, checkpoints);
         Ok(())
     }
 }
@@ -687,49 +621,4 @@ fn observed<'scope, T: Clone + 'static>(
     observe: impl Fn(&T) + 'static,
 ) -> Stream<'scope, Epoch, Vec<(u64, T)>> {
     Inspect::<Epoch, Vec<(u64, T)>>::inspect(messages, move |(_, message)| observe(message))
-}
-
-/// The operator that stages the records of an exactly-once sink, and the outbox in which they wait; no outbox on a worker
-/// without a shard.
-fn staging(
-    id: StepId,
-    sink: &SinkStep,
-    may_set_aside: bool,
-    worker: usize,
-    workers: usize,
-    local: &Local,
-    checkpoints: &Checkpoints,
-) -> Result<(Box<dyn MultiInputOperator>, Option<SharedOutbox>)> {
-    let step = &local.plan.steps[id];
-    let from = step.inputs[0].from;
-    let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
-    let (shard, shards) = if sink.sink.single() { (0, 1) } else { (worker, workers) };
-    let only_insertions =
-        takes_insertions_only(&local.plan, from, sink) && !local.backfill().corrected.contains_key(&id);
-    let only_insertions = only_insertions.then(|| Arc::clone(&local.plan.steps[from].schema));
-    let (mut stager, mut outbox) = (None, None);
-    if !sink.sink.single() || worker == 0 {
-        let staging = sink.sink.staging().ok_or_else(|| place(Error::internal("it cannot be written exactly once")))?;
-        if let Some(member) = staging.group_member().filter(|_| may_set_aside) {
-            stager = member.unchecked_stager(shard, &local.context).map_err(place)?;
-        }
-        if stager.is_none() {
-            stager = Some(staging.stager(shard, shards, &local.context).map_err(place)?);
-        }
-        // the publisher of a group finds the records of earlier runs itself
-        let manifest = checkpoints.beginning.manifest.iter().filter(|_| staging.group_member().is_none());
-        let stored =
-            manifest.flat_map(|manifest| &manifest.outputs).filter(|object| holds_output(object, &step.name, shard));
-        let stored = Vec::from_iter(stored.map(without_sections));
-        let parts = part_writer(id, sink, step.name.clone(), shard as u32, worker, workers, checkpoints);
-        let outbox_of_shard = Outbox::new(
-            shard as u32,
-            &stored,
-            parts,
-            checkpoints.maintenance.part_bytes,
-            local.budget.staged.reserve(),
-        );
-        outbox = Some(Rc::new(RefCell::new(outbox_of_shard)));
-    }
-    Ok((Box::new(Staging::new(stager, only_insertions, id, local)), outbox))
 }

@@ -6,14 +6,14 @@
 //! If the reader of the output goes away (`highwater run … | head`), that is no failure but a request to stop: other sinks
 //! complete their output.
 
+pub(crate) mod exactly_once;
 pub(crate) mod groups;
-mod jobs;
+pub(crate) mod publisher;
 pub(crate) mod refused_rows;
 mod row_check;
-pub(crate) mod shard;
-pub(crate) mod shared_commits;
-pub(crate) mod staging;
-mod stop_timer;
+mod shard;
+mod shared_commits;
+mod staging;
 pub(crate) mod tap;
 pub(crate) mod unpublished;
 
@@ -28,9 +28,10 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_operator::transform::insertions;
 use highwater_plan::{Action, Emit, Plan, SinkStep, StepId};
+use publisher::driver::leaves_rest_to_next_run;
+use publisher::machine::StopTimer;
 use row_check::explain_refusal;
 use std::sync::Arc;
-use stop_timer::StopTimer;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::ParallelizationContract;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -132,7 +133,9 @@ pub fn sink<'scope>(
                 Ok(false) => {
                     let error = shard.as_ref().and_then(|shard| shard.retried_error());
                     site.counters.set_retry(error, site.local.context.clock.wall());
-                    stop_timer.check(&site.local).unwrap_or_else(fail);
+                    if leaves_rest_to_next_run(&site.local) {
+                        stop_timer.check(site.local.context.clock.monotonic()).unwrap_or_else(fail);
+                    }
                     return poller.wait();
                 }
                 Err(error) => {

@@ -135,13 +135,6 @@ impl Beginning {
         self.state_of(step).map_or(Watermark::NONE, |state| state.watermark)
     }
 
-    /// The last checkpoint that `shard` of sink step `step` is known to have published.
-    pub fn published(&self, step: &str, shard: usize) -> Option<Epoch> {
-        let sinks = self.manifest.iter().flat_map(|manifest| &manifest.sinks);
-        let sink = sinks.clone().find(|sink| sink.step == step)?;
-        sink.shards.get(shard).copied().flatten()
-    }
-
     /// True if the checkpoint has state for `step` to restore.
     pub fn has_state(&self, step: &str) -> bool {
         self.state_of(step).is_some()

@@ -223,15 +223,14 @@ pub struct Publishing {
     pub busy_since: Option<Micros>,
     /// Time since which it has records in a file that is not complete.
     pub file_open_since: Option<Micros>,
-    /// True until it has published a checkpoint of this run.
+    /// True until its target has taken a checkpoint of this run.
     #[serde(default)]
     pub is_untried: bool,
 }
 
 impl Publishing {
-    /// Records the end of a job at time `now`.
-    pub(crate) fn done(&mut self, has_open_file: bool, now: Micros) {
-        self.busy_since = None;
+    /// Records whether the shard has records in a file that is not complete, at time `now`.
+    pub(crate) fn set_open_file(&mut self, has_open_file: bool, now: Micros) {
         self.file_open_since = has_open_file.then(|| self.file_open_since.unwrap_or(now));
     }
 }

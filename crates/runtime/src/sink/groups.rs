@@ -3,7 +3,7 @@
 //! Workers stage and store records as for any sink, and forget them at the commit. Worker 0 reads the records of all workers from the
 //! store, so it needs no messages for them, and treats those that an earlier run has left like its own.
 
-mod backlog;
+pub(super) mod backlog;
 pub(crate) mod members;
-pub(crate) mod operator;
-pub(crate) mod publisher;
+pub(super) mod operator;
+pub(super) mod publisher;

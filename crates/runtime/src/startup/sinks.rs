@@ -1,7 +1,7 @@
 //! Tells the sinks what earlier runs have fixed for them: their pins, and that their targets exist.
 
 use crate::context::local::Local;
-use crate::sink::unpublished::shard_name;
+use crate::sink::publisher::ledger::shard_name;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;

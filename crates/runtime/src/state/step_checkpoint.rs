@@ -162,15 +162,15 @@ pub struct Staged {
 }
 
 impl Outbox {
-    /// The outbox of `shard`. `stored` are the objects, in order, with records that earlier runs have not published.
-    pub fn new(shard: u32, stored: &[ObjectRef], parts: Parts, part_bytes: usize, memory: Reservation) -> Self {
+    /// The outbox of `shard`. It begins with the records that earlier runs have `left` unpublished.
+    pub fn new(shard: u32, left: Vec<Staged>, parts: Parts, part_bytes: usize, memory: Reservation) -> Self {
         Outbox {
             shard,
-            waiting: Staged::of(stored).into(),
+            waiting: left.into(),
             committed_bytes: 0,
             open_bytes: 0,
             memory,
-            published: [(shard, None)].into(),
+            published: BTreeMap::new(),
             is_backlog_full: false,
             parts,
             part_bytes,
@@ -302,8 +302,10 @@ impl Outbox {
 }
 
 impl Staged {
-    /// The records of committed checkpoints in the objects `stored`, in order.
-    pub fn of(stored: &[ObjectRef]) -> Vec<Staged> {
+    /// The records of committed checkpoints that `outputs` have for `shard` of sink step `step`, in order.
+    pub fn of_shard(outputs: &[ObjectRef], step: &str, shard: usize) -> Vec<Staged> {
+        let stored = outputs.iter().filter(|object| holds_output(object, step, shard));
+        let stored = Vec::from_iter(stored.map(without_sections));
         let of_epoch = |objects: &[ObjectRef]| Staged {
             epoch: objects[0].epoch,
             parts: objects.to_vec(),
@@ -348,7 +350,7 @@ impl Staged {
 }
 
 /// A reference that suffices to read `object`. With the list of its sections, memory would be quadratic in the number of sinks.
-pub fn without_sections(object: &ObjectRef) -> ObjectRef {
+fn without_sections(object: &ObjectRef) -> ObjectRef {
     ObjectRef { path: object.path.clone(), blake3: object.blake3.clone(), sections: Vec::new(), ..*object }
 }
 
@@ -357,7 +359,7 @@ fn memory_of(records: &[Batch]) -> usize {
 }
 
 /// True if `object` has records of `shard` of sink step `step`.
-pub fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
+fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
     let shard = shard.to_string();
     let of_shard =
         |section: &SectionInfo| section.kind == SectionKind::Output && section.step == step && section.table == shard;

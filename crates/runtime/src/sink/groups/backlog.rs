@@ -1,6 +1,7 @@
 //! The unpublished records of a group, as the objects of checkpoints have them.
 
 use super::members::Member;
+use crate::sink::publisher::ledger::ShardId;
 use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
 use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::store::Store;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Shards {
     pub members: Vec<Member>,
     /// For each shard, the index of its member and its number there.
-    pub places: Vec<(usize, usize)>,
+    places: Vec<(usize, usize)>,
     /// Set whenever records are read, which shows that a long transaction is advancing.
     pub has_advanced: AtomicBool,
     by_step: HashMap<String, Vec<usize>>,
@@ -33,6 +34,10 @@ impl Shards {
             places.extend((0..count).map(|number| (index, number)));
         }
         Shards { members, places, has_advanced: false.into(), by_step }
+    }
+
+    pub fn ids(&self) -> Vec<ShardId> {
+        self.places.iter().map(|(member, number)| (self.members[*member].id, *number)).collect()
     }
 
     pub fn member(&self, shard: usize) -> &Member {
@@ -84,10 +89,10 @@ impl<'a> StoredBacklog<'a> {
         backlog
     }
 
-    /// Keeps the checkpoints up to `offered`, and later ones until they reach `bytes_max`. Returns true if there were more.
-    pub fn truncate(&mut self, offered: Option<Epoch>, bytes_max: u64) -> bool {
+    /// Keeps the checkpoints up to `delivered`, and later ones until they reach `bytes_max`. Returns true if there were more.
+    pub fn truncate(&mut self, delivered: Option<Epoch>, bytes_max: u64) -> bool {
         let mut total = 0;
-        for (epoch, bytes) in self.bytes.iter().filter(|(epoch, _)| Some(**epoch) > offered) {
+        for (epoch, bytes) in self.bytes.iter().filter(|(epoch, _)| Some(**epoch) > delivered) {
             if total >= bytes_max {
                 self.objects.retain(|(kept, _), _| kept < epoch);
                 return true;

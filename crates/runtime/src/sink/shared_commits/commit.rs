@@ -1,172 +1,144 @@
-//! The operator on worker 0 that gathers the committables of a cut, commits them, and has the table maintained.
+//! The publisher on worker 0 that gathers the committables of a cut, commits them, and has the table maintained.
 
-use super::{Notice, Notices, Progress, Target, required};
-use crate::context::checkpoints::Checkpoints;
-use crate::exchange::Packet;
-use crate::sink::jobs::Jobs;
-use crate::sink::shard::{check_history, check_not_ahead};
-use crate::steps::poller::Poller;
+use super::write::{Backlog, Writer};
+use super::{Cuts, Files, Notice, required, restart_if_fenced};
+use crate::sink::publisher::driver::Adapter;
+use crate::sink::publisher::ledger::Ledger;
+use crate::sink::publisher::machine::{Progress, Remainder, Task};
+use crate::sink::publisher::target::{Outcome, Target};
+use crate::state::step_checkpoint::Staged;
+use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::commits::{Committable, Committer, maintenance_interval};
-use highwater_connector::{Context, ShardName, Sink};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
-use timely::dataflow::Stream;
-use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use tracing::{info, warn};
+use tracing::warn;
 
-enum Job {
-    Open,
-    Commit(Vec<Committable>),
-    /// Follows each commit, and ends its cut.
-    Maintain,
+pub(super) struct CommitAdapter {
+    cuts: Rc<RefCell<Cuts>>,
+    /// For each shard, the last checkpoint that it has written.
+    written: Vec<Option<Epoch>>,
+    /// The answers to the current cut.
+    prepared: Vec<Option<Committable>>,
+    /// True from when the target gets a cut until it has maintained the table after it.
+    is_in_cut: bool,
+}
+
+impl CommitAdapter {
+    pub fn new(cuts: Rc<RefCell<Cuts>>, shards: usize) -> Self {
+        CommitAdapter { cuts, written: vec![None; shards], prepared: Vec::new(), is_in_cut: false }
+    }
+}
+
+impl Adapter for CommitAdapter {
+    type Message = Notice;
+    type Target = CommitTarget;
+    const NAME: &str = "commit table";
+
+    fn on_message(&mut self, Notice { shard, epoch, files }: Notice) -> Option<Epoch> {
+        let full_shards = &mut self.cuts.borrow_mut().full_shards;
+        match files {
+            Files::None | Files::Open => {}
+            Files::Full => drop(full_shards.insert(shard)),
+            Files::Prepared(committable) => {
+                full_shards.remove(&shard);
+                self.prepared.push(committable);
+            }
+        }
+        // So a checkpoint is delivered once all shards have written it and, if it is a cut, the table has committed it.
+        self.written[shard] = epoch;
+        self.written.iter().copied().min().flatten()
+    }
+
+    fn next_piece(&mut self) -> Option<Vec<Committable>> {
+        if self.prepared.len() < self.written.len() {
+            return None;
+        }
+        self.is_in_cut = true;
+        Some(self.prepared.drain(..).flatten().collect())
+    }
+
+    fn on_success(&mut self, progress: &Progress, _: Option<&()>) {
+        let mut cuts = self.cuts.borrow_mut();
+        if !cuts.has_resumed {
+            cuts.markers = Some(progress.published.clone());
+        }
+        if self.is_in_cut && progress.remainder == Remainder::None {
+            self.is_in_cut = false;
+            cuts.is_committing = false;
+        }
+    }
+
     /// History also expires while nothing is committed.
-    MaintainIdle,
+    fn check_interval(&self) -> Option<Duration> {
+        Some(maintenance_interval(self.cuts.borrow().interval))
+    }
 }
 
-/// Builds the operator. Its capability keeps the run from ending before the last commit.
-pub(super) fn commit(
-    notices: Stream<'_, Epoch, Notices>,
-    progress: Rc<RefCell<Progress>>,
-    target: Target,
-) -> Result<()> {
-    let scope = notices.scope();
-    let mut builder = OperatorBuilder::new(format!("commit {}", target.site.name()), scope);
-    let mut notices = builder.new_input(notices, Pipeline);
-    builder.new_output::<Packet>();
-    // worker 0 reports the progress of all shards
-    target.outbox.borrow_mut().published.clear();
-    if scope.index() != 0 {
-        builder.build(move |_| move |_| notices.for_each(|_, _| {}));
-        return Ok(());
-    }
-    let reached = |shard| target.checkpoints.beginning.published(&target.site.name(), shard);
-    let mut table = TableCommitter {
-        sink: Arc::clone(&target.sink),
-        shards: target.shards.clone(),
-        reached: (0..target.shards.len()).map(reached).collect(),
-        checkpoints: Arc::clone(&target.checkpoints),
-        context: target.site.local.context.clone(),
-        opened: None,
-    };
-    target.outbox.borrow_mut().published.extend((0..).zip(table.reached.clone()));
-    let mut jobs =
-        Jobs::start("commit table", &target.site, &target.checkpoints, move |job: &mut Job| Ok(table.work(job)?))?;
-    let mut poller = Poller::new(scope, builder.operator_info().address);
-    let idle_max = maintenance_interval(required(target.sink.as_ref())?.interval());
-    builder.build(move |mut capabilities| {
-        let mut idle_since = Duration::ZERO;
-        let mut held = capabilities.pop();
-        let mut prepared: Vec<Option<Committable>> = Vec::new();
-        let mut first_job = Some(Job::Open);
-        move |frontiers| {
-            let mut progress = progress.borrow_mut();
-            notices.for_each(|_, batch| {
-                for (shard, notice) in batch.drain(..) {
-                    match notice {
-                        Notice::Full => drop(progress.full_shards.insert(shard)),
-                        Notice::Prepared(committable) => {
-                            progress.full_shards.remove(&shard);
-                            prepared.push(committable);
-                        }
-                    }
-                }
-            });
-            if target.site.local.control.failed() {
-                held = None;
-            }
-            if held.is_none() {
-                return;
-            }
-            if target.site.local.is_following() {
-                return poller.rest(Duration::MAX);
-            }
-            first_job.take().into_iter().for_each(|job| jobs.submit(job));
-            let now = target.site.local.context.clock.monotonic();
-            match jobs.poll() {
-                Ok(None) => {}
-                Ok(Some((job, markers))) => {
-                    poller.found();
-                    idle_since = now;
-                    target.outbox.borrow_mut().published.extend((0..).zip(markers.clone()));
-                    match job {
-                        Job::Open => progress.markers = Some(markers),
-                        Job::Commit(_) => jobs.submit(Job::Maintain),
-                        Job::Maintain => progress.is_committing = false,
-                        Job::MaintainIdle => {}
-                    }
-                }
-                Err(error) => {
-                    held = None;
-                    return target.fail(error);
-                }
-            }
-            if jobs.is_idle() && prepared.len() == target.shards.len() {
-                jobs.submit(Job::Commit(prepared.drain(..).flatten().collect()));
-                poller.found();
-            }
-            if !jobs.is_idle() {
-                poller.wait();
-            } else if frontiers[0].frontier().is_empty() {
-                held = None;
-            } else if now >= idle_since + idle_max {
-                jobs.submit(Job::MaintainIdle);
-                poller.wait();
-            } else {
-                poller.rest(Duration::MAX);
-            }
-        }
-    });
-    Ok(())
+/// The connector's committer. It is kept after a failure, because only it can repeat a commit whose outcome is unknown.
+#[derive(Default)]
+pub(super) struct CommitTarget {
+    committer: Option<Box<dyn Committer>>,
+    /// Maintenance follows each commit, but as a task of its own, so that checkpoints can drop the committed records meanwhile.
+    is_maintenance_due: bool,
 }
 
-/// Does the jobs, on a dedicated thread.
-struct TableCommitter {
-    sink: Arc<dyn Sink>,
-    shards: Vec<ShardName>,
-    /// For each shard, the last checkpoint that an earlier run found published.
-    reached: Vec<Option<Epoch>>,
-    checkpoints: Arc<Checkpoints>,
-    context: Context,
-    opened: Option<Box<dyn Committer>>,
+impl Target for CommitTarget {
+    type Piece = Vec<Committable>;
+    type Notice = ();
+
+    fn attempt(&mut self, task: Task, cut: Option<&mut Vec<Committable>>, ledger: &mut Ledger) -> Outcome<()> {
+        let committer = match &mut self.committer {
+            Some(committer) => committer,
+            None => self.committer.insert(open(ledger).map_err(restart_if_fenced)?),
+        };
+
+        let maintains = cut.is_none() && (self.is_maintenance_due || (task.checks_target && task.end.is_none()));
+        if maintains && let Err(error) = committer.maintain() {
+            warn!(table = ledger.sink(0).table, %error, "cannot maintain the table now");
+        }
+        if let Some(committables) = cut.as_deref().filter(|committables| !committables.is_empty()) {
+            committer.commit(committables).map_err(restart_if_fenced)?;
+        }
+        self.is_maintenance_due = cut.is_some();
+
+        ledger.published = markers(committer.as_ref(), ledger);
+        let remainder = if self.is_maintenance_due { Remainder::Ready } else { Remainder::None };
+        Ok((Progress { remainder, has_checked: maintains, ..ledger.progress(task.committed) }, None))
+    }
 }
 
-impl TableCommitter {
-    /// Does `job`, and returns the markers of the shards.
-    fn work(&mut self, job: &Job) -> Result<Vec<Option<Epoch>>> {
-        if self.opened.is_none() {
-            self.opened = Some(self.open()?);
-        }
-        let committer = self.opened.as_mut().expect("it was opened if there was none");
-        match job {
-            Job::Commit(committables) if !committables.is_empty() => committer.commit(committables)?,
-            Job::Open | Job::Commit(_) => {}
-            Job::Maintain | Job::MaintainIdle => {
-                if let Err(error) = committer.maintain() {
-                    warn!(table = self.shards[0].table, %error, "cannot maintain the table now");
-                }
-            }
-        }
-        Ok((0..self.shards.len()).map(|shard| committer.published(shard)).collect())
-    }
+/// Publishes the records that an earlier generation has left in these objects. Each attempt writes all their files again.
+pub struct LeftoverTarget<'a>(pub &'a [ObjectRef]);
 
-    fn open(&self) -> Result<Box<dyn Committer>> {
-        let committer = required(self.sink.as_ref())?.committer(&self.shards, &self.context)?;
-        let Checkpoints { store, beginning, .. } = self.checkpoints.as_ref();
-        let mut committed = beginning.first.checked_sub(1);
-        for (shard, reached) in self.reached.iter().enumerate() {
-            if !self.sink.staging().is_some_and(|staging| staging.repeats()) {
-                check_history(committer.published(shard), *reached)?;
-            }
-            check_not_ahead(committer.published(shard), &mut committed, store, beginning.generation)?;
+impl Target for LeftoverTarget<'_> {
+    type Piece = ();
+    type Notice = ();
+
+    fn attempt(&mut self, _: Task, _: Option<&mut ()>, ledger: &mut Ledger) -> Outcome<()> {
+        let mut committer = open(ledger)?;
+        let mut committables = Vec::new();
+        for shard in 0..ledger.names.len() {
+            let staged = Staged::of_shard(self.0, ledger.step(shard), shard);
+            let mut writer = Writer::default();
+            writer.write(&mut Backlog::of(staged, committer.published(shard)), shard, ledger)?;
+            committables.extend(writer.prepare(shard)?);
         }
-        if let Some(published) = (0..self.shards.len()).filter_map(|shard| committer.published(shard)).max() {
-            info!(table = self.shards[0].table, published, "publishing continues");
+        if !committables.is_empty() {
+            committer.commit(&committables)?;
         }
-        Ok(committer)
+        Ok((Progress::default(), None))
     }
+}
+
+fn open(ledger: &mut Ledger) -> Result<Box<dyn Committer>> {
+    let committer = required(ledger)?.committer(&ledger.names, &ledger.context)?;
+    ledger.check_markers(&markers(committer.as_ref(), ledger), |_| false)?;
+    Ok(committer)
+}
+
+fn markers(committer: &dyn Committer, ledger: &Ledger) -> Vec<Option<Epoch>> {
+    (0..ledger.names.len()).map(|shard| committer.published(shard)).collect()
 }

@@ -1,110 +1,65 @@
-//! The operator that writes the committed records of one shard into files, and describes them at each cut.
+//! The publisher that writes the committed records of one shard into files, and describes them at each cut.
 
-use super::{Notice, Notices, Order, Orders, Target, required};
-use crate::checkpointing::Commits;
-use crate::sink::jobs::{Failure, Jobs};
-use crate::sink::shard::stored_records;
+use super::{Files, Notice, Order, required, restart_if_fenced};
+use crate::sink::publisher::driver::Adapter;
+use crate::sink::publisher::ledger::Ledger;
+use crate::sink::publisher::machine::{Failure, Progress, Task};
+use crate::sink::publisher::target::{Outcome, Target};
+use crate::sink::shard::OutboxReader;
 use crate::state::step_checkpoint::Staged;
-use crate::steps::poller::Poller;
 use highwater_checkpoint::object::ObjectRef;
-use highwater_checkpoint::store::Store;
-use highwater_connector::Context;
-use highwater_connector::commits::{Committable, ShardWriter, SharedCommits};
+use highwater_connector::commits::{Committable, ShardWriter};
 use highwater_core::batch::Batch;
-use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::time::Duration;
-use timely::container::CapacityContainerBuilder;
-use timely::dataflow::Stream;
-use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
-use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The work for one [`Order::Write`].
-struct Job {
-    backlog: Backlog,
+pub(super) struct Write {
+    epoch: Option<Epoch>,
     cut: bool,
-    /// The memory that the outbox counts for the records.
-    bytes: usize,
+    backlog: Backlog,
 }
 
-/// Builds the operator.
-pub(super) fn write<'scope>(
-    commits: Stream<'scope, Epoch, Commits>,
-    orders: Stream<'scope, Epoch, Orders>,
-    target: Target,
-) -> Result<Stream<'scope, Epoch, Notices>> {
-    let scope = commits.scope();
-    let mut builder = OperatorBuilder::new(format!("write {}", target.site.name()), scope);
-    let mut commits = builder.new_input(commits, Pipeline);
-    let mut orders = builder.new_input(orders, Pipeline);
-    let (output, notices) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Notices>> = OutputBuilder::from(output);
-    let mut poller = Poller::new(scope, builder.operator_info().address);
-    let shard = scope.index();
-    let sink = Arc::clone(&target.sink);
-    let mut writer = Writer::new(&target.checkpoints.store, &target.site.name(), shard, &target.site.local.context);
-    let mut jobs = Jobs::start("publish", &target.site, &target.checkpoints, move |job: &mut Job| {
-        writer.write(required(sink.as_ref())?, &mut job.backlog)?;
-        let notice =
-            if job.cut { Some(Notice::Prepared(writer.prepare()?)) } else { writer.is_full().then_some(Notice::Full) };
-        Ok((notice, writer.epoch.is_some()))
-    })?;
-    builder.build(move |mut capabilities| {
-        let mut held = capabilities.pop();
-        let mut waiting: VecDeque<(Option<Epoch>, bool)> = VecDeque::new();
-        let mut marker = None;
-        move |frontiers| {
-            let mut outbox = target.outbox.borrow_mut();
-            commits.for_each(|_, batch| batch.drain(..).for_each(|(_, epoch)| outbox.committed(epoch)));
-            orders.for_each(|_, batch| {
-                for (_, order) in batch.drain(..) {
-                    match order {
-                        Order::Resume(published) => marker = published,
-                        Order::Write { epoch, cut } => waiting.push_back((epoch, cut)),
-                    }
-                }
-            });
-            if target.site.local.control.failed() {
-                held = None;
-            }
-            let Some(capability) = &held else { return };
-            match jobs.poll() {
-                Ok(None) => {}
-                Ok(Some((job, (notice, has_open_file)))) => {
-                    target.site.counters.publishing().done(has_open_file, target.site.local.context.clock.wall());
-                    outbox.release(job.bytes);
-                    let notices = notice.into_iter().map(|notice| (shard, notice));
-                    output.activate().session_with_builder(capability).give_iterator(notices);
-                    poller.found();
-                }
-                Err(error) => {
-                    held = None;
-                    return target.fail(error);
-                }
-            }
-            if jobs.is_idle()
-                && let Some((epoch, cut)) = waiting.pop_front()
-            {
-                // an order may overtake the news of its checkpoint
-                epoch.into_iter().for_each(|epoch| outbox.committed(epoch));
-                let staged: Vec<Staged> = std::iter::from_fn(|| outbox.next_until(epoch?)).collect();
-                let bytes = staged.iter().map(Staged::bytes).sum();
-                jobs.submit(Job { backlog: Backlog::of(&staged, marker), cut, bytes });
-                poller.found();
-            }
-            if !jobs.is_idle() || !waiting.is_empty() {
-                poller.wait();
-            } else if frontiers[1].frontier().is_empty() {
-                held = None;
-            } else {
-                poller.rest(Duration::MAX);
-            }
+pub(super) struct WriteAdapter {
+    outbox: OutboxReader,
+    /// The orders that are not begun: the checkpoint of each, and whether it is a cut.
+    waiting: VecDeque<(Option<Epoch>, bool)>,
+    marker: Option<Epoch>,
+}
+
+impl WriteAdapter {
+    pub fn new(outbox: OutboxReader) -> Self {
+        WriteAdapter { outbox, waiting: VecDeque::new(), marker: None }
+    }
+}
+
+impl Adapter for WriteAdapter {
+    type Message = (u64, Order);
+    type Target = Writer;
+    const NAME: &str = "publish";
+    const OWNS_MARKERS: bool = false;
+
+    fn on_message(&mut self, (_, order): (u64, Order)) -> Option<Epoch> {
+        match order {
+            Order::Resume(marker) => self.marker = marker,
+            Order::Write { epoch, cut } => self.waiting.push_back((epoch, cut)),
         }
-    });
-    Ok(notices)
+        None
+    }
+
+    fn next_piece(&mut self) -> Option<Write> {
+        let (epoch, cut) = self.waiting.pop_front()?;
+        // An order may overtake the news of its checkpoint.
+        epoch.into_iter().for_each(|epoch| self.outbox.on_commit(epoch));
+        let staged = std::iter::from_fn(|| self.outbox.next_until(epoch?));
+        Some(Write { epoch, cut, backlog: Backlog::of(staged, self.marker) })
+    }
+
+    fn on_success(&mut self, _: &Progress, notice: Option<&Notice>) {
+        if let Some(notice) = notice {
+            self.outbox.on_delivery(matches!(notice.files, Files::Open | Files::Full));
+        }
+    }
 }
 
 /// Records that are still to be written, in order, each with its checkpoint.
@@ -117,9 +72,9 @@ enum Records {
 
 impl Backlog {
     /// The records of the `checkpoints` after `marker`.
-    pub fn of(checkpoints: &[Staged], marker: Option<Epoch>) -> Backlog {
+    pub fn of(checkpoints: impl IntoIterator<Item = Staged>, marker: Option<Epoch>) -> Backlog {
         let mut backlog = VecDeque::new();
-        for staged in checkpoints.iter().filter(|staged| Some(staged.epoch) > marker) {
+        for staged in checkpoints.into_iter().filter(|staged| Some(staged.epoch) > marker) {
             let stored = staged.objects().cloned().map(Records::Stored);
             let in_memory = staged.records.iter().flatten().cloned().map(Records::InMemory);
             backlog.extend(stored.chain(in_memory).map(|records| (staged.epoch, records)));
@@ -128,40 +83,44 @@ impl Backlog {
     }
 }
 
-/// The connector's writer of one shard, which is opened for the first records.
+/// The connector's writer of one shard. It is opened for the first records, and kept after a failure, because it has their files.
+#[derive(Default)]
 pub(super) struct Writer {
-    store: Store,
-    step: String,
-    shard: usize,
-    context: Context,
     opened: Option<Box<dyn ShardWriter>>,
     /// The last checkpoint that had records, unless they are prepared.
     epoch: Option<Epoch>,
 }
 
-impl Writer {
-    pub fn new(store: &Store, step: &str, shard: usize, context: &Context) -> Writer {
-        Writer {
-            store: store.clone(),
-            step: step.to_owned(),
-            shard,
-            context: context.clone(),
-            opened: None,
-            epoch: None,
-        }
-    }
+impl Target for Writer {
+    type Piece = Write;
+    type Notice = Notice;
 
-    /// Writes and removes the records of `backlog`. Stored objects are read one at a time.
-    pub fn write(&mut self, shared: &dyn SharedCommits, backlog: &mut Backlog) -> Result<(), Failure> {
+    fn attempt(&mut self, _: Task, order: Option<&mut Write>, ledger: &mut Ledger) -> Outcome<Notice> {
+        let Some(Write { epoch, cut, backlog }) = order else { return Ok((Progress::default(), None)) };
+        let shard = ledger.names[0].shard;
+        self.write(backlog, 0, ledger)?;
+        let files = match &self.opened {
+            _ if *cut => Files::Prepared(self.prepare(shard)?),
+            Some(writer) if writer.is_full() => Files::Full,
+            _ if self.epoch.is_some() => Files::Open,
+            _ => Files::None,
+        };
+        Ok((ledger.progress(*epoch), Some(Notice { shard, epoch: *epoch, files })))
+    }
+}
+
+impl Writer {
+    /// Writes and removes the records of `backlog`, which are those of the ledger's `shard`. Stored objects are read one at a time.
+    pub fn write(&mut self, backlog: &mut Backlog, shard: usize, ledger: &Ledger) -> Result<(), Failure> {
         if self.opened.is_none() && !backlog.0.is_empty() {
-            self.opened = Some(shared.writer(&self.context)?);
+            self.opened = Some(required(ledger)?.writer(&ledger.context).map_err(restart_if_fenced)?);
         }
         let Some(writer) = &mut self.opened else { return Ok(()) };
         loop {
-            writer.upload()?;
+            writer.upload().map_err(restart_if_fenced)?;
             let Some(&(epoch, ref records)) = backlog.0.front() else { return Ok(()) };
             let read = match records {
-                Records::Stored(object) => stored_records(&self.store, &self.step, self.shard, object)?,
+                Records::Stored(object) => ledger.read_records(shard, object)?,
                 Records::InMemory(records) => {
                     writer.write(records).map_err(Failure::Final)?;
                     self.epoch = Some(epoch);
@@ -173,16 +132,12 @@ impl Writer {
         }
     }
 
-    fn is_full(&self) -> bool {
-        self.opened.as_ref().is_some_and(|writer| writer.is_full())
-    }
-
-    /// The committable for the records since the last call, if there were any.
-    pub fn prepare(&mut self) -> Result<Option<Committable>, Failure> {
+    /// The committable of `shard` for the records since the last call, if there were any.
+    pub fn prepare(&mut self, shard: usize) -> Result<Option<Committable>, Failure> {
         let Some((writer, epoch)) = self.opened.as_mut().zip(self.epoch) else { return Ok(None) };
         writer.close_files().map_err(Failure::Final)?;
-        let content = writer.prepare()?;
+        let content = writer.prepare().map_err(restart_if_fenced)?;
         self.epoch = None;
-        Ok(Some(Committable { shard: self.shard, epoch, content }))
+        Ok(Some(Committable { shard, epoch, content }))
     }
 }
