@@ -7,11 +7,11 @@
 //! - A request may be lost, its answer may be lost, or it arrives when nobody waits for it any more.
 //! - Committing into a topic that was deleted succeeds.
 
-use super::world::{Life, World};
+use super::target::{Client, Target};
+use super::world::{Answer, Life, World};
 use crate::support::pipeline::texts;
 use arrow::array::RecordBatch;
-use arrow::datatypes::{Schema, SchemaRef};
-use highwater::connector::{Changes, Context, Publisher, Shard, ShardName, Sink, Stager, Staging};
+use highwater::connector::{Publisher, ShardName};
 use highwater::error::{Error, ErrorKind, Result};
 use highwater::time::{Clock, Epoch};
 use rand::Rng;
@@ -88,6 +88,7 @@ struct Transactional {
 }
 
 /// Something that arrives later.
+#[derive(Clone)]
 enum Late {
     End(Producer, bool),
     Init(String),
@@ -246,7 +247,7 @@ impl State {
 /// The broker, and its topics for one sink.
 pub struct Broker {
     state: Mutex<State>,
-    pub world: Arc<World>,
+    world: Arc<World>,
     /// Shards that have a partition of their own for their markers.
     markers: usize,
     /// Nobody drives it: it goes on with each request.
@@ -276,9 +277,19 @@ impl Broker {
     pub fn go_on_alone(&self, rng: StdRng) {
         *self.alone.lock().unwrap() = Some(rng);
     }
+}
+
+impl Target for Broker {
+    fn world(&self) -> &Arc<World> {
+        &self.world
+    }
+
+    fn client(self: Arc<Self>, life: &Arc<Life>, records_max: usize) -> Box<dyn Client> {
+        Box::new(Desk { broker: self, life: Arc::clone(life), records_max })
+    }
 
     /// What happens by itself: timeouts, control records, requests that were on their way.
-    pub fn tick(&self, rng: &mut StdRng) {
+    fn tick(&self, rng: &mut StdRng) {
         let mut state = self.state();
         let ended = state.expire(self.world.clock.monotonic(), TRANSACTION_TIMEOUT);
         if ended > 0 {
@@ -303,7 +314,7 @@ impl Broker {
     }
 
     /// Nothing is on its way any more, and everything open has had its time.
-    pub fn settle(&self) {
+    fn settle(&self) {
         let mut state = self.state();
         for late in std::mem::take(&mut state.late) {
             if let Late::End(producer, commit) = late {
@@ -315,14 +326,14 @@ impl Broker {
     }
 
     /// The committed values of the topic that is written.
-    pub fn published(&self) -> Vec<String> {
+    fn published(&self) -> Vec<String> {
         let state = self.state();
         let of = |partition| state.committed(&(TOPIC.into(), partition)).expect("the topic is there").1;
         (0..PARTITIONS).flat_map(of).map(|(_, value)| value).collect()
     }
 
     /// The first marker that says less than one before it.
-    pub fn broken_marker(&self) -> Option<String> {
+    fn violation(&self) -> Option<String> {
         let state = self.state();
         let mut last: BTreeMap<String, Marker> = BTreeMap::new();
         for partition in 0..self.markers {
@@ -332,17 +343,12 @@ impl Broker {
                 if let Some(before) = last.get(&key)
                     && says(before) >= says(&marker)
                 {
-                    return Some(format!("shard {key}: {marker:?} comes after {before:?}"));
+                    return Some(format!("the marker of shard {key}: {marker:?} comes after {before:?}"));
                 }
                 last.insert(key, marker);
             }
         }
         None
-    }
-
-    /// A sink as `life` sees it; `records_max` go into one transaction.
-    pub fn sink(self: &Arc<Self>, life: &Arc<Life>, single: bool, records_max: usize) -> Arc<dyn Sink> {
-        Arc::new(SimulatedSink(Desk { broker: Arc::clone(self), life: Arc::clone(life), single, records_max }))
     }
 }
 
@@ -377,14 +383,7 @@ impl Marker {
 struct Desk {
     broker: Arc<Broker>,
     life: Arc<Life>,
-    single: bool,
     records_max: usize,
-}
-
-/// An answer, and whether the request may have been sent twice.
-struct Answer<T> {
-    value: T,
-    doubtful: bool,
 }
 
 impl Desk {
@@ -392,53 +391,24 @@ impl Desk {
     fn ask<T>(
         &self,
         what: &str,
-        late: impl Fn() -> Option<Late>,
+        late: Option<Late>,
         request: impl FnOnce(&mut State) -> Result<T, Refusal>,
-    ) -> Result<Result<Answer<T>, Refusal>> {
-        let (life, swarm) = (&self.life, &self.life.world.swarm);
-        let lost = || Error::unavailable(format!("injected: no answer to {what}"));
-        life.live()?;
+    ) -> Result<Answer<Result<T, Refusal>>> {
         if let Some(rng) = self.broker.alone.lock().unwrap().as_mut() {
             self.broker.tick(rng);
         }
-        if !self.broker.world.broker_is_back() {
-            life.note(format_args!("{what}: the broker is gone"));
-            return Err(lost());
-        }
-        if life.hangs(format_args!("{what}")) || life.bad_luck(swarm.broker) {
-            life.note(format_args!("{what}: lost on its way"));
-            return Err(lost());
-        }
-        if life.bad_luck(swarm.late)
-            && let Some(late) = late()
-        {
-            life.note(format_args!("{what}: given up, but still on its way"));
-            self.broker.state().late.push(late);
-            return Err(lost());
-        }
-        let answer = request(&mut self.broker.state());
-        life.note(format_args!("{what}: {:?}", answer.as_ref().map(drop)));
-        life.live()?;
-        if life.bad_luck(swarm.broker) {
-            life.note(format_args!("{what}: the answer is lost"));
-            return Err(lost());
-        }
-        let mut doubtful = false;
-        if life.bad_luck(swarm.late)
-            && let Some(late) = late()
-        {
-            life.note(format_args!("{what}: sent twice"));
-            self.broker.state().late.push(late);
-            doubtful = true;
-        }
-        Ok(answer.map(|value| Answer { value, doubtful }))
+        let send_late = || self.broker.state().late.extend(late.clone());
+        self.life.request(what, late.is_some().then_some(&send_late), || request(&mut self.broker.state()))
     }
 
     fn question<T>(&self, what: &str, request: impl FnOnce(&mut State) -> Result<T, Refusal>) -> Result<T> {
-        match self.ask(what, || None, request)? {
-            Ok(answer) => Ok(answer.value),
-            Err(refusal) => Err(failure(refusal)),
-        }
+        self.ask(what, None, request)?.value.map_err(failure)
+    }
+}
+
+impl Client for Desk {
+    fn publisher(&self, shard: &ShardName) -> Result<Box<dyn Publisher>> {
+        Ok(Box::new(TopicPublisher::new(self.clone(), shard)?))
     }
 }
 
@@ -446,52 +416,6 @@ fn failure(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Fenced => Error::new(ErrorKind::Fenced, "another process publishes this shard, or it took too long"),
         other => Error::unavailable(format!("the outcome of the transaction is unknown: {other:?}")),
-    }
-}
-
-struct SimulatedSink(Desk);
-
-impl Sink for SimulatedSink {
-    fn single(&self) -> bool {
-        self.0.single
-    }
-
-    fn open(&self, _: usize, _: usize, _: &Context) -> Result<Box<dyn Shard>> {
-        Err(Error::internal("it is written exactly once"))
-    }
-
-    fn changes(&self) -> Changes {
-        Changes::All
-    }
-
-    fn staging(&self) -> Option<&dyn Staging> {
-        Some(self)
-    }
-}
-
-impl Staging for SimulatedSink {
-    fn how(&self) -> &'static str {
-        "simulated transactions"
-    }
-
-    fn records(&self) -> SchemaRef {
-        Arc::new(Schema::empty())
-    }
-
-    fn stager(&self, _: usize, _: usize, _: &Context) -> Result<Box<dyn Stager>> {
-        Ok(Box::new(AsTheyAre))
-    }
-
-    fn publisher(&self, shard: &ShardName, _: &Context) -> Result<Box<dyn Publisher>> {
-        Ok(Box::new(TopicPublisher::new(self.0.clone(), shard)?))
-    }
-}
-
-struct AsTheyAre;
-
-impl Stager for AsTheyAre {
-    fn stage(&mut self, rows: RecordBatch) -> Result<RecordBatch> {
-        Ok(rows)
     }
 }
 
@@ -515,9 +439,9 @@ impl TopicPublisher {
         let clock = Arc::clone(&desk.life.world.clock);
         let start = clock.monotonic();
         let producer = loop {
-            let late = || Some(Late::Init(id.clone()));
-            match desk.ask(&format!("init {id}"), late, |state| state.init(&id))? {
-                Ok(answer) => break answer.value,
+            let late = Some(Late::Init(id.clone()));
+            match desk.ask(&format!("init {id}"), late, |state| state.init(&id))?.value {
+                Ok(producer) => break producer,
                 Err(Refusal::Busy) if clock.monotonic() - start < INIT_WAIT => clock.sleep(PAUSE),
                 Err(refusal) => return Err(failure(refusal)),
             }
@@ -597,13 +521,11 @@ impl TopicPublisher {
         let clock = Arc::clone(&self.desk.life.world.clock);
         let start = clock.monotonic();
         let what = format!("commit {} epoch {} rows {}", self.producer.id, marker.epoch, marker.rows_done);
-        let late = || Some(Late::End(self.producer.clone(), true));
-        match self.desk.ask(&what, late, |state| state.end(&self.producer, true))? {
-            Ok(Answer { doubtful, .. }) if doubtful || clock.monotonic() - start > COMMIT_WAIT => {
-                return Err(Error::unavailable("a commit may have been sent twice"));
-            }
-            Ok(_) => {}
-            Err(refusal) => return Err(failure(refusal)),
+        let late = Some(Late::End(self.producer.clone(), true));
+        let Answer { value, doubtful } = self.desk.ask(&what, late, |state| state.end(&self.producer, true))?;
+        value.map_err(failure)?;
+        if doubtful || clock.monotonic() - start > COMMIT_WAIT {
+            return Err(Error::unavailable("a commit may have been sent twice"));
         }
         self.marker = Some(marker);
         let topic_id = self.desk.question("topic id", |state| Ok(state.topic_id(TOPIC)))?;
@@ -619,8 +541,8 @@ impl TopicPublisher {
         let what = format!("produce {} × {}", self.producer.id, records.len());
         loop {
             let request = |state: &mut State| state.produce(&self.producer, records, clock.monotonic());
-            match self.desk.ask(&what, || None, request)? {
-                Ok(_) => return Ok(()),
+            match self.desk.ask(&what, None, request)?.value {
+                Ok(()) => return Ok(()),
                 Err(Refusal::Busy) => clock.sleep(PAUSE),
                 Err(refusal) => return Err(failure(refusal)),
             }

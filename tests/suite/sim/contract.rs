@@ -1,10 +1,11 @@
 //! The simulated broker does what the real one does: the cases that all brokers are held to, and what it is asked for besides.
 
 use super::broker::{Broker, Refusal, State};
+use super::target::Target;
 use super::world::{Life, Swarm, World};
 use crate::support::contract::{self, Shard};
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use highwater::connector::{Context, Publisher, ShardName};
+use highwater::connector::{Publisher, ShardName};
 use highwater::error::Result;
 use highwater::time::{Clock, Epoch};
 use highwater_testkit::depth;
@@ -26,10 +27,8 @@ impl Simulated {
     }
 
     fn open(&self, life: &Arc<Life>) -> Result<Box<dyn Publisher>> {
-        let clock: Arc<dyn Clock> = Arc::clone(&self.broker.world.clock) as _;
-        let context = Context { embedded_broker: None, clock, workers: 1 };
         let name = ShardName { pipeline: "test".into(), incarnation: "0".repeat(16), table: "out".into(), shard: 0 };
-        self.broker.sink(life, false, 20).staging().expect("it stages").publisher(&name, &context)
+        Arc::clone(&self.broker).client(life, 20).publisher(&name)
     }
 
     fn values(&self, epoch: Epoch) -> Vec<String> {
@@ -41,7 +40,7 @@ impl Simulated {
 
 impl Shard for Simulated {
     fn publisher(&self) -> Result<Box<dyn Publisher>> {
-        self.open(&Life::new(&self.broker.world, 0, self.seed))
+        self.open(&Life::new(self.broker.world(), 0, self.seed))
     }
 
     fn publish(&self, publisher: &mut dyn Publisher, epoch: Epoch) -> Result<()> {
@@ -58,18 +57,18 @@ impl Shard for Simulated {
     }
 
     fn publish_or_die(&self, last: Epoch, random: &mut StdRng) -> bool {
-        let life = Life::new(&self.broker.world, 0, random.random());
+        let life = Life::new(self.broker.world(), 0, random.random());
         life.dies_after(random.random_range(1..40));
         let published = self.open(&life).and_then(|mut publisher| {
             let first = publisher.published().unwrap_or(0) + 1;
             (first..=last).try_for_each(|epoch| self.publish(publisher.as_mut(), epoch))
         });
-        assert!(life.dead() || published.is_ok() || !self.broker.world.calm(), "{published:?}");
+        assert!(life.dead() || published.is_ok() || !self.broker.world().calm(), "{published:?}");
         published.is_err()
     }
 
     fn leave_open(&self) {
-        let now = self.broker.world.clock.monotonic();
+        let now = self.broker.world().clock.monotonic();
         let mut state = self.broker.state();
         let other = state.init("other").expect("it is the first");
         state.produce(&other, &[(("progress".into(), 0), "x".into(), "x".into())], now).expect("it is open");
@@ -83,7 +82,7 @@ impl Shard for Simulated {
         found.sort_unstable();
         expected.sort_unstable();
         assert!(found == expected, "seed {}: {} instead of {} records", self.seed, found.len(), expected.len());
-        assert_eq!(self.broker.broken_marker(), None, "seed {}", self.seed);
+        assert_eq!(self.broker.violation(), None, "seed {}", self.seed);
     }
 
     fn seed(&self) -> u64 {
@@ -100,7 +99,7 @@ fn the_simulated_broker_keeps_the_contract() {
         let mut random = StdRng::seed_from_u64(seed);
         let swarm = if random.random_bool(0.5) { Swarm::random(&mut random) } else { Swarm::default() };
         // where answers are lost the last run may fail, too
-        let swarm = Swarm { broker: 0.0, late: 0.0, outages: 0.0, hangs: 0.0, ..swarm };
+        let swarm = Swarm { target: 0.0, late: 0.0, outages: 0.0, hangs: 0.0, ..swarm };
         contract::deaths_lose_and_double_nothing(&Simulated::new(swarm, seed), 25, &mut random);
     }
 }

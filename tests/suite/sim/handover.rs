@@ -1,7 +1,7 @@
 //! Handovers in the simulated world. The primary and the follower may each die or freeze between any two requests, and the follower is
 //! promoted or dismissed at any moment, also while its primary goes on.
 
-use super::broker::Broker;
+use super::target::{self, Target};
 use super::world::{Swarm, World};
 use super::{
     AFTERMATH, CALM_STEPS, Definition, Generation, LOOK_EVERY, Oracles, WHATEVER_EPOCHS, differs, may_happen, retire,
@@ -82,7 +82,7 @@ impl Split for PacedSplit {
 /// Plays the part of a server that makes arbitrary decisions.
 struct Driver<'a> {
     world: &'a World,
-    broker: Arc<Broker>,
+    target: Arc<dyn Target>,
     definition: Definition,
     rng: StdRng,
     primary: Generation,
@@ -109,7 +109,7 @@ impl Driver<'_> {
     fn start(&mut self) -> Generation {
         self.lives += 1;
         let workers = self.rng.random_range(1..=self.world.swarm.workers_max);
-        self.definition.start(&self.broker, self.lives, workers, &mut self.rng)
+        self.definition.start(&self.target, self.lives, workers, &mut self.rng)
     }
 
     fn replace_follower(&mut self) {
@@ -140,7 +140,7 @@ impl Driver<'_> {
     fn step(&mut self) {
         self.steps += 1;
         self.world.tick(&mut self.rng);
-        self.broker.tick(&mut self.rng);
+        self.target.tick(&mut self.rng);
         // The input is short, so a follower needs most of the steps to catch up before its end.
         let share = if self.follower.as_ref().and_then(progress) == Some(Progress::Waiting) { 0.3 } else { 0.8 };
         let other = self.rng.random_range(0..10);
@@ -201,9 +201,9 @@ impl Driver<'_> {
 }
 
 /// Returns the number of followers that have gone live with the state of their replay.
-fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
-    let broker = Broker::new(world, rng.random_range(1..4));
-    let mut definition = Definition::random(&mut rng, world, &broker);
+fn simulate(seed: u64, world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
+    let target = target::of_seed(seed, world, &mut rng);
+    let mut definition = Definition::random(&mut rng, &target);
     // Otherwise the primary reads most of the input before its first commit.
     definition.plan.settings.inflight_epochs = 1;
     for step in &mut definition.plan.steps {
@@ -215,10 +215,10 @@ fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
     let (expected, _) = run(&text(&definition.table, definition.query), &definition.table, Shape::Threads(1));
     let (query, retain) = (QUERIES[definition.query], definition.retain);
     let calm_at = rng.random_range(1000..5000);
-    let primary = definition.start(&broker, 1, rng.random_range(1..=world.swarm.workers_max), &mut rng);
+    let primary = definition.start(&target, 1, rng.random_range(1..=world.swarm.workers_max), &mut rng);
     let mut driver = Driver {
         world,
-        broker,
+        target,
         definition,
         rng,
         primary,
@@ -241,7 +241,7 @@ fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
             return Err(format!("it comes to no end: {query}"));
         }
         if driver.steps.is_multiple_of(LOOK_EVERY) {
-            oracles.look(world, &driver.broker, retain)?;
+            oracles.look(driver.target.as_ref(), retain)?;
         }
     }
     // Whoever is left must add nothing, even if it is promoted now.
@@ -252,9 +252,9 @@ fn simulate(world: &Arc<World>, mut rng: StdRng) -> Result<u64, String> {
         retire(&mut driver.replaced)?;
     }
     driver.replaced.drain(..).for_each(Generation::kill);
-    driver.broker.settle();
-    oracles.look(world, &driver.broker, retain)?;
-    let mut found = driver.broker.published();
+    driver.target.settle();
+    oracles.look(driver.target.as_ref(), retain)?;
+    let mut found = driver.target.published();
     found.sort_unstable();
     if found == expected { Ok(driver.takeovers) } else { Err(differs(&found, &expected, query)) }
 }
@@ -273,7 +273,7 @@ fn no_row_is_lost_or_doubled_wherever_a_handover_is_interrupted() {
             ..swarm
         });
         seeds += 1;
-        takeovers += simulate(&world, rng).unwrap_or_else(|failure| {
+        takeovers += simulate(seed, &world, rng).unwrap_or_else(|failure| {
             let events = world.trace(|trace| trace.text());
             panic!("{:#?}\n{events}to see this again: HIGHWATER_SEED={seed}\n{failure}", world.swarm)
         });

@@ -1,13 +1,18 @@
 //! Pipelines in a simulated world, where everything that can go wrong does at every place, and nothing depends on luck but a seed.
 //!
-//! A seed decides all: the table, the query, how many workers there are, who moves, what the store and the broker answer, when a generation
-//! is killed, and when one is replaced while it goes on. `HIGHWATER_SEED=n` runs one seed and prints what happened, `HIGHWATER_RUNS=n`
-//! so many.
+//! A seed decides all: the table, the query, the kind of target, how many workers there are, who moves, what the store and the target
+//! answer, when a generation is killed, and when one is replaced while it goes on.
+//! `HIGHWATER_SEED=n` runs one seed and prints what happened, `HIGHWATER_RUNS=n` so many.
 
 mod broker;
 mod cluster;
 mod contract;
+mod database;
 mod handover;
+mod lake;
+mod publishing;
+mod tables;
+mod target;
 mod world;
 
 use crate::support::pipeline::{self, Shape, Table, plan, run};
@@ -15,7 +20,6 @@ use crate::support::queries::{QUERIES, text};
 use broker::Broker;
 use highwater::checkpoint::log::{Log, Record};
 use highwater::checkpoint::manifest::Manifest;
-use highwater::connector::Sink;
 use highwater::connector::builtin::Builtin;
 use highwater::error::{Error, ErrorKind};
 use highwater::plan::{Action, Plan};
@@ -30,6 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use target::Target;
 use world::{Life, Swarm, World};
 
 /// How many seeds are run beside the regressions.
@@ -86,7 +91,7 @@ struct Definition {
 }
 
 impl Definition {
-    fn random(rng: &mut StdRng, world: &Arc<World>, broker: &Arc<Broker>) -> Self {
+    fn random(rng: &mut StdRng, target: &Arc<dyn Target>) -> Self {
         let table = Table::random(rng);
         let query = rng.random_range(0..QUERIES.len());
         let (interval, retain) = (rng.random_range(1..4), rng.random_range(1..4));
@@ -107,15 +112,7 @@ impl Definition {
             false => text,
         };
         let (single, records_max) = (rng.random_bool(0.2), rng.random_range(1..60));
-        let nobody = Life::new(world, 0, 0);
-        let sink = broker.sink(&nobody, single, records_max);
-        let mut plan = plan(
-            &text,
-            &Builtin::default()
-                .with_source("t", table.source())
-                .with_source("newest", table.newest())
-                .with_sink("out", sink),
-        );
+        let mut plan = plan_for(&text, &table, target);
         plan.settings.state_memory = pipeline::random_state_memory(rng);
         let upkeep = Maintenance {
             deltas_min: rng.random_range(0..5),
@@ -129,19 +126,19 @@ impl Definition {
         Definition { table, query, plan, single, records_max, upkeep, retain }
     }
 
-    /// The plan, with `sink` to be written.
-    fn with_sink(&self, sink: Arc<dyn Sink>) -> Plan {
+    /// The plan, with the sinks through which `life` writes `target`.
+    fn with_sinks(&self, target: &Arc<dyn Target>, life: &Arc<Life>) -> Plan {
         let mut plan = self.plan.clone();
         for step in &mut plan.steps {
             if let Action::Sink(definition) = &mut step.action {
-                definition.sink = Arc::clone(&sink);
+                definition.sink = target::sink(Arc::clone(target).client(life, self.records_max), self.single);
             }
         }
         plan
     }
 
-    fn start(&self, broker: &Arc<Broker>, number: u32, workers: usize, rng: &mut StdRng) -> Generation {
-        let world = &broker.world;
+    fn start(&self, target: &Arc<dyn Target>, number: u32, workers: usize, rng: &mut StdRng) -> Generation {
+        let world = target.world();
         let life = Life::new(world, number, rng.random());
         let (clock, lag, slow) = (Arc::clone(&world.clock), Arc::clone(&life), rng.random_range(1..8));
         let surroundings = Environment {
@@ -150,12 +147,33 @@ impl Definition {
             maintenance: self.upkeep,
             ..Environment::new(clock)
         };
-        let plan = self.with_sink(broker.sink(&life, self.single, self.records_max));
+        let plan = self.with_sinks(target, &life);
         let sim = Simulated::new(plan, workers, surroundings).expect("it can be simulated");
         let pace = |_| if world.swarm.uneven { rng.random_range(1..20) } else { 1 };
         world.note(format_args!("life {number} begins on {workers} workers"));
         Generation { sim, life, pace: (0..workers).map(pace).collect(), asleep_until: 0 }
     }
+}
+
+/// Plans `text`, and writes the rows of its sink to each table of `target`.
+fn plan_for(text: &str, table: &Table, target: &Arc<dyn Target>) -> Plan {
+    let nobody = Life::new(target.world(), 0, 0);
+    let connectors = Builtin::default()
+        .with_source("t", table.source())
+        .with_source("newest", table.newest())
+        .with_sink("out", target::sink(Arc::clone(target).client(&nobody, 1), false));
+    let mut plan = plan(text, &connectors);
+
+    let (first, _) = plan.sinks().next().expect("the query has a sink");
+    for name in &target.tables()[1..] {
+        let mut step = plan.steps[first].clone();
+        step.name = step.name.replace("out", name);
+        if let Action::Sink(sink) = &mut step.action {
+            sink.table = (*name).to_owned();
+        }
+        plan.steps.push(step);
+    }
+    plan
 }
 
 impl Generation {
@@ -180,7 +198,7 @@ impl Generation {
 }
 
 impl Drop for Generation {
-    /// Who waits for the broker would wait for ever: nobody moves it on any more.
+    /// Who waits for the target would wait for ever: nobody moves it on any more.
     fn drop(&mut self) {
         self.life.die();
     }
@@ -195,10 +213,9 @@ struct Oracles {
 }
 
 impl Oracles {
-    fn look(&mut self, world: &World, broker: &Broker, retain: usize) -> Result<(), String> {
-        if let Some(broken) = broker.broken_marker() {
-            return Err(format!("markers go back: {broken}"));
-        }
+    fn look(&mut self, target: &dyn Target, retain: usize) -> Result<(), String> {
+        target.violation().map_or(Ok(()), Err)?;
+        let world = target.world();
         let log = Log::read(world.store()).map_err(|error| format!("the log is broken: {error:?}"))?;
         for (number, record) in log.records() {
             let before = self.log.entry(*number).or_insert_with(|| record.clone());
@@ -258,9 +275,9 @@ fn may_happen(error: &Error, replaced: bool) -> bool {
 }
 
 /// Runs a pipeline that one stream of chance decides as another one says.
-fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Result<Report, String> {
-    let broker = Broker::new(world, pipeline.random_range(1..4));
-    let definition = Definition::random(pipeline, world, &broker);
+fn simulate(seed: u64, world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Result<Report, String> {
+    let target = target::of_seed(seed, world, pipeline);
+    let definition = Definition::random(pipeline, &target);
     let (expected, _) = run(&text(&definition.table, definition.query), &definition.table, Shape::Threads(1));
     world.note(format_args!(
         "{} splits, a tick of {}, {}, one shard: {}: {}",
@@ -274,7 +291,7 @@ fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Resu
     let mut oracles = Oracles::default();
     let mut lives = 1;
     let mut workers = rng.random_range(1..=swarm.workers_max);
-    let mut current = definition.start(&broker, lives, workers, rng);
+    let mut current = definition.start(&target, lives, workers, rng);
     let mut replaced: Vec<Generation> = Vec::new();
     let calm_at = rng.random_range(500..12_000);
     let mut asked_to_stop = false;
@@ -288,7 +305,7 @@ fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Resu
             return Err("it comes to no end".into());
         }
         world.tick(rng);
-        broker.tick(rng);
+        target.tick(rng);
         match replaced.len() {
             0 => current.step(rng),
             _ if rng.random_bool(0.7) => current.step(rng),
@@ -300,7 +317,7 @@ fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Resu
             }
         }
         if steps % LOOK_EVERY == 0 {
-            oracles.look(world, &broker, definition.retain)?;
+            oracles.look(target.as_ref(), definition.retain)?;
         }
         retire(&mut replaced)?;
         let mut next = false;
@@ -337,7 +354,7 @@ fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Resu
             if rng.random_bool(0.5) {
                 workers = rng.random_range(1..=swarm.workers_max);
             }
-            let successor = definition.start(&broker, lives, workers, rng);
+            let successor = definition.start(&target, lives, workers, rng);
             let mut before = std::mem::replace(&mut current, successor);
             if before.sim.finished() || !rng.random_bool(swarm.zombies) || replaced.len() >= 3 {
                 world.note(format_args!("life {} is killed", before.life.number));
@@ -360,22 +377,22 @@ fn simulate(world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdRng) -> Resu
     if rng.random_bool(0.3) {
         // the same command again
         lives += 1;
-        replaced.push(definition.start(&broker, lives, workers, rng));
+        replaced.push(definition.start(&target, lives, workers, rng));
     }
     for _ in 0..AFTERMATH {
         if replaced.is_empty() {
             break;
         }
         world.tick(rng);
-        broker.tick(rng);
+        target.tick(rng);
         let other = rng.random_range(0..replaced.len());
         replaced[other].step(rng);
         retire(&mut replaced)?;
     }
     replaced.into_iter().for_each(Generation::kill);
-    broker.settle();
-    oracles.look(world, &broker, definition.retain)?;
-    let mut found = broker.published();
+    target.settle();
+    oracles.look(target.as_ref(), definition.retain)?;
+    let mut found = target.published();
     found.sort_unstable();
     if found != expected {
         return Err(differs(&found, &expected, QUERIES[definition.query]));
@@ -416,7 +433,7 @@ fn check(seed: u64) -> Report {
     // apart from each other, so that a new kind of trouble leaves a seed its pipeline
     let stream = |number: u64| StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let world = World::new(Swarm::random(&mut stream(1)));
-    let outcome = catch_unwind(AssertUnwindSafe(|| simulate(&world, &mut stream(2), &mut stream(3))));
+    let outcome = catch_unwind(AssertUnwindSafe(|| simulate(seed, &world, &mut stream(2), &mut stream(3))));
     let failure = match outcome {
         Ok(Ok(report)) => return report,
         Ok(Err(failure)) => failure,
@@ -478,25 +495,20 @@ fn whatever_goes_wrong_nothing_is_lost_and_nothing_comes_twice() {
 fn who_starts_while_another_comes_to_the_end_adds_nothing() {
     for query in [5, 6] {
         // after so many steps of the one that starts the other one runs from its beginning to its end
-        for steps in (1..40).step_by(depth(9, 3)) {
+        for (kind, steps) in (query as u64..).zip((1..40).step_by(depth(9, 3))) {
             let rng = &mut StdRng::seed_from_u64(7);
             let world = World::new(Swarm { passes: 1.0, ..Swarm::default() });
-            let broker = Broker::new(&world, 1);
-            let mut definition = Definition::random(rng, &world, &broker);
+            let target = target::of_seed(kind, &world, &mut rng.clone());
+            let mut definition = Definition::random(rng, &target);
             let table = Table::random(rng);
             let of_query = text(&table, query);
             let sql = format!("SET 'checkpoint_store' = 'memory'; SET 'checkpoint_interval' = '2 epochs'; {of_query}");
-            let sink = broker.sink(&Life::new(&world, 0, 0), false, 20);
-            let connectors = Builtin::default()
-                .with_source("t", table.source())
-                .with_source("newest", table.newest())
-                .with_sink("out", sink);
-            (definition.plan, definition.single) = (plan(&sql, &connectors), false);
-            let mut late = definition.start(&broker, 1, 1, rng);
+            (definition.plan, definition.single) = (plan_for(&sql, &table, &target), false);
+            let mut late = definition.start(&target, 1, 1, rng);
             let mut to_the_end = |mut life: Generation, steps: u64| {
                 for _ in 0..steps {
                     world.tick(rng);
-                    broker.tick(rng);
+                    target.tick(rng);
                     life.step(rng);
                     if let Some(end) = life.end() {
                         return Err(end);
@@ -505,14 +517,14 @@ fn who_starts_while_another_comes_to_the_end_adds_nothing() {
                 Ok(life)
             };
             late = to_the_end(late, steps).unwrap_or_else(|end| panic!("it ends after {steps} steps: {end:?}"));
-            let first = definition.start(&broker, 2, 1, &mut StdRng::seed_from_u64(8));
+            let first = definition.start(&target, 2, 1, &mut StdRng::seed_from_u64(8));
             let end = to_the_end(first, CALM_STEPS).err().expect("it comes to its end");
             // if the other has started first, this one is the newer
             assert!(end.is_ok(), "{end:?}");
             let end = to_the_end(late, CALM_STEPS).err().expect("it comes to its end, too");
             assert!(end.as_ref().is_ok() || end.as_ref().is_err_and(|error| may_happen(error, true)), "{end:?}");
-            broker.settle();
-            let mut found = broker.published();
+            target.settle();
+            let mut found = target.published();
             found.sort_unstable();
             let (expected, _) = run(&of_query, &table, Shape::Threads(1));
             let differs = differs(&found, &expected, QUERIES[query]);
@@ -525,19 +537,15 @@ fn who_starts_while_another_comes_to_the_end_adds_nothing() {
 fn who_was_replaced_ends_before_its_next_checkpoint() {
     let rng = &mut StdRng::seed_from_u64(11);
     let world = World::new(Swarm { passes: 1.0, ..Swarm::default() });
-    let broker = Broker::new(&world, 1);
-    let mut definition = Definition::random(rng, &world, &broker);
+    let target: Arc<dyn Target> = Broker::new(&world, 1);
+    let mut definition = Definition::random(rng, &target);
     let table = Table::random(rng);
     // no checkpoint is due in the life of this world
     let sql =
         format!("SET 'checkpoint_store' = 'memory'; SET 'checkpoint_interval' = '1000000 epochs'; {}", text(&table, 0));
     let sql = sql.replace(&format!("SET 'tick' = '{} rows'", table.tick), "SET 'tick' = '1 rows'");
-    let connectors = Builtin::default()
-        .with_source("t", table.source())
-        .with_source("newest", table.newest())
-        .with_sink("out", broker.sink(&Life::new(&world, 0, 0), false, 20));
-    definition.plan = plan(&sql, &connectors);
-    let mut generations: Vec<Generation> = (1..=2).map(|life| definition.start(&broker, life, 1, rng)).collect();
+    definition.plan = plan_for(&sql, &table, &target);
+    let mut generations: Vec<Generation> = (1..=2).map(|life| definition.start(&target, life, 1, rng)).collect();
     let begun = |life: &Generation| life.sim.control().generation() > 0;
     for life in &mut generations {
         while !begun(life) {

@@ -1,4 +1,4 @@
-//! The outside of a simulated run: a clock that moves when it is told to, a store and a broker, and what goes wrong with them.
+//! The outside of a simulated run: a clock that moves when it is told to, a store and a target, and what goes wrong with them.
 //!
 //! All of it is driven by one seed. Each generation of the run has a [`Life`]: its view of the world, with its own luck. Whatever a
 //! life does to the outside may hand over to the driver before and after, so that it can be killed there, or others come between.
@@ -28,11 +28,11 @@ pub struct Swarm {
     /// The store does not answer, or loses its answer; it cannot decide.
     pub store: f64,
     pub conflicts: f64,
-    /// Requests to the broker, or its answers, are lost.
-    pub broker: f64,
+    /// Requests to the target, or its answers, are lost.
+    pub target: f64,
     /// Requests that were given up arrive later; answers come twice.
     pub late: f64,
-    /// The store or the broker is gone for a while.
+    /// The store or the target is gone for a while.
     pub outages: f64,
     /// How often a step of the outside lets others come between.
     pub passes: f64,
@@ -44,7 +44,7 @@ pub struct Swarm {
     /// Some workers are slow.
     pub uneven: bool,
     pub workers_max: usize,
-    /// A request to the store or the broker gets no answer, and its sender waits for [`HANG`].
+    /// A request to the store or the target gets no answer, and its sender waits for [`HANG`].
     pub hangs: f64,
 }
 
@@ -56,7 +56,7 @@ impl Swarm {
         Swarm {
             store: some(rng, 0.1),
             conflicts: some(rng, 0.1),
-            broker: some(rng, 0.15),
+            target: some(rng, 0.15),
             late: some(rng, 0.15),
             outages: some(rng, 0.002),
             passes: if rng.random_bool(0.7) { rng.random_range(0.1..0.9) } else { 0.0 },
@@ -135,9 +135,9 @@ pub struct World {
     trace: Mutex<Trace>,
     /// Nothing goes wrong any more.
     calm: AtomicBool,
-    /// Until when the store and the broker are out of reach, in microseconds of the clock.
+    /// Until when the store and the target are out of reach, in microseconds of the clock.
     store_back: AtomicU64,
-    broker_back: AtomicU64,
+    target_back: AtomicU64,
 }
 
 impl World {
@@ -145,8 +145,8 @@ impl World {
         let clock = ManualClock::new();
         let store = Store::in_memory_by("test", Arc::clone(&clock) as Arc<dyn Clock>);
         let trace = Trace { hash: DefaultHasher::new(), events: 0, last: VecDeque::new() };
-        let (calm, store_back, broker_back) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
-        Arc::new(World { clock, store, swarm, trace: Mutex::new(trace), calm, store_back, broker_back })
+        let (calm, store_back, target_back) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+        Arc::new(World { clock, store, swarm, trace: Mutex::new(trace), calm, store_back, target_back })
     }
 
     /// The store, without faults.
@@ -198,18 +198,14 @@ impl World {
         if rng.random_bool(self.swarm.outages) {
             let (store, seconds) = (rng.random_bool(0.5), rng.random_range(1..90));
             let until = self.clock.monotonic() + Duration::from_secs(seconds);
-            let which = if store { &self.store_back } else { &self.broker_back };
+            let which = if store { &self.store_back } else { &self.target_back };
             which.store(until.as_micros() as u64, Ordering::SeqCst);
-            self.note(format_args!("the {} is gone for {seconds} s", if store { "store" } else { "broker" }));
+            self.note(format_args!("the {} is gone for {seconds} s", if store { "store" } else { "target" }));
         }
     }
 
     fn is_back(&self, which: &AtomicU64) -> bool {
         self.calm() || which.load(Ordering::SeqCst) <= self.clock.monotonic().as_micros() as u64
-    }
-
-    pub fn broker_is_back(&self) -> bool {
-        self.is_back(&self.broker_back)
     }
 }
 
@@ -299,6 +295,53 @@ impl Life {
     /// `Err` if it is dead.
     pub fn live(&self) -> Result<()> {
         if self.between() { Ok(()) } else { Err(Life::gone()) }
+    }
+}
+
+/// The answer of the target to a request.
+pub struct Answer<T> {
+    pub value: T,
+    /// True if the request may have been sent twice.
+    pub doubtful: bool,
+}
+
+impl Life {
+    /// Sends a request to the target, which carries it out by `apply`. `send_late` makes it arrive later, if that can matter.
+    pub fn request<T, E: fmt::Debug>(
+        &self,
+        what: &str,
+        send_late: Option<&dyn Fn()>,
+        apply: impl FnOnce() -> Result<T, E>,
+    ) -> Result<Answer<Result<T, E>>> {
+        let swarm = &self.world.swarm;
+        let lost = |how: &str| {
+            self.note(format_args!("{what}: {how}"));
+            Err(Error::unavailable(format!("injected: no answer to {what}")))
+        };
+        let is_sent_late = || self.bad_luck(swarm.late) && send_late.map(|send| send()).is_some();
+
+        self.live()?;
+        if !self.world.is_back(&self.world.target_back) {
+            return lost("the target is gone");
+        }
+        if self.hangs(format_args!("{what}")) || self.bad_luck(swarm.target) {
+            return lost("lost on its way");
+        }
+        if is_sent_late() {
+            return lost("given up, but still on its way");
+        }
+
+        let value = apply();
+        self.note(format_args!("{what}: {:?}", value.as_ref().map(drop)));
+        self.live()?;
+        if self.bad_luck(swarm.target) {
+            return lost("the answer is lost");
+        }
+        let doubtful = is_sent_late();
+        if doubtful {
+            self.note(format_args!("{what}: sent twice"));
+        }
+        Ok(Answer { value, doubtful })
     }
 }
 
