@@ -24,7 +24,7 @@ pub use crate::diagnosis::why::NoFacts;
 pub use subscriptions::ChangeLine;
 
 use crate::diagnosis::transactions::TransactionMonitor;
-use crate::http::{Failure, Json, JsonRequest, blocking};
+use crate::http::{Failure, Json, JsonRequest, blocking, to_json};
 use crate::model::rows::{Column, columns_of, rows_json};
 use crate::model::samples::Samples;
 use crate::model::sinks::Sinks;
@@ -274,8 +274,8 @@ async fn query(State(admin): State<AdminState>, request: JsonRequest<ViewQuery>)
         let (result, mut memory) = views.query_within(&request.body.sql, canceled, |rows, _| check_rows(rows))?;
         memory.resize(result.batches.iter().map(|rows| rows.get_array_memory_size() * JSON_FACTOR).sum())?;
         let rows = rows_json(&result.whole()?, false)?;
-        let columns = json(&columns_of(&result.schema))?;
-        let watermark = json(&result.watermark.moment().map(format_micros))?;
+        let columns = to_json(&columns_of(&result.schema))?;
+        let watermark = to_json(&result.watermark.moment().map(format_micros))?;
         let text =
             format!("{{\"epoch\":{},\"watermark\":{watermark},\"columns\":{columns},\"rows\":{rows}}}", result.epoch);
         UnsentResult::body(text.into_bytes(), memory)
@@ -354,10 +354,6 @@ impl AsRef<[u8]> for UnsentResult {
     }
 }
 
-fn json(value: &impl Serialize) -> Result<String> {
-    serde_json::to_string(value).map_err(|error| Error::internal(error.to_string()))
-}
-
 /// Forwards a request to the process behind the admin socket at `path`, and returns its response as a stream.
 ///
 /// # Errors
@@ -430,7 +426,7 @@ pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
 
 /// Posts `body` to `uri` of the process behind the admin socket at `path`. False if it does not confirm that in time.
 pub(crate) async fn write(path: &Path, uri: &str, body: &impl Serialize) -> bool {
-    let body = Body::from(json(body).unwrap_or_default());
+    let body = Body::from(to_json(body).unwrap_or_default());
     let Ok(request) = Request::post(uri).header(CONTENT_TYPE, "application/json").body(body) else { return false };
     matches!(timeout(FACTS_TIMEOUT, send_request(path, request)).await, Ok(Ok(response)) if response.status().is_success())
 }

@@ -26,7 +26,7 @@ use crate::cluster::record::Name;
 use crate::cluster::state::find_pipeline;
 use crate::definition::project::sweep;
 use crate::definition::submission::{StartOptions, Submission};
-use crate::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
+use crate::http::{JSON, Json, JsonRequest, PROBLEM, Parameters, blocking};
 use crate::model::audit::Caller;
 use crate::model::view::{Details, Summary};
 use crate::model::vocabulary::LazyVocabulary;
@@ -38,7 +38,6 @@ use crate::node::peers;
 use crate::problem::Problem;
 use crate::request::{Change, StopOptions};
 use axum::body::{Body, Bytes};
-use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Path, Query, Request as Received, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -63,6 +62,9 @@ use utoipa_axum::routes;
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
 type Shared = State<Arc<Server>>;
+
+/// The answer to a change that takes effect later.
+type Accepted<T> = Result<(StatusCode, Json<T>), Failure>;
 
 /// A submission may be larger than other requests: it has the code of its functions.
 type SubmissionRequest = JsonRequest<Submission, 64>;
@@ -129,12 +131,7 @@ async fn describe(State(server): Shared, Named(name): Named, masking: Masking) -
     Ok(Json(details))
 }
 
-async fn changed(
-    server: Arc<Server>,
-    name: Name,
-    change: Change,
-    caller: Caller,
-) -> Result<(StatusCode, Json<Summary>), Failure> {
+async fn changed(server: Arc<Server>, name: Name, change: Change, caller: Caller) -> Accepted<Summary> {
     let work = move || {
         server.change(&name, &change, &caller)?;
         let state = server.state();
@@ -149,11 +146,7 @@ async fn changed(
 #[utoipa::path(post, path = "/pipelines/{name}/start", params(("name" = String, Path, description = "Its name")),
     request_body = StartOptions, responses((status = 202, description = "It starts", body = Summary),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
-async fn start(
-    State(server): Shared,
-    Named(name): Named,
-    request: JsonRequest<StartOptions>,
-) -> Result<(StatusCode, Json<Summary>), Failure> {
+async fn start(State(server): Shared, Named(name): Named, request: JsonRequest<StartOptions>) -> Accepted<Summary> {
     changed(server, name, Change::Start(request.body), request.caller).await
 }
 
@@ -166,11 +159,7 @@ struct Nothing {}
 #[utoipa::path(post, path = "/pipelines/{name}/restart", params(("name" = String, Path, description = "Its name")),
     request_body = Nothing, responses((status = 202, description = "It stops, and starts again", body = Summary),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
-async fn restart(
-    State(server): Shared,
-    Named(name): Named,
-    request: JsonRequest<Nothing>,
-) -> Result<(StatusCode, Json<Summary>), Failure> {
+async fn restart(State(server): Shared, Named(name): Named, request: JsonRequest<Nothing>) -> Accepted<Summary> {
     changed(server, name, Change::Restart, request.caller).await
 }
 
@@ -179,11 +168,7 @@ async fn restart(
     request_body = StopOptions, responses((status = 202, description = "It stops", body = Summary),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "It does not run", body = Problem, content_type = "application/problem+json")))]
-async fn stop(
-    State(server): Shared,
-    Named(name): Named,
-    request: JsonRequest<StopOptions>,
-) -> Result<(StatusCode, Json<Summary>), Failure> {
+async fn stop(State(server): Shared, Named(name): Named, request: JsonRequest<StopOptions>) -> Accepted<Summary> {
     changed(server, name, Change::Stop(request.body), request.caller).await
 }
 
@@ -191,11 +176,7 @@ async fn stop(
 #[utoipa::path(delete, path = "/pipelines/{name}", params(("name" = String, Path, description = "Its name")), responses(
     (status = 202, description = "It stops, and is not listed any more", body = Summary),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
-async fn delete(
-    State(server): Shared,
-    Named(name): Named,
-    request: JsonRequest<Nothing>,
-) -> Result<(StatusCode, Json<Summary>), Failure> {
+async fn delete(State(server): Shared, Named(name): Named, request: JsonRequest<Nothing>) -> Accepted<Summary> {
     changed(server, name, Change::Delete, request.caller).await
 }
 
@@ -217,11 +198,7 @@ struct LogQuery {
 #[utoipa::path(get, path = "/pipelines/{name}/logs", params(("name" = String, Path, description = "Its name"), LogQuery), responses(
     (status = 200, description = "The last megabytes of its output", body = String, content_type = "text/plain"),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
-async fn logs(
-    State(server): Shared,
-    Named(name): Named,
-    query: Result<Query<LogQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
+async fn logs(State(server): Shared, Named(name): Named, query: Parameters<LogQuery>) -> Result<Response, Failure> {
     let Query(query) = query?;
     let newest = find_pipeline(&server.state(), &name)?.last().map(|last| last.number);
     let attempt = query.attempt.or(newest).unwrap_or(1);

@@ -6,7 +6,7 @@ use crate::problem::Problem;
 use crate::tokens::Principal;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{FromRequest, Request as Received};
+use axum::extract::{FromRequest, Query, Request as Received};
 use axum::http::header::{CONTENT_TYPE, HeaderName};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -30,11 +30,19 @@ pub(crate) struct Json<T>(pub T);
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
-        match serde_json::to_string(&self.0) {
+        match to_json(&self.0) {
             Ok(text) => ([(CONTENT_TYPE, JSON)], text).into_response(),
-            Err(error) => Failure::from(Error::internal(error.to_string())).into_response(),
+            Err(error) => Failure::from(error).into_response(),
         }
     }
+}
+
+/// The parameters in a URL. A handler turns their rejection into a [`Failure`].
+pub(crate) type Parameters<T> = Result<Query<T>, QueryRejection>;
+
+/// `value` as the body of a request or response.
+pub(crate) fn to_json(value: &impl Serialize) -> Result<String> {
+    serde_json::to_string(value).map_err(|error| Error::internal(error.to_string()))
 }
 
 /// A request that is refused or has failed.

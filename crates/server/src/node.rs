@@ -8,7 +8,7 @@ pub(crate) mod peers;
 use crate::child::host;
 use crate::cluster::contacts::{Contacts, Identity};
 use crate::cluster::log::ClusterLog;
-use crate::cluster::record::{Definition, Name, Node};
+use crate::cluster::record::{Definition, Event, Name, Node};
 use crate::cluster::state::{Attempt, State};
 use crate::cluster::transitions::Readiness;
 use crate::diagnosis::start_times::StartTimes;
@@ -252,6 +252,17 @@ impl Server {
             self.appended.notify_one();
         }
         done
+    }
+
+    /// Appends the event that `event` makes of the newest state, if any, and returns the number of its record.
+    pub(crate) fn append(&self, event: impl Fn(&State) -> Option<Event>) -> Result<Option<u64>> {
+        self.with_log(|log| log.append(self.clock.wall(), |state| Ok(event(state))))
+    }
+
+    /// As [`Server::append`], only while this server leads.
+    pub(crate) fn append_leading(&self, event: impl Fn(&State) -> Option<Event>) -> Result<Option<u64>> {
+        let me = self.me();
+        self.with_log(|log| log.append_leading(self.clock.wall(), &me, |state| Ok(event(state))))
     }
 
     /// Address of the broker called `embedded`, which is started at the first call.

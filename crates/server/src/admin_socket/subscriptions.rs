@@ -3,13 +3,12 @@
 //! Clients never block the pipeline. A subscriber of the API that leaves pending events unread for too long is disconnected, and its
 //! buffered changes are dropped.
 
-use super::{AdminState, SubscriptionQuery, arrow_stream, json};
-use crate::http::{Failure, JsonRequest, blocking, failure};
+use super::{AdminState, SubscriptionQuery, arrow_stream};
+use crate::http::{Failure, JsonRequest, Parameters, blocking, failure, to_json};
 use crate::model::rows::{columns_of, diff_of, rows_json};
 use crate::problem::Problem;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::sse::{self, KeepAlive, Sse};
@@ -63,23 +62,24 @@ pub enum ChangeLine {
 /// Serves `GET /subscribe`.
 pub(super) async fn events(
     State(admin): State<AdminState>,
-    request: Result<Query<SubscriptionQuery>, QueryRejection>,
+    request: Parameters<SubscriptionQuery>,
 ) -> Result<Response, Failure> {
     let (_, events) = subscribe(admin, request?.0.sql).await?;
-    let problem = |error| sse::Event::default().event("problem").data(json(&Problem::of(&error)).unwrap_or_default());
+    let problem =
+        |error| sse::Event::default().event("problem").data(to_json(&Problem::of(&error)).unwrap_or_default());
     Ok(Sse::new(encoded(events, event_of, problem)).keep_alive(KeepAlive::default()).into_response())
 }
 
 /// Serves `POST /changes`. A cursor may take longer for one event than any limit, so the SQL port decides when its client has stalled.
 pub(super) async fn lines(
     State(admin): State<AdminState>,
-    options: Result<Query<QueryOptions>, QueryRejection>,
+    options: Parameters<QueryOptions>,
     request: JsonRequest<SubscriptionQuery>,
 ) -> Result<Response, Failure> {
     let admin = AdminState { views: admin.views.with_options(options?.0), ..admin };
     let (no_rows, events) = subscribe(AdminState { stall_max: Duration::MAX, ..admin }, request.body.sql).await?;
     let events = stream::iter([Ok(Event::Changes { epoch: 0, rows: no_rows })]).chain(events);
-    let problem = |error| json(&ChangeLine::Problem(Problem::of(&error).into())).unwrap_or_default() + "\n";
+    let problem = |error| to_json(&ChangeLine::Problem(Problem::of(&error).into())).unwrap_or_default() + "\n";
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(encoded(events, line_of, problem))).into_response())
 }
 
@@ -101,13 +101,13 @@ fn encoded<T>(
 fn event_of(event: Event) -> Result<sse::Event> {
     Ok(match event {
         Event::Changes { epoch, rows } => {
-            let (columns, diff) = (json(&columns_of(&rows.schema()))?, json(&diff_of(&rows))?);
+            let (columns, diff) = (to_json(&columns_of(&rows.schema()))?, to_json(&diff_of(&rows))?);
             let rows = rows_json(&rows, true)?;
             let data = format!("{{\"epoch\":{epoch},\"columns\":{columns},\"rows\":{rows},\"diff\":{diff}}}");
             sse::Event::default().event("rows").data(data)
         }
         Event::Progress { epoch, watermark } => {
-            let watermark = json(&watermark.moment().map(format_micros))?;
+            let watermark = to_json(&watermark.moment().map(format_micros))?;
             sse::Event::default().event("epoch").data(format!("{{\"epoch\":{epoch},\"watermark\":{watermark}}}"))
         }
     })
@@ -120,7 +120,7 @@ fn line_of(event: Event) -> Result<String> {
         }
         Event::Progress { epoch, .. } => ChangeLine::Epoch(epoch),
     };
-    Ok(json(&line)? + "\n")
+    Ok(to_json(&line)? + "\n")
 }
 
 /// Opens a subscription. Returns an empty batch with its columns, and its events; an error comes after those that were buffered.

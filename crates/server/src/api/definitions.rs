@@ -1,6 +1,6 @@
 //! The routes about definitions: to check and preview a new one, and to read a submitted one and its plan.
 
-use super::{Failure, Json, JsonRequest, Masking, Named, Shared, SubmissionRequest, blocking, failure};
+use super::{Failure, Json, JsonRequest, Masking, Named, Parameters, Shared, SubmissionRequest, blocking, failure};
 use crate::cluster::record::Name;
 use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
@@ -12,7 +12,6 @@ use crate::model::vocabulary::{LazyVocabulary, Vocabulary};
 use crate::node::Server;
 use crate::problem::Problem;
 use axum::Extension;
-use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -85,7 +84,7 @@ struct DryRunQuery {
     (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
 async fn dry_run(
     State(server): Shared,
-    query: Result<Query<DryRunQuery>, QueryRejection>,
+    query: Parameters<DryRunQuery>,
     request: SubmissionRequest,
 ) -> Result<Json<DryRun>, Failure> {
     let name = query?.name.as_deref().map(Name::new).transpose()?;
@@ -101,7 +100,7 @@ async fn dry_run(
     (status = 429, description = "Too many previews run", body = Problem, content_type = "application/problem+json")))]
 async fn preview(
     State(server): Shared,
-    limits: Result<Query<PreviewLimits>, QueryRejection>,
+    limits: Parameters<PreviewLimits>,
     request: JsonRequest<CheckRequest>,
 ) -> Result<Json<Preview>, Failure> {
     let limits = limits?.0.checked()?;
@@ -125,7 +124,7 @@ async fn preview(
 async fn diff(
     State(server): Shared,
     Named(name): Named,
-    query: Result<Query<DiffQuery>, QueryRejection>,
+    query: Parameters<DiffQuery>,
     request: SubmissionRequest,
 ) -> Result<Json<Diff>, Failure> {
     let (Query(query), permit) = (query?, preview_permit()?);
@@ -192,7 +191,7 @@ struct PlanQuery {
 async fn definition(
     State(server): Shared,
     Named(name): Named,
-    query: Result<Query<VersionQuery>, QueryRejection>,
+    query: Parameters<VersionQuery>,
     masking: Masking,
 ) -> Result<String, Failure> {
     let version = query?.version;
@@ -212,7 +211,7 @@ async fn definition(
 async fn plan(
     State(server): Shared,
     Named(name): Named,
-    query: Result<Query<PlanQuery>, QueryRejection>,
+    query: Parameters<PlanQuery>,
     masking: Masking,
 ) -> Result<String, Failure> {
     let Query(PlanQuery { version, format }) = query?;

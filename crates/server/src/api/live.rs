@@ -1,11 +1,12 @@
 //! Routes for the current state of a running pipeline and the rows of its views. The pipeline's process does the work,
 //! so they cost the server little.
 
-use super::{Failure, JSON, Json, JsonRequest, Named, PROBLEM, Shared, failure};
+use super::{Failure, JSON, Json, JsonRequest, Named, PROBLEM, Parameters, Shared, failure};
 use crate::admin_socket::{ArrowQuery, SubscriptionQuery, View, ViewQuery};
 use crate::cluster::record::Name;
 use crate::cluster::state::{Attempt, find_pipeline};
 use crate::diagnosis::why::Cause;
+use crate::http::to_json;
 use crate::model::history::History;
 use crate::model::live::Live;
 use crate::model::samples::Samples;
@@ -13,7 +14,6 @@ use crate::model::sinks::Sinks;
 use crate::node::Server;
 use crate::problem::Problem;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, Method, Request, StatusCode};
@@ -241,10 +241,6 @@ struct SubscriptionParameters {
     arrow: bool,
 }
 
-fn json(request: &impl serde::Serialize) -> Result<String, Error> {
-    serde_json::to_string(request).map_err(|error| Error::internal(error.to_string()))
-}
-
 /// Query the materialized views of a pipeline, all as of the same epoch
 ///
 /// The answer is `{epoch, watermark, columns: [{name, type}], rows: [[…]]}`, or with `arrow` a stream of the rows.
@@ -258,15 +254,15 @@ fn json(request: &impl serde::Serialize) -> Result<String, Error> {
 async fn query(
     State(server): Shared,
     Named(name): Named,
-    parameters: Result<Query<QueryParameters>, QueryRejection>,
+    parameters: Parameters<QueryParameters>,
     request: JsonRequest<ViewQuery>,
 ) -> Result<Response, Failure> {
     let (path, body) = match parameters?.arrow {
         true => (
             "/arrow",
-            json(&ArrowQuery { wanted: ResultKind::Rows, sql: request.body.sql, options: Default::default() })?,
+            to_json(&ArrowQuery { wanted: ResultKind::Rows, sql: request.body.sql, options: Default::default() })?,
         ),
-        false => ("/query", json(&request.body)?),
+        false => ("/query", to_json(&request.body)?),
     };
     forward(&server, &name, Method::POST, path, body).await
 }
@@ -285,11 +281,11 @@ async fn query(
 async fn subscribe(
     State(server): Shared,
     Named(name): Named,
-    request: Result<Query<SubscriptionParameters>, QueryRejection>,
+    request: Parameters<SubscriptionParameters>,
 ) -> Result<Response, Failure> {
     let Query(SubscriptionParameters { sql, arrow }) = request?;
     if arrow {
-        return forward(&server, &name, Method::POST, "/changes", json(&SubscriptionQuery { sql })?).await;
+        return forward(&server, &name, Method::POST, "/changes", to_json(&SubscriptionQuery { sql })?).await;
     }
     let sql: String = form_urlencoded::Serializer::new(String::new()).append_pair("sql", &sql).finish();
     forward(&server, &name, Method::GET, &format!("/subscribe?{sql}"), String::new()).await

@@ -1,6 +1,6 @@
 //! Routes that manage the nodes of a cluster, and the internal routes between nodes: see `peers`.
 
-use super::{Failure, Json, JsonRequest, Named, Nothing, Shared, blocking, failure};
+use super::{Accepted, Failure, Json, JsonRequest, Named, Nothing, Shared, blocking, failure};
 use crate::admin_socket;
 use crate::cluster::contacts::{Heartbeat, HeartbeatReply};
 use crate::cluster::record::Name;
@@ -37,11 +37,7 @@ async fn list(State(server): Shared) -> Json<Vec<NodeView>> {
     (status = 202, description = "Its pipelines are handed over to other nodes", body = NodeView),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "No other node could take them", body = Problem, content_type = "application/problem+json")))]
-async fn drain(
-    State(server): Shared,
-    Named(name): Named,
-    request: JsonRequest<Nothing>,
-) -> Result<(StatusCode, Json<NodeView>), Failure> {
+async fn drain(State(server): Shared, Named(name): Named, request: JsonRequest<Nothing>) -> Accepted<NodeView> {
     let node = blocking(move || {
         server.drain(&name, &request.caller)?;
         Ok(server.nodes().into_iter().find(|node| node.name == name.as_str()))

@@ -1,13 +1,13 @@
 //! The routes about the files of versions: to upload a Python project, and to read what a version has.
 
 use super::definitions::VersionQuery;
-use super::{Failure, Json, JsonRequest, Named, Shared, blocking};
+use super::{Failure, Json, JsonRequest, Named, Parameters, Shared, blocking};
 use crate::definition::project::{Announced, CHUNK_BYTES, Project, VersionFile};
 use crate::http::read_body;
 use crate::node::Server;
 use crate::problem::Problem;
 use axum::body::Body;
-use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use highwater_core::error::Error;
@@ -61,7 +61,7 @@ async fn upload_chunk(
 async fn list_files(
     State(server): Shared,
     Named(name): Named,
-    query: Result<Query<VersionQuery>, QueryRejection>,
+    query: Parameters<VersionQuery>,
 ) -> Result<Json<Vec<VersionFile>>, Failure> {
     let version = query?.version;
     blocking(move || server.list_files(&name, version)).await.map(Json)
@@ -85,11 +85,7 @@ struct FileQuery {
     responses((status = 200, description = "The text", body = String, content_type = "text/plain"),
     (status = 404, description = "There is no such pipeline, version or file", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "It is no text, or has more than 1 MiB", body = Problem, content_type = "application/problem+json")))]
-async fn read_file(
-    State(server): Shared,
-    Named(name): Named,
-    query: Result<Query<FileQuery>, QueryRejection>,
-) -> Result<String, Failure> {
+async fn read_file(State(server): Shared, Named(name): Named, query: Parameters<FileQuery>) -> Result<String, Failure> {
     let Query(FileQuery { version, path }) = query?;
     blocking(move || server.file_text(&name, version, &path)).await
 }

@@ -1,12 +1,12 @@
 //! The routes about the checkpoints and savepoints of a pipeline.
 
 use super::definitions::planning;
-use super::{Failure, JSON, Json, JsonRequest, Named, Nothing, Shared, blocking};
+use super::{Failure, JSON, Json, JsonRequest, Named, Nothing, Parameters, Shared, blocking};
 use crate::cluster::record::Name;
 use crate::definition::stored_state::{Removed, Savepoint, StateQuery};
 use crate::node::Server;
 use crate::problem::Problem;
-use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -25,11 +25,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
     responses((status = 200, description = "The output of `highwater state ls` or `state show`",
         content((String = "text/plain"), (Object = "application/json"))),
     (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json")))]
-async fn state(
-    State(server): Shared,
-    Named(name): Named,
-    query: Result<Query<StateQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
+async fn state(State(server): Shared, Named(name): Named, query: Parameters<StateQuery>) -> Result<Response, Failure> {
     let Query(query) = query?;
     let kind = if query.json { JSON } else { "text/plain; charset=utf-8" };
     let text = planning(move || server.describe_state(&name, &query)).await?;

@@ -153,7 +153,7 @@ async fn try_update(server: &Arc<Server>, name: &Name, update: Update) {
 impl Server {
     /// Appends an `update` about a follower on this node, unless it is obsolete.
     pub(super) fn update_handover(&self, name: &Name, update: &Update) -> Result<()> {
-        if self.with_log(|log| log.append(self.clock.wall(), |state| Ok(update.event(state, name))))?.is_some() {
+        if self.append(|state| update.event(state, name))?.is_some() {
             log_update(name, update);
         }
         self.notify(Notification::Changed);

@@ -236,7 +236,6 @@ impl Supervisor {
     }
 
     fn take(&mut self, step: Step) -> Result<()> {
-        let (me, now) = (self.server.me(), self.server.clock.wall());
         match step {
             Step::Yield(_) => Ok(()),
             Step::Join => {
@@ -244,11 +243,11 @@ impl Supervisor {
                 self.server.rejoin()
             }
             Step::Challenge { term } => {
-                let challenge = |state: &State| Ok(state.can_challenge(term).then_some(Event::Challenge { term }));
-                self.server.with_log(|log| log.append(now, challenge)).map(drop)
+                self.server.append(|state| state.can_challenge(term).then_some(Event::Challenge { term })).map(drop)
             }
             Step::Lead { term } => {
-                self.server.with_log(|log| log.lead(now, &me.node, term))?;
+                let me = self.server.me();
+                self.server.with_log(|log| log.lead(self.server.clock.wall(), &me.node, term))?;
                 let state = self.server.state();
                 if self.server.contacts().is_leader(&state) && state.nodes.len() > 1 {
                     tracing::info!(term = state.term(), "leads the cluster");
@@ -256,8 +255,7 @@ impl Supervisor {
                 Ok(())
             }
             Step::Forget { node, joined } => {
-                let leave = |_: &State| Ok(Some(Event::Leave { node: node.clone(), joined }));
-                self.server.with_log(|log| log.append_leading(now, &me, leave)).map(drop)
+                self.server.append_leading(|_| Some(Event::Leave { node: node.clone(), joined })).map(drop)
             }
         }
     }
@@ -302,11 +300,8 @@ impl Supervisor {
             None => self.last_checkpoints.poll(&self.server, name, placement.attempt, read)?,
         };
         let Some(checkpoint) = checkpoint else { return Ok(Done::Pending) };
-        let (me, now) = (self.server.me(), self.server.clock.wall());
-        let appended = self
-            .server
-            .with_log(|log| log.append_leading(now, &me, |state| Ok(placement.event(state, name, checkpoint))))?;
-        if appended.is_some() && placement.node != me.node.name {
+        let appended = self.server.append_leading(|state| placement.event(state, name, checkpoint))?;
+        if appended.is_some() && placement.node != self.server.me().node.name {
             tracing::info!(
                 pipeline = name.as_str(),
                 attempt = placement.attempt,
@@ -318,8 +313,7 @@ impl Supervisor {
     }
 
     fn roll_back(&self, name: &Name) -> Result<Done> {
-        let (me, now) = (self.server.me(), self.server.clock.wall());
-        if self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(state.rollback(name))))?.is_some() {
+        if self.server.append_leading(|state| state.rollback(name))?.is_some() {
             tracing::warn!(
                 pipeline = name.as_str(),
                 "the update failed before its first checkpoint, and is rolled back"
@@ -329,9 +323,7 @@ impl Supervisor {
     }
 
     fn rebalance(&self, name: &Name, attempt: u64) -> Result<Done> {
-        let (me, now) = (self.server.me(), self.server.clock.wall());
-        let event = |state: &State| Ok(state.rebalance(name, attempt));
-        if self.server.with_log(|log| log.append_leading(now, &me, event))?.is_some() {
+        if self.server.append_leading(|state| state.rebalance(name, attempt))?.is_some() {
             tracing::info!(pipeline = name.as_str(), attempt, "moves to rebalance the cluster");
         }
         Ok(Done::Yes)
@@ -354,8 +346,7 @@ impl Supervisor {
         tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
         let (restarts, error) = (pipeline.restarts(Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
         let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, restart: true, pause_ms: 0, restarts };
-        let (me, now) = (self.server.me(), self.server.clock.wall());
-        self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(end_of(state, name, attempt, &end))))?;
+        self.server.append_leading(|state| end_of(state, name, attempt, &end))?;
         Ok(Done::Yes)
     }
 
@@ -500,8 +491,7 @@ impl Supervisor {
             self.unrecorded.insert(name.clone());
         }
         if let Some(end) = end.flatten() {
-            let now = self.server.clock.wall();
-            let recorded = self.server.with_log(|log| log.append(now, |state| Ok(end_of(state, name, attempt, end))));
+            let recorded = self.server.append(|state| end_of(state, name, attempt, end));
             // a server that ends does not wait for its store: without the record the attempt counts as abandoned
             if self.stopping.is_none() {
                 recorded?;
@@ -534,7 +524,7 @@ impl Supervisor {
 
     /// Appends an event about the end of this server. False if that has failed, which does not stop the shutdown.
     fn notify_peers(&self, event: &Event) -> bool {
-        let appended = self.server.with_log(|log| log.append(self.server.clock.wall(), |_| Ok(Some(event.clone()))));
+        let appended = self.server.append(|_| Some(event.clone()));
         appended.inspect_err(|error| tracing::warn!("the other servers cannot be told of the end: {error}")).is_ok()
     }
 }

@@ -15,15 +15,11 @@ impl Server {
     /// Rescales pipeline `name` if its load calls for that. `facts` are those of `attempt`. It may wait for the store.
     pub(crate) fn scale(&self, name: &Name, attempt: u64, facts: &Facts) {
         let Some((rescale, free)) = self.decide_rescale(name, attempt, facts) else { return };
-        let me = self.me();
         let ready = self.nodes_with_slots();
-        let appended = self.with_log(|log| {
-            log.append_leading(self.clock.wall(), &me, |state| {
-                // Another pipeline may have taken the slots. Then the next period decides again.
-                Ok(rescale.event(state, name).filter(|_| free_slots(state, name, &ready) >= free))
-            })
-        });
-        match appended {
+        // Another pipeline may have taken the slots. Then the next period decides again.
+        match self
+            .append_leading(|state| rescale.event(state, name).filter(|_| free_slots(state, name, &ready) >= free))
+        {
             Ok(Some(record)) => {
                 tracing::info!(pipeline = %name, record, workers = rescale.workers, reason = %rescale.reason, "scaling");
                 self.notify(Notification::Changed);

@@ -15,8 +15,7 @@ use std::time::Duration;
 
 impl Supervisor {
     pub(super) fn lead_handover(&self, name: &Name, update: &Update) -> Result<Done> {
-        let (me, now) = (self.server.me(), self.server.clock.wall());
-        if self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(update.event(state, name))))?.is_some() {
+        if self.server.append_leading(|state| update.event(state, name))?.is_some() {
             log_update(name, update);
         }
         Ok(Done::Yes)
