@@ -50,20 +50,11 @@ struct Listing {
 impl Listing {
     /// Adds `text`, an argument about `what` of the call at `caller`.
     fn fragment(&mut self, caller: &Location, what: &str, text: &str) -> Fragment {
-        let mut places = Vec::with_capacity(text.len() + 1);
-        let mut at = At { line: self.callers.len() as u64 + 1, column: what.chars().count() as u64 + 3 };
-        for char in text.chars() {
-            places.push(at);
-            at = match char {
-                '\n' => At { line: at.line + 1, column: 1 },
-                _ => At { column: at.column + 1, ..at },
-            };
-        }
-        places.push(at);
+        let start = At { line: self.callers.len() as u64 + 1, column: what.chars().count() as u64 + 3 };
         self.text.push_str(&format!("{what}: {text}\n"));
         let lines = text.matches('\n').count() + 1;
         self.callers.extend(std::iter::repeat_n(caller.to_string(), lines));
-        Fragment::new(text, places)
+        Fragment::new(text, start.places_in(text))
     }
 
     fn values(&mut self, caller: &Location, what: &str, values: &[(String, String)]) -> Values {

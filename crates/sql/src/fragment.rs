@@ -23,6 +23,18 @@ pub struct At {
     pub column: u64,
 }
 
+impl At {
+    /// The place of each character of `text`, which begins here, and of its end.
+    pub fn places_in(self, text: &str) -> Vec<At> {
+        let mut places = vec![self];
+        for (index, char) in text.chars().enumerate() {
+            let At { line, column } = places[index];
+            places.push(if char == '\n' { At { line: line + 1, column: 1 } } else { At { line, column: column + 1 } });
+        }
+        places
+    }
+}
+
 impl From<At> for Location {
     fn from(at: At) -> Self {
         Location::new(at.line, at.column)
@@ -181,35 +193,31 @@ impl<'a> QueryBuilder<'a> {
     }
 
     /// Adds fixed words of SQL.
-    pub fn sql(mut self, words: &str) -> Self {
-        match Fragment::at(words, self.at).tokens(self.text) {
-            Ok(tokens) => self.tokens.extend(tokens),
-            Err(error) => self.wrong.push(error),
-        }
-        self
+    pub fn sql(self, words: &str) -> Self {
+        let tokens = Fragment::at(words, self.at).tokens(self.text);
+        self.add(tokens)
     }
 
     /// Adds a name.
-    pub fn name(mut self, name: &Fragment) -> Self {
-        match name.word(self.text) {
-            Ok(word) => self.tokens.push(word),
-            Err(error) => self.wrong.push(error),
-        }
-        self
+    pub fn name(self, name: &Fragment) -> Self {
+        let word = name.word(self.text);
+        self.add(word.map(|word| [word]))
     }
 
     /// Adds an expression, which must be all of `expression`.
-    pub fn expression(mut self, expression: &Fragment) -> Self {
-        match expression.expression_words(self.text) {
-            Ok(tokens) => self.tokens.extend(tokens),
-            Err(error) => self.wrong.push(error),
-        }
-        self
+    pub fn expression(self, expression: &Fragment) -> Self {
+        let tokens = expression.expression_words(self.text);
+        self.add(tokens)
     }
 
     /// Adds an expression list for ORDER BY.
-    pub fn order(mut self, order: &Fragment) -> Self {
-        match order.order_words(self.text) {
+    pub fn order(self, order: &Fragment) -> Self {
+        let tokens = order.order_words(self.text);
+        self.add(tokens)
+    }
+
+    fn add(mut self, tokens: Result<impl IntoIterator<Item = TokenWithSpan>>) -> Self {
+        match tokens {
             Ok(tokens) => self.tokens.extend(tokens),
             Err(error) => self.wrong.push(error),
         }

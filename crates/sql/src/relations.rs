@@ -10,7 +10,6 @@ use crate::session::Session;
 use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
 use crate::text::dialect::normal;
 use crate::text::nesting::{parser, with_stack};
-use crate::text::parts::Failure;
 use crate::text::place::Text;
 use crate::text::surprises::Surprises;
 use crate::text::tokens::rewrite;
@@ -287,10 +286,7 @@ fn element(text: Text, words: Result<Vec<TokenWithSpan>>, table: &mut CreateTabl
     let words = words?;
     let end = words[words.len() - 1].span.end;
     let mut parser = parser().with_tokens_with_locations(rewrite(words));
-    parse_element(text, &mut parser, table).map_err(|failure| match failure {
-        Failure::Parser(error) => text.parser_error(error, end),
-        Failure::Located(error) => error,
-    })?;
+    parse_element(text, &mut parser, table).map_err(|failure| failure.into_error(text, end))?;
     let rest = parser.peek_token();
     match rest.token {
         Token::EOF => Ok(()),

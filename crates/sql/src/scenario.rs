@@ -315,10 +315,8 @@ impl Found<'_> {
     fn take(&mut self, words: &[TokenWithSpan]) -> Result<()> {
         let (start, end) = (words[0].span.start, words[words.len() - 1].span.end);
         let mut parser = parser().with_tokens_with_locations(rewrite(words.to_vec()));
-        let outcome = self.read(&mut parser, Span::new(start, end)).map_err(|error| match error {
-            Failure::Parser(error) => self.text.parser_error(error, end),
-            Failure::Located(error) => error,
-        });
+        let outcome =
+            self.read(&mut parser, Span::new(start, end)).map_err(|failure| failure.into_error(self.text, end));
         outcome?;
         let rest = parser.peek_token();
         match rest.token {

@@ -1,9 +1,10 @@
 //! Statements typed at a shell: where they end, and the few that only a shell has.
 
 use crate::text::dialect::{DIALECT, normal};
+use crate::text::namespace::name;
 use crate::text::namespace::table_names::subject;
 use crate::text::place::{Text, offset};
-use crate::text::{Kind, nesting, statements};
+use crate::text::{Kind, nesting, statements, tokens};
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use std::ops::Range;
@@ -218,17 +219,7 @@ fn tokens(text: &str) -> Vec<TokenWithSpan> {
 
 /// The word in capitals, if the token is an unquoted word.
 fn word(token: &TokenWithSpan) -> Option<String> {
-    match &token.token {
-        Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_uppercase()),
-        _ => None,
-    }
-}
-
-fn name(token: &TokenWithSpan) -> Option<String> {
-    match &token.token {
-        Token::Word(word) => Some(normal(&word.to_ident(token.span))),
-        _ => None,
-    }
+    tokens::word(token).map(str::to_uppercase)
 }
 
 #[cfg(test)]

@@ -223,18 +223,7 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     fn new(text: Text<'a>) -> Self {
-        let chars: Vec<char> = text.sql.chars().collect();
-        let mut places = Vec::with_capacity(chars.len() + 1);
-        let mut at = At { line: 1, column: 1 };
-        for char in &chars {
-            places.push(at);
-            at = match char {
-                '\n' => At { line: at.line + 1, column: 1 },
-                _ => At { column: at.column + 1, ..at },
-            };
-        }
-        places.push(at);
-        Source { text, chars, places }
+        Source { text, chars: text.sql.chars().collect(), places: At { line: 1, column: 1 }.places_in(text.sql) }
     }
 
     fn at(&self, index: usize) -> At {

@@ -1,9 +1,10 @@
 //! Builds the logical plan of a join graph in a given order.
 
 use super::graph::{JoinGraph, Set, left_keys_and_filter, sides_of};
+use crate::names::nodes::with_filter;
 use datafusion_common::{Column, JoinConstraint, JoinType, NullEquality, Result};
 use datafusion_expr::Expr;
-use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan, Projection};
+use datafusion_expr::logical_plan::{Join, LogicalPlan, Projection};
 use datafusion_expr::utils::conjunction;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ pub(super) fn rebuild(
     let columns: Vec<Expr> = columns.into_iter().map(Expr::Column).collect();
     let read: Vec<&Expr> = columns.iter().chain(graph.last_conditions.iter().copied()).collect();
     let joined = Builder { graph, joins, inputs }.build(graph.all(), &read)?;
-    let filtered = with_filter(joined, conjunction(graph.last_conditions.iter().copied().cloned()));
+    let filtered = with_filter(graph.last_conditions.iter().copied().cloned(), joined);
     Projection::try_new(columns, Arc::new(filtered)).map(LogicalPlan::Projection)
 }
 
@@ -49,7 +50,7 @@ impl Builder<'_> {
         let [left, right] = sides.map(|side| self.build(side, &read).map(Arc::new));
         let nulls = NullEquality::NullEqualsNothing;
         let join = Join::try_new(left?, right?, on, filter, kind, JoinConstraint::On, nulls, false)?;
-        let joined = with_filter(LogicalPlan::Join(join), condition);
+        let joined = with_filter(condition, LogicalPlan::Join(join));
 
         let schema = joined.schema();
         let needed = later.iter().flat_map(|value| value.column_refs());
@@ -78,12 +79,5 @@ impl Builder<'_> {
             }
         }
         keys
-    }
-}
-
-fn with_filter(input: LogicalPlan, condition: Option<Expr>) -> LogicalPlan {
-    match condition {
-        Some(condition) => LogicalPlan::Filter(Filter::new(condition, Arc::new(input))),
-        None => input,
     }
 }

@@ -5,7 +5,8 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, Result, ScalarValue, UnnestOptions};
 use datafusion_expr::expr::{Exists, InSubquery, SetComparison};
-use datafusion_expr::logical_plan::{Distinct, DistinctOn, LogicalPlan, LogicalPlanBuilder, Subquery};
+use datafusion_expr::logical_plan::{Distinct, DistinctOn, Filter, LogicalPlan, LogicalPlanBuilder, Subquery};
+use datafusion_expr::utils::conjunction;
 use datafusion_expr::{Expr, ExprSchemable, lit, when};
 use datafusion_functions_nested::expr_fn::array_length;
 use std::sync::Arc;
@@ -36,6 +37,14 @@ pub(crate) fn columns_of(plan: &LogicalPlan) -> impl Iterator<Item = Column> + u
 
 pub(crate) fn project(plan: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     LogicalPlanBuilder::from(plan).project(exprs)?.build()
+}
+
+/// The rows of `input` that meet all `conditions`.
+pub(crate) fn with_filter(conditions: impl IntoIterator<Item = Expr>, input: LogicalPlan) -> LogicalPlan {
+    match conjunction(conditions) {
+        Some(condition) => LogicalPlan::Filter(Filter::new(condition, Arc::new(input))),
+        None => input,
+    }
 }
 
 /// True if `side` of a join is a LATERAL subquery.

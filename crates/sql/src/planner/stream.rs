@@ -383,14 +383,7 @@ impl Stream {
                 window => window,
             });
         }
-        if let Some(pending) = &self.pending {
-            self.pending = Some(pending.moved(|row| builder.copy(self, row, self.rows.field(row).name())));
-        }
-        self.place = self.place.map(|row| builder.copy(self, row, PLACE_COLUMN));
-        builder.copy_positions(self);
-        for time in self.expiry_columns() {
-            builder.copy(self, time, self.rows.field(time).name());
-        }
+        builder.copy_hidden_columns(self);
         for row in (0..self.roles.len()).filter(|row| self.window_of(*row).is_some()) {
             builder.copy(self, row, self.rows.field(row).name());
         }
@@ -420,6 +413,18 @@ impl ProjectBuilder {
         self.fields.push(field);
         self.roles.push(role);
         self.exprs.len() - 1
+    }
+
+    /// Copies the columns that later steps need although no query names them, and tells `stream` their new indexes.
+    pub fn copy_hidden_columns(&mut self, stream: &mut Stream) {
+        if let Some(pending) = &stream.pending {
+            stream.pending = Some(pending.moved(|row| self.copy(stream, row, stream.rows.field(row).name())));
+        }
+        stream.place = stream.place.map(|row| self.copy(stream, row, PLACE_COLUMN));
+        self.copy_positions(stream);
+        for time in stream.expiry_columns() {
+            self.copy(stream, time, stream.rows.field(time).name());
+        }
     }
 
     /// Copies a column of the rows, at most once.

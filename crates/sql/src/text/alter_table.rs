@@ -27,10 +27,8 @@ pub(super) fn changes_options(tokens: &[TokenWithSpan]) -> bool {
 
 /// Applies the statement `tokens` to the declaration among the statements `before` it.
 pub(super) fn apply(text: Text, tokens: &[TokenWithSpan], before: &mut [Statement]) -> Result<()> {
-    alter(text, &mut parser().with_tokens_with_locations(tokens[2..].to_vec()), before).map_err(|error| match error {
-        Failure::Parser(error) => text.parser_error(error, tokens[tokens.len() - 1].span.end),
-        Failure::Located(error) => error,
-    })
+    alter(text, &mut parser().with_tokens_with_locations(tokens[2..].to_vec()), before)
+        .map_err(|failure| failure.into_error(text, tokens[tokens.len() - 1].span.end))
 }
 
 fn alter(text: Text, parser: &mut Parser, before: &mut [Statement]) -> Result<(), Failure> {

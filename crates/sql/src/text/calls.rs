@@ -1,8 +1,9 @@
-//! Calls in sqlparser's trees, those of hidden functions included.
+//! Calls in sqlparser's trees, those of hidden functions included, and the casts and strings among their arguments.
 
 use super::walk::has_expr;
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
+    CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
+    ObjectName, Value,
 };
 use sqlparser::tokenizer::Span;
 
@@ -61,4 +62,12 @@ pub(crate) fn is_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
 /// True if `expr` contains such a call.
 pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
     has_expr(expr, &|part| is_call(part, is_wanted))
+}
+
+pub(crate) fn cast(value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
+}
+
+pub(crate) fn string(text: String, span: Span) -> Expr {
+    Expr::Value(Value::SingleQuotedString(text).with_span(span))
 }

@@ -3,8 +3,8 @@
 //!
 //! Calls with options become calls of hidden functions, for which each option is an argument. Calls without any stay as they are.
 
-use super::calls::{call, function_call, hidden};
-use sqlparser::ast::{DataType, Expr, Function, Ident, UnaryOperator, Value, WindowType};
+use super::calls::{call, cast, function_call, hidden};
+use sqlparser::ast::{Expr, Function, Ident, UnaryOperator, Value, WindowType};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -70,12 +70,6 @@ fn null() -> Expr {
     Expr::Value(Value::Null.into())
 }
 
-/// `NULL`, of the type `data_type`.
-fn null_of(data_type: DataType) -> Expr {
-    let kind = sqlparser::ast::CastKind::Cast;
-    Expr::Cast { kind, expr: Box::new(null()), data_type, array: false, format: None }
-}
-
 /// Reads the document and the path.
 fn arguments(parser: &mut Parser) -> Parsed<Vec<Expr>> {
     let document = parser.parse_expr()?;
@@ -85,7 +79,7 @@ fn arguments(parser: &mut Parser) -> Parsed<Vec<Expr>> {
 
 fn returning(parser: &mut Parser) -> Parsed<Option<Expr>> {
     match take(parser, &["RETURNING"]) {
-        true => Ok(Some(null_of(parser.parse_data_type()?))),
+        true => Ok(Some(cast(null(), parser.parse_data_type()?))),
         false => Ok(None),
     }
 }

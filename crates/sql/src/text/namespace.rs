@@ -11,7 +11,6 @@ use super::create_catalog::parse_create_catalog;
 use super::create_function::catalog_key;
 use super::dialect::normal;
 use super::nesting::parser;
-use super::parts::Failure;
 use super::place::Text;
 use super::tokens::is_words;
 use highwater_core::error::{Error, Result};
@@ -123,10 +122,7 @@ impl Namespaces {
             return Ok(());
         }
         let parsed = parse_create_catalog(text, &mut parser().with_tokens_with_locations(statement[2..].to_vec()));
-        let catalog = parsed.map_err(|error| match error {
-            Failure::Parser(error) => text.parser_error(error, statement[statement.len() - 1].span.end),
-            Failure::Located(error) => error,
-        })?;
+        let catalog = parsed.map_err(|failure| failure.into_error(text, statement[statement.len() - 1].span.end))?;
         let exists = self.catalogs.contains(&catalog.name) || self.lakes.catalogs.contains_key(&catalog.name);
         if exists && catalog.if_not_exists {
             return Ok(());
@@ -331,7 +327,7 @@ fn qualifier((token, next): (&TokenWithSpan, &TokenWithSpan)) -> Option<String> 
 }
 
 /// The name that `token` is, as the catalog has it.
-fn name(token: &TokenWithSpan) -> Option<String> {
+pub(crate) fn name(token: &TokenWithSpan) -> Option<String> {
     match &token.token {
         Token::Word(word) => Some(normal(&word.clone().into_ident(token.span))),
         _ => None,

@@ -8,7 +8,7 @@ use highwater_core::error::{Error, Result};
 use sqlparser::ast::{DataType as SqlType, Ident, ObjectName, TimezoneInfo};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Word};
 use std::collections::BTreeMap;
 
 /// An error of the parser, or one of ours that already has its place.
@@ -16,6 +16,16 @@ use std::collections::BTreeMap;
 pub(crate) enum Failure {
     Parser(ParserError),
     Located(Error),
+}
+
+impl Failure {
+    /// The error with its place in `text`. The parser's tokens have ended at `end`.
+    pub fn into_error(self, text: Text, end: Location) -> Error {
+        match self {
+            Failure::Parser(error) => text.parser_error(error, end),
+            Failure::Located(error) => error,
+        }
+    }
 }
 
 impl From<ParserError> for Failure {

@@ -320,10 +320,7 @@ fn read_statement(text: Text, dialect: &Highwater, mut tokens: Vec<TokenWithSpan
         unmark_column_called_table(&mut tokens);
     }
     let mut parser = parser_of(dialect).with_tokens_with_locations(rewrite(tokens));
-    let kind = parse_kind(text, &mut parser, start, ending).map_err(|error| match error {
-        Failure::Parser(error) => text.parser_error(error, end),
-        Failure::Located(error) => error,
-    })?;
+    let kind = parse_kind(text, &mut parser, start, ending).map_err(|failure| failure.into_error(text, end))?;
     let kind = match (explain, kind) {
         (false, kind) => kind,
         (true, Kind::Insert(insert)) => Kind::Explain(insert),

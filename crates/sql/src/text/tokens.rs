@@ -493,7 +493,7 @@ pub(crate) fn is_words(tokens: &[TokenWithSpan], words: &[&str]) -> bool {
             .all(|(expected, token)| word(token).is_some_and(|w| w.eq_ignore_ascii_case(expected)))
 }
 
-pub(super) fn word(token: &TokenWithSpan) -> Option<&str> {
+pub(crate) fn word(token: &TokenWithSpan) -> Option<&str> {
     match &token.token {
         Token::Word(word) if word.quote_style.is_none() => Some(&word.value),
         _ => None,

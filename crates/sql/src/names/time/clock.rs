@@ -13,7 +13,7 @@ mod subqueries;
 pub(crate) mod temporal;
 
 use crate::names::tables::{ColumnDef, TableDef};
-use crate::text::calls::{call, function_call, hidden};
+use crate::text::calls::{call, cast, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
@@ -25,7 +25,7 @@ use datafusion_expr::{
 use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::{Old, Rules};
-use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, VisitorMut};
+use sqlparser::ast::{self, FunctionArguments, Ident, Spanned, VisitMut, VisitorMut};
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -85,10 +85,6 @@ fn value_of(function: &ast::Function, proctime: &str) -> Option<ast::Expr> {
         "unix_timestamp" => function_call(Ident::with_span(span, "to_unixtime"), vec![now()]),
         _ => return None,
     })
-}
-
-fn cast(value: ast::Expr, data_type: ast::DataType) -> ast::Expr {
-    ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
 }
 
 /// True for the call `PROCTIME()`, before or after it is rewritten, and for `now()` after that.

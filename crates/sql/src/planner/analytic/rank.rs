@@ -1,14 +1,14 @@
 //! Lowers `ROW_NUMBER() OVER (…)` to a ranking, limited by a filter on the row number above it. DataFusion may leave projections that
 //! choose columns between the two.
 
-use super::over::{call_of, each_once, sort_columns};
+use super::over::{call_of, each_once, named_by, sort_columns, with_row_number};
 use crate::names::from::windows::WINDOW_COLUMNS;
 use crate::names::values::fallible::nullable_operation;
 use crate::planner::order::positions::Ties;
 use crate::planner::requirements::Carry;
 use crate::planner::stream::{Place, PositionOf, Role, Stream};
 use crate::planner::{Planner, bare, windows};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::Schema;
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::WindowFunction;
 use datafusion_expr::logical_plan::{Filter, LogicalPlan, Window};
@@ -99,19 +99,13 @@ impl Planner<'_> {
         };
         self.materialize(&mut stream)?;
 
-        let mut name = match ranking.limit {
+        let name = match ranking.limit {
             Some(1) => "first row".to_owned(),
             Some(limit) => format!("first {limit} rows"),
             None => "row numbers".to_owned(),
         };
-        if !ranking.keys.is_empty() {
-            let keys: Vec<&str> = ranking.keys.iter().map(|key| stream.rows.field(*key).name().as_str()).collect();
-            name.push_str(&format!(" by {}", keys.join(", ")));
-        }
-        name.push_str(" in windows of its input");
-        let fields = stream.rows.fields().iter().cloned();
-        let row_number = Arc::new(Field::new("row_number", DataType::UInt64, false));
-        let rows = Arc::new(Schema::new(fields.chain([row_number]).collect::<Vec<_>>()));
+        let name = named_by(name, &ranking.keys, &stream) + " in windows of its input";
+        let rows = Arc::new(Schema::new(with_row_number(&stream.rows)));
         let input = Input { from: stream.base, route: Route::Key(ranking.route()) };
         self.add_branches(std::slice::from_mut(&mut stream));
         let action = Action::Rank(Arc::new(ranking));

@@ -351,10 +351,7 @@ impl Planner<'_> {
                     )
                     .help("ORDER BY the column that has the WATERMARK, DESC"));
                 }
-                let mut builder = ProjectBuilder::default();
-                for (row, field) in stream.rows.fields().iter().enumerate() {
-                    builder.add(Expr::column(field.name(), row), Arc::clone(field), stream.roles[row]);
-                }
+                let mut builder = ProjectBuilder::of_all(&stream);
                 let first = Expr::new(lit(ScalarValue::UInt64(Some(1))));
                 let number =
                     builder.add(first, Arc::new(Field::new("row_number", DataType::UInt64, false)), Role::None);
@@ -560,15 +557,7 @@ pub(super) fn key_of(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>>
         }
         LogicalPlan::SubqueryAlias(alias) => key_of(&alias.input),
         LogicalPlan::Filter(filter) => key_of_first_rows(filter).or_else(|| key_of(&filter.input)),
-        LogicalPlan::Projection(projection) => {
-            let input = projection.input.schema();
-            let copies = |column: usize| {
-                let copy = |expr: &Logical| bare(expr).and_then(|of| input.maybe_index_of_column(of)) == Some(column);
-                projection.expr.iter().position(copy)
-            };
-            let key = key_of(&projection.input)?;
-            Some(key.into_iter().map(|(name, at)| (name, at.and_then(copies))).collect())
-        }
+        LogicalPlan::Projection(projection) => Some(project_key(key_of(&projection.input)?, projection)),
         _ => key_of(&StateTtl::of(plan)?.input),
     }
 }
@@ -599,17 +588,20 @@ fn key_of_first_rows(filter: &Filter) -> Option<Vec<(String, Option<usize>)>> {
 fn ranked(plan: &LogicalPlan) -> Option<Vec<(String, Option<usize>)>> {
     match plan {
         LogicalPlan::SubqueryAlias(alias) => ranked(&alias.input),
-        LogicalPlan::Projection(projection) => {
-            let input = projection.input.schema();
-            let copies = |column: usize| {
-                let copy = |expr: &Logical| bare(expr).and_then(|of| input.maybe_index_of_column(of)) == Some(column);
-                projection.expr.iter().position(copy)
-            };
-            Some(ranked(&projection.input)?.into_iter().map(|(name, at)| (name, at.and_then(copies))).collect())
-        }
+        LogicalPlan::Projection(projection) => Some(project_key(ranked(&projection.input)?, projection)),
         LogicalPlan::Window(window) => partition(window),
         _ => None,
     }
+}
+
+/// `key`, which is that of the input of `projection`, with the indexes of its columns in the output.
+fn project_key(key: Vec<(String, Option<usize>)>, projection: &Projection) -> Vec<(String, Option<usize>)> {
+    let input = projection.input.schema();
+    let copy_of = |column: usize| {
+        let is_copy = |expr: &Logical| bare(expr).and_then(|of| input.maybe_index_of_column(of)) == Some(column);
+        projection.expr.iter().position(is_copy)
+    };
+    key.into_iter().map(|(name, at)| (name, at.and_then(copy_of))).collect()
 }
 
 /// The columns of PARTITION BY, if the newest row gets number 1.

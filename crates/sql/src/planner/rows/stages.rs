@@ -3,7 +3,7 @@
 use super::temporal_filter::follows_clock;
 use crate::names::time::clock::{self, reads_step_clock};
 use crate::names::values::compile::compile_with_random;
-use crate::planner::stream::{PLACE_COLUMN, PendingWindows, Place, ProjectBuilder, Role, Stream};
+use crate::planner::stream::{PendingWindows, Place, ProjectBuilder, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::planner::{Planner, bare};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
@@ -131,15 +131,7 @@ impl Planner<'_> {
                 )),
             });
         }
-        if let Some(pending) = &stream.pending {
-            let pending = pending.moved(|row| builder.copy(stream, row, stream.rows.field(row).name()));
-            stream.pending = Some(pending);
-        }
-        stream.place = stream.place.map(|row| builder.copy(stream, row, PLACE_COLUMN));
-        builder.copy_positions(stream);
-        for time in stream.expiry_columns() {
-            builder.copy(stream, time, stream.rows.field(time).name());
-        }
+        builder.copy_hidden_columns(stream);
         builder.apply(stream);
         stream.columns = columns;
         Ok(())

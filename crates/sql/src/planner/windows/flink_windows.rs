@@ -95,10 +95,7 @@ impl Planner<'_> {
         let Some(zone) = self.env.zone.filter(|_| is_local != local) else { return Ok(time) };
         let convert = if local { to_local } else { last_instant };
         let value = compile_column(stream, time, |time| convert(time, zone.0))?;
-        let mut builder = ProjectBuilder::default();
-        for (row, field) in stream.rows.fields().iter().enumerate() {
-            builder.add(Expr::column(field.name(), row), Arc::clone(field), stream.roles[row]);
-        }
+        let mut builder = ProjectBuilder::of_all(stream);
         let field = called(&value, &stream.rows.fields()[time]);
         let time = builder.add(value, field, Role::None);
         builder.apply(stream);

@@ -8,6 +8,7 @@ use super::subquery_exprs::has_subquery;
 use super::temporal_filters::stays_above;
 use crate::names::from::temporal::TemporalJoin;
 use crate::names::from::windows::WindowAssign;
+use crate::names::nodes::with_filter;
 use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::names::values::fallible::{can_fail, lenient, lenient_condition, only_where, without_failure};
 use crate::names::values::simplifier::{changed, keep, kept_value, map_expressions};
@@ -231,13 +232,6 @@ fn split_filters(plan: LogicalPlan) -> (Vec<Expr>, LogicalPlan) {
     let mut seen = HashSet::new();
     conditions.retain(|condition| seen.insert(condition.clone()));
     (conditions, input)
-}
-
-fn with_filter(conditions: Vec<Expr>, input: LogicalPlan) -> LogicalPlan {
-    match conjunction(conditions) {
-        Some(condition) => LogicalPlan::Filter(Filter::new(condition, Arc::new(input))),
-        None => input,
-    }
 }
 
 /// DataFusion's rule that computes common subexpressions once and for all rows, but not those that can fail and have a guard.

@@ -4,7 +4,7 @@
 use super::{aggregate_syntax, json_paths, paths, postgres, set_returning, shift_defaults, synonyms};
 use crate::names::catalog::Catalog;
 use crate::names::values::{array_queries, flink};
-use crate::text::calls::{call, hidden, named, unnamed};
+use crate::text::calls::{call, hidden, named, string, unnamed};
 use crate::text::nesting::joined;
 use crate::text::settings::Dialect;
 use crate::text::types::{arrow_type, length_of};
@@ -100,7 +100,7 @@ impl Syntax<'_> {
                 format,
             } if corrects => {
                 let unit = fields.to_string().rsplit(' ').next().unwrap_or_default().to_owned();
-                let expr = Box::new(call("with_unit", vec![*expr, text(unit, span)], span));
+                let expr = Box::new(call("with_unit", vec![*expr, string(unit, span)], span));
                 Expr::Cast { kind, expr, data_type, array, format }
             }
             Expr::Cast { expr: ref from, ref data_type, .. } => match length_of(data_type) {
@@ -115,13 +115,9 @@ impl Syntax<'_> {
                 }
                 // a cast of an event-time column to TIMESTAMP(3) must leave it event time; most have no finer digits anyway
                 Some(("time_digits", 3..)) if column_of(from).is_some() => expr,
-                Some((function @ "time_digits", digits)) => {
-                    let digits = Expr::Value(Value::Number(digits.to_string(), false).with_span(span));
-                    call(function, vec![expr, digits], span)
-                }
-                Some((function, length)) => {
-                    let length = Expr::Value(Value::Number(length.to_string(), false).with_span(span));
-                    call(function, vec![expr, length], span)
+                Some((function, bound)) => {
+                    let bound = Expr::Value(Value::Number(bound.to_string(), false).with_span(span));
+                    call(function, vec![expr, bound], span)
                 }
                 None => expr,
             },
@@ -188,10 +184,10 @@ impl Syntax<'_> {
                 Expr::Interval(with_explicit_units(&interval).unwrap_or(interval))
             }
             Expr::Floor { expr, field: CeilFloorKind::DateTimeField(unit) } if unit != DateTimeField::NoDateTime => {
-                call("floor_time", vec![*expr, text(unit.to_string(), span)], span)
+                call("floor_time", vec![*expr, string(unit.to_string(), span)], span)
             }
             Expr::Ceil { expr, field: CeilFloorKind::DateTimeField(unit) } if unit != DateTimeField::NoDateTime => {
-                call("ceil_time", vec![*expr, text(unit.to_string(), span)], span)
+                call("ceil_time", vec![*expr, string(unit.to_string(), span)], span)
             }
             Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right }
                 if width(&left) == Some(2) && width(&right) == Some(2) =>
@@ -238,7 +234,7 @@ impl Syntax<'_> {
             ("rand_integer", &[bound]) => vec![bound.clone(), named("random", Vec::new(), span)],
             ("typeof", &[value] | &[value, _]) => {
                 let digits = self.precisions.of(value).unwrap_or(6).to_string();
-                [text(digits, span)].into_iter().chain(args.iter().copied().cloned()).collect()
+                [string(digits, span)].into_iter().chain(args.iter().copied().cloned()).collect()
             }
             _ => return None,
         };
@@ -347,14 +343,10 @@ fn unit_of(function: &Function) -> Option<(&'static str, Vec<Expr>)> {
     let FunctionArguments::List(list) = &function.args else { return None };
     let mut args = list.args.iter().map(|arg| unnamed(arg).cloned()).collect::<Option<Vec<_>>>()?;
     match args.first_mut()? {
-        unit @ Expr::Identifier(_) => *unit = text(unit.to_string(), unit.span()),
+        unit @ Expr::Identifier(_) => *unit = string(unit.to_string(), unit.span()),
         _ => return None,
     }
     Some((name, args))
-}
-
-fn text(text: String, span: Span) -> Expr {
-    Expr::Value(Value::SingleQuotedString(text).with_span(span))
 }
 
 /// True for functions that parse a time by a pattern.
@@ -374,7 +366,7 @@ fn read_by_template(function: &Function, span: Span) -> Option<Expr> {
     if !is_template(pattern) || pattern.contains(":mm") {
         return None;
     }
-    let args = vec![unnamed(value)?.clone(), text(pattern.clone(), span), text("UTC".into(), span)];
+    let args = vec![unnamed(value)?.clone(), string(pattern.clone(), span), string("UTC".into(), span)];
     match function.name.to_string().to_lowercase().as_str() {
         "to_date" => Some(call("date_by_template", args, span)),
         "to_timestamp" => Some(named("to_local_time", vec![call("timestamp_by_template", args, span)], span)),

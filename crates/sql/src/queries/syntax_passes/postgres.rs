@@ -2,15 +2,15 @@
 
 use super::synonyms::arguments;
 use crate::names::catalog::Catalog;
-use crate::text::calls::{call, hidden, is_call, named};
+use crate::text::calls::{call, cast, hidden, is_call, named, string};
 use crate::text::dialect::normal;
 use crate::text::nesting::joined;
 use highwater_functions::templates::is_template;
 use highwater_pgtext::Zone;
 use highwater_pgtext::datetime::parse_interval;
 use sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, TimezoneInfo,
-    Value, ValueWithSpan,
+    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, TimezoneInfo, Value,
+    ValueWithSpan,
 };
 use sqlparser::tokenizer::Span;
 
@@ -83,10 +83,6 @@ fn typed(value: &Expr, data_type: DataType) -> Expr {
     if string_of(value).is_some() { cast(value.clone(), data_type) } else { value.clone() }
 }
 
-fn cast(value: Expr, data_type: DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
-}
-
 /// The type of a string that is one bound of a series of times, given the `other` bound.
 fn type_of_bound(other: &Expr) -> DataType {
     match other {
@@ -108,8 +104,4 @@ pub(super) fn string_of(expr: &Expr) -> Option<&str> {
         Expr::Nested(inner) => string_of(inner),
         _ => None,
     }
-}
-
-fn string(text: String, span: Span) -> Expr {
-    Expr::Value(Value::SingleQuotedString(text).with_span(span))
 }

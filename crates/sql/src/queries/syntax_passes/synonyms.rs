@@ -1,10 +1,8 @@
 //! Functions of PostgreSQL and DuckDB that are another way to write a cast, an operator or other functions. A user's function of the same name wins.
 
 use crate::names::catalog::Catalog;
-use crate::text::calls::{call, named, unnamed};
-use sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArguments, Ident, ObjectName, Value,
-};
+use crate::text::calls::{call, cast, named, unnamed};
+use sqlparser::ast::{Array, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident, ObjectName, Value};
 use sqlparser::tokenizer::Span;
 
 /// The expression that `expr` stands for, if it is a call of such a function.
@@ -53,10 +51,6 @@ pub(super) fn expand_synonym(expr: &Expr, catalog: &Catalog, span: Span) -> Opti
         ("jsonb_typeof" | "jsonb_array_length", _) => renamed(&name.replace("jsonb", "json")),
         _ => return None,
     })
-}
-
-fn cast(value: Expr, data_type: DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
 }
 
 /// `json_object_agg` by way of `JSON_OBJECTAGG`, which returns a text, and `{}` in place of NULL.
