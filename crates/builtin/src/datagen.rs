@@ -39,7 +39,7 @@ use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Clock;
 use highwater_format::declared::column_called;
 use kind::{Kind, null_rate};
-use options::{FIELD_OPTIONS, RATE, ROWS, SEED, SPLITS};
+use options::{RATE, ROWS, SEED, SPLITS, field_options};
 use rand::RngCore;
 use rand_pcg::Pcg64Dxsm;
 use std::fmt;
@@ -96,7 +96,7 @@ impl Datagen {
         let mut kinds = Vec::new();
         for (column, field) in table.schema.fields().iter().enumerate() {
             // the column's name as the options spell it, which may differ in case
-            let mut names = FIELD_OPTIONS.iter().flat_map(|spec| options.parts(spec));
+            let mut names = field_options().flat_map(|spec| options.parts(spec));
             let name = names.find(|name| column_called(&table.schema, name) == Some(column));
             let field = field.as_ref().clone().with_name(name.unwrap_or(field.name()));
             let (kind, ends_after) = Kind::new(&field, options)?;
@@ -129,8 +129,8 @@ fn check_fields(table: &Table) -> Result<()> {
     let columns = || fields.iter().map(|field| field.name().as_str());
     let is_known = |name: &str| column_called(&table.schema, name).is_some() || columns().any(|part| part == name);
     let unknown =
-        |spec: &&'static OptionSpec| table.options.parts(spec).find(|name| !is_known(name)).map(|name| (*spec, name));
-    let Some((spec, name)) = FIELD_OPTIONS.iter().find_map(unknown) else { return Ok(()) };
+        |spec: &'static OptionSpec| table.options.parts(spec).find(|name| !is_known(name)).map(|name| (spec, name));
+    let Some((spec, name)) = field_options().find_map(unknown) else { return Ok(()) };
     let error = Error::invalid(format!("unknown column '{name}'"));
     let error = match nearest(name, columns()) {
         Some(near) => error.help(format!("did you mean '{near}'?")),

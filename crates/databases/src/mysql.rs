@@ -205,37 +205,27 @@ impl Connector for MysqlConnector {
 }
 
 /// The source that `table` describes. Its rows have `columns` and the key columns.
-#[cfg(feature = "mysql")]
+#[cfg_attr(not(feature = "mysql"), allow(unused_variables))]
 pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-    Ok(crate::cdc::or_placeholder(Arc::new(source::MysqlSource::new(table, columns)?), table))
-}
-
-/// Rejects `table`: this build lacks the cargo feature `mysql`.
-#[cfg(not(feature = "mysql"))]
-pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+    #[cfg(feature = "mysql")]
+    return Ok(crate::cdc::or_placeholder(Arc::new(source::MysqlSource::new(table, columns)?), table));
+    #[cfg(not(feature = "mysql"))]
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }
 
 /// The sink that `table` describes.
-#[cfg(feature = "mysql")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    alter::evolving(Arc::new(sink::new(table)?), table)
-}
-
-/// Rejects `table`: this build lacks the cargo feature `mysql`.
-#[cfg(not(feature = "mysql"))]
-pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    #[cfg(feature = "mysql")]
+    return alter::evolving(Arc::new(sink::new(table)?), table);
+    #[cfg(not(feature = "mysql"))]
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }
 
 /// The lookup that `table` describes. Its rows have `columns` and the key columns.
-#[cfg(feature = "mysql")]
+#[cfg_attr(not(feature = "mysql"), allow(unused_variables))]
 pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
-    lookup::new(table, columns)
-}
-
-/// Rejects `table`: this build lacks the cargo feature `mysql`.
-#[cfg(not(feature = "mysql"))]
-pub fn lookup(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    #[cfg(feature = "mysql")]
+    return lookup::new(table, columns);
+    #[cfg(not(feature = "mysql"))]
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }

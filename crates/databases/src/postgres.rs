@@ -256,37 +256,27 @@ impl Connector for PostgresConnector {
 }
 
 /// The source that `table` describes. Its rows have `columns` and the key columns.
-#[cfg(feature = "postgres")]
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
 pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-    Ok(crate::cdc::or_placeholder(Arc::new(source::PostgresSource::new(table, columns)?), table))
-}
-
-/// Rejects `table`: this build lacks the cargo feature `postgres`.
-#[cfg(not(feature = "postgres"))]
-pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+    #[cfg(feature = "postgres")]
+    return Ok(crate::cdc::or_placeholder(Arc::new(source::PostgresSource::new(table, columns)?), table));
+    #[cfg(not(feature = "postgres"))]
     Err(highwater_connector::not_built(&table.options, "postgres"))
 }
 
 /// The sink that `table` describes.
-#[cfg(feature = "postgres")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    alter::evolving(Arc::new(sink::new(table)?), table)
-}
-
-/// Rejects `table`: this build lacks the cargo feature `postgres`.
-#[cfg(not(feature = "postgres"))]
-pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    #[cfg(feature = "postgres")]
+    return alter::evolving(Arc::new(sink::new(table)?), table);
+    #[cfg(not(feature = "postgres"))]
     Err(highwater_connector::not_built(&table.options, "postgres"))
 }
 
 /// The lookup that `table` describes. Its rows have `columns` and the key columns.
-#[cfg(feature = "postgres")]
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
 pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
-    lookup::new(table, columns)
-}
-
-/// Rejects `table`: this build lacks the cargo feature `postgres`.
-#[cfg(not(feature = "postgres"))]
-pub fn lookup(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    #[cfg(feature = "postgres")]
+    return lookup::new(table, columns);
+    #[cfg(not(feature = "postgres"))]
     Err(highwater_connector::not_built(&table.options, "postgres"))
 }

@@ -192,7 +192,7 @@ impl Client {
 
     /// Sends a request without a body.
     pub fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
-        self.request_json(Method::GET, path, &[], None)
+        self.parse_response(&self.text(path, &[])?)
     }
 
     /// Sends requests without a body, all at once. `None` stands for one that fails, or has no response within `limit`.
@@ -233,18 +233,11 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T> {
         let body = serde_json::to_string(body).map_err(|error| Error::internal(error.to_string()))?;
-        self.request_json(method, path, query, Some(body))
+        self.parse_response(&self.request_text(method, path, query, Some(body))?)
     }
 
-    fn request_json<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &[&str],
-        query: &[(&str, String)],
-        body: Option<String>,
-    ) -> Result<T> {
-        let text = self.request_text(method, path, query, body)?;
-        parse(&text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
+    fn parse_response<T: DeserializeOwned>(&self, text: &str) -> Result<T> {
+        parse(text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
     }
 
     /// Sends a request, and returns the response as it is, with its control characters.

@@ -1,5 +1,6 @@
 //! The shell's line editor: history, completion, statements of several lines.
 
+use crate::cli::server::xdg_folder;
 use highwater_core::error::{Error, Result};
 use highwater_core::terminal::is_control;
 use highwater_plan::Connectors;
@@ -108,9 +109,7 @@ fn failed(error: ReadlineError) -> Error {
 
 /// Path of the history: `sql_history` in the user's state directory, by the XDG rules.
 fn history_file() -> Option<PathBuf> {
-    let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let state = absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
-    Some(state.join("highwater/sql_history"))
+    Some(xdg_folder("XDG_STATE_HOME", ".local/state")?.join("sql_history"))
 }
 
 /// The words that completion offers.

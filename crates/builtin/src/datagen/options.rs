@@ -112,23 +112,9 @@ pub(super) const DISORDER: OptionSpec = OptionSpec::reading(
 const ANY: Takes = Takes::Whole(0, u64::MAX as i128);
 
 /// The options of a single column.
-pub(super) const FIELD_OPTIONS: [&OptionSpec; 15] = [
-    &KIND,
-    &MIN,
-    &MAX,
-    &LENGTH,
-    &START,
-    &END,
-    &WORDS,
-    &VOCABULARY,
-    &DISTRIBUTION,
-    &MEAN,
-    &DEVIATION,
-    &EXPONENT,
-    &NULL_RATE,
-    &STEP,
-    &DISORDER,
-];
+pub(super) fn field_options() -> impl Iterator<Item = &'static OptionSpec> {
+    OPTIONS.iter().copied().filter(|spec| spec.name.starts_with("fields.*."))
+}
 
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[

@@ -6,6 +6,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Field, FieldRef, Int64Type, UInt64Type};
 use datafusion_common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::type_coercion::functions::fields_with_udf;
 use datafusion_expr::utils::{AggregateOrderSensitivity, format_state_name};
 use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, EmitTo, GroupsAccumulator, Signature, Volatility,
@@ -65,12 +66,7 @@ impl AggregateUDFImpl for IntegerFunction {
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         match given {
             [argument] if self.own(argument) => Ok(given.to_vec()),
-            _ => {
-                let fields: Vec<FieldRef> =
-                    given.iter().map(|given| Arc::new(Field::new("x", given.clone(), true))).collect();
-                let fields = datafusion_expr::type_coercion::functions::fields_with_udf(&fields, self.inner.as_ref())?;
-                Ok(fields.iter().map(|field| field.data_type().clone()).collect())
-            }
+            _ => coerced_by(&self.inner, given),
         }
     }
 
@@ -125,6 +121,12 @@ impl AggregateUDFImpl for IntegerFunction {
     fn documentation(&self) -> Option<&Documentation> {
         self.inner.documentation()
     }
+}
+
+/// The types to which `function` casts arguments of the `given` ones.
+pub(super) fn coerced_by(function: &AggregateUDF, given: &[DataType]) -> Result<Vec<DataType>> {
+    let fields: Vec<FieldRef> = given.iter().map(|given| Arc::new(Field::new("x", given.clone(), true))).collect();
+    Ok(fields_with_udf(&fields, function)?.iter().map(|field| field.data_type().clone()).collect())
 }
 
 /// Makes results of counts and sums.

@@ -2,12 +2,12 @@
 //!
 //! The sums are exact. In floating point the order of rows would decide whether a variance of 2 is truncated to 1.
 
+use super::integers::coerced_by;
 use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::{cast, sum};
 use arrow::datatypes::{DataType, Decimal256Type, Field, FieldRef, Int64Type, i256};
 use datafusion_common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::type_coercion::functions::fields_with_udf;
 use datafusion_expr::utils::format_state_name;
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility};
 use datafusion_functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
@@ -63,8 +63,7 @@ impl AggregateUDFImpl for Variance {
         if matches!(given, [argument] if argument.is_signed_integer()) {
             return Ok(given.to_vec());
         }
-        let fields: Vec<FieldRef> = given.iter().map(|given| Arc::new(Field::new("x", given.clone(), true))).collect();
-        Ok(fields_with_udf(&fields, self.inner.as_ref())?.iter().map(|field| field.data_type().clone()).collect())
+        coerced_by(&self.inner, given)
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {

@@ -14,7 +14,6 @@ use datafusion_expr::{
 };
 use datafusion_functions::utils::make_scalar_function;
 use highwater_plan::expr::decimal::check_precision;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// A function of one floating-point number.
@@ -184,26 +183,11 @@ fn cast_digits(numbers: Decimal128Array, given: &DataType) -> Result<ArrayRef> {
 }
 
 /// `round` and `truncate`. If the number of places is a constant, a DECIMAL result has so many.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct Rounding {
     name: &'static str,
     signature: Signature,
     documentation: Documentation,
-}
-
-// names are unique, so they decide equality
-impl PartialEq for Rounding {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for Rounding {}
-
-impl Hash for Rounding {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
 }
 
 impl Rounding {
