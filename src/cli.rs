@@ -39,6 +39,7 @@ use local::{diff, explain, init, reconcile, replay, run, state, stop, tables, te
 use remote::{context, node, pipelines, query, rollback, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use telemetry::Telemetry;
 use tracing_subscriber::layer::SubscriberExt;
@@ -331,4 +332,10 @@ fn exit_code(error: &Error) -> ExitCode {
         ErrorKind::Corrupt => 6,
         _ => 1,
     })
+}
+
+/// This program's folder in an XDG base directory: the one that `variable` names, or `preset` in the home directory.
+fn xdg_folder(variable: &str, preset: &str) -> Option<PathBuf> {
+    let given = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(given(variable).or_else(|| Some(given("HOME")?.join(preset)))?.join("highwater"))
 }

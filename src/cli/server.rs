@@ -6,6 +6,7 @@ pub(super) mod network;
 
 use super::server::network::NetworkArguments;
 use super::signals::{DEBOUNCE_INTERVAL, FORCED_EXIT_CODE};
+use super::xdg_folder;
 use clap::Args;
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::options;
@@ -213,12 +214,6 @@ fn vocabulary_of(connectors: &dyn Connectors) -> Vocabulary {
         names.map(move |name| Function { name, about: function.about.clone() })
     });
     Vocabulary::new(functions.collect(), sql::SETTINGS, connectors.specs())
-}
-
-/// This program's folder in an XDG base directory: the one that `variable` names, or `preset` in the home directory.
-pub fn xdg_folder(variable: &str, preset: &str) -> Option<PathBuf> {
-    let given = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(given(variable).or_else(|| Some(given("HOME")?.join(preset)))?.join("highwater"))
 }
 
 /// Stops the server at the first SIGINT or SIGTERM, and ends the process at the second.

@@ -1,6 +1,6 @@
 //! The shell's line editor: history, completion, statements of several lines.
 
-use crate::cli::server::xdg_folder;
+use crate::cli::xdg_folder;
 use highwater_core::error::{Error, Result};
 use highwater_core::terminal::is_control;
 use highwater_plan::Connectors;

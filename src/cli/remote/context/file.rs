@@ -1,6 +1,7 @@
 //! The user's context file: names for servers, and the one that commands use by default.
 
-use crate::cli::server::{PORT, xdg_folder};
+use crate::cli::server::PORT;
+use crate::cli::xdg_folder;
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::tls::authority::write_private;
 use serde::{Deserialize, Serialize};
