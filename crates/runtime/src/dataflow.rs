@@ -44,7 +44,7 @@ use crate::state::step_checkpoint::{SharedOutbox, StepCheckpointer, StepDelta};
 use crate::steps::async_calls::async_calls;
 use crate::steps::async_lookup::async_lookup;
 use crate::steps::failing_rows::{screen, screen_by};
-use crate::steps::stateful::{Prelude, StepInput, StepOutputs, stateful};
+use crate::steps::stateful::{Prelude, StatefulStep, StepOutputs, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::object::ObjectRef;
@@ -502,9 +502,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         // projected rows are not partitioned like the step's input
         let planned_route = restored_projection(self.local, id).map(|_| &step.inputs[0].route);
         let routes = routes.map(|route| planned_route.unwrap_or(route));
+        let stateful_step = StatefulStep::new(site.clone(), state, watermarks, checkpointer, prelude);
         if self.scope.peers() == 1 || !routes.clone().any(|route| is_exchanged(self.plan, id, route)) {
-            let inputs = inputs.map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
-            stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, prelude)
+            stateful(inputs.map(|(rows, _)| (rows, Pipeline)).collect(), reports, stateful_step)
         } else {
             let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
                 let local_top = match &step.action {
@@ -512,10 +512,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                     _ => None,
                 };
                 let router = router(route, &schema, &site).with_local_top(local_top);
-                StepInput { rows: coalesce(rows, route, &schema, &site), route: DistributorPact(|_| router), schema }
+                (coalesce(rows, route, &schema, &site), DistributorPact(|_| router))
             };
-            let inputs = inputs.zip(routes).map(exchanged).collect();
-            stateful(inputs, reports, watermarks, site, state, checkpointer, prelude)
+            stateful(inputs.zip(routes).map(exchanged).collect(), reports, stateful_step)
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod assignment;
 pub(crate) mod orders;
+pub(crate) mod output_port;
 pub(crate) mod reports;
 pub(crate) mod watermarks;
 

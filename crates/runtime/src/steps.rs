@@ -21,6 +21,7 @@ pub(crate) mod stateful;
 pub(crate) use crate::epochs::{epoch_of, least};
 
 use crate::context::local::Local;
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::routes::{is_exchanged, partitioned_sink};
 use crate::exchange::{Packet, Router};
 use crate::metrics::{Busy, StepCounters};
@@ -107,6 +108,13 @@ impl Site {
     /// Counts the time until the returned guard is dropped as time spent in the step.
     pub(crate) fn busy(&self) -> Busy<'_> {
         self.counters.busy(self.local.context.clock.as_ref())
+    }
+}
+
+impl OutputPort<Packet> {
+    /// Sends and counts the rows in `out`.
+    pub(crate) fn send_rows(&mut self, capability: &Capability<Epoch>, out: &mut Output, counters: &StepCounters) {
+        self.send(capability, out.drain().inspect(|rows| counters.count_output(rows.num_rows())).map(Packet::Rows));
     }
 }
 

@@ -4,9 +4,10 @@
 //! also lack positions. A new snapshot, or the table read again, then completes these rows. A query that saw them in between could fail on
 //! a value which the table never had.
 
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
-use crate::steps::{RowOutput, Rows, Site, send};
+use crate::steps::{Rows, Site, least};
 use arrow::array::make_comparator;
 use arrow::compute::SortOptions;
 use highwater_core::batch::changes::{consolidated, with_unit_weights};
@@ -18,7 +19,6 @@ use highwater_plan::operator::Output;
 use std::collections::BTreeMap;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Holds the changes of `rows` that lack all of `columns`, and passes on what is left of them when the table is complete: at the end of
@@ -33,22 +33,20 @@ pub fn hold_incomplete<'scope>(
     let mut builder = OperatorBuilder::new("incomplete rows".into(), rows.scope());
     let mut batches = builder.new_input(rows, Pipeline);
     let mut reports = builder.new_input(reports, Pipeline);
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     let end_of_past = site.local.first_epoch() - 1;
     builder.build(move |_| {
         let (mut stash, mut out) = (EpochBuffer::new(), Output::default());
         let mut held = Some(Vec::new());
         move |frontiers| {
             batches.for_each(|message, packet| {
-                stash.of(&message).items.extend(site.attempt(|| packet.take(&site.input)));
+                let epoch = output.hold(&message);
+                stash.of(epoch).items.extend(site.attempt(|| packet.take(&site.input)));
                 // if a row were passed on in the first epoch, its deletion in that epoch would cancel it and not reach the sink
-                stash.of_at_least(&message, end_of_past);
+                stash.of(epoch.max(end_of_past));
             });
-            reports.for_each(|message, batch| {
-                stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report))
-            });
-            while let Some((epoch, EpochInput { capability, reports, items })) = stash.complete(frontiers) {
+            reports.for_each(|message, reports| stash.add_reports(output.hold(&message), reports));
+            while let Some((epoch, EpochInput { reports, items })) = stash.pop_complete(least(frontiers)) {
                 let is_complete = if has_snapshot {
                     reports.iter().any(|report| report.reset.is_some())
                 } else {
@@ -62,8 +60,9 @@ pub fn hold_incomplete<'scope>(
                     starts.for_each(|start| out.push(left.slice(start, BATCH_ROWS.min(left.num_rows() - start))));
                     Ok(())
                 });
-                send(&mut output, &capability, &mut out, &site.counters);
+                output.send_rows(&output.at(epoch), &mut out, &site.counters);
             }
+            output.release_before(stash.first_epoch());
         }
     });
     stream

@@ -9,6 +9,7 @@ use super::chain::{BUCKET_DELTAS_MAX, Chain};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::context::recorder::{Recorded, Unstored};
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Packet;
@@ -17,11 +18,11 @@ use crate::state::indexes::has_index;
 use crate::state::restore::FoldJob;
 use crate::state::step_checkpoint::{Parts, SharedOutbox, StepDelta};
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
-use crate::steps::poller::Poller;
+use crate::steps::least;
+use crate::steps::poller::{NextTurn, Poller};
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
-use highwater_checkpoint::store::Store;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::fail;
@@ -32,10 +33,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use timely::container::CapacityContainerBuilder;
+use std::task::Waker;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
 
@@ -77,10 +76,63 @@ pub struct Inputs<'scope> {
     pub log_parts: Receiver<ObjectRef>,
 }
 
+/// Runs this worker's [`Writer`] on timely. Its acknowledgements are addressed to worker 0.
+pub fn writer<'scope>(
+    scope: Scope<'scope, Epoch>,
+    inputs: Inputs<'scope>,
+    outboxes: Vec<(StepId, SharedOutbox)>,
+    local: &Local,
+    checkpoints: &Arc<Checkpoints>,
+) -> Result<Stream<'scope, Epoch, Acks>> {
+    let mut builder = OperatorBuilder::new("checkpoint".into(), scope);
+    let mut step_deltas = builder.new_input(inputs.step_deltas, Pipeline);
+    let mut reports = builder.new_input(inputs.reports, Pipeline);
+    let mut done = builder.new_input(inputs.done, Pipeline);
+    let (mut output, acks) = OutputPort::new(&mut builder);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    let mut writer = Writer::new(outboxes, inputs.log_parts, local, checkpoints, poller.waker())?;
+
+    builder.build(move |_| {
+        move |frontiers| {
+            reports.for_each(|message, reports| writer.on_reports(output.hold(&message), reports));
+            step_deltas.for_each(|message, deltas| writer.on_deltas(output.hold(&message), deltas));
+            done.for_each(|_, _| {});
+            let mut acknowledge = |epoch, ack| output.send(&output.at(epoch), [vec![(0, ack)]]);
+            poller.schedule(writer.on_frontier(least(frontiers), &mut acknowledge));
+            output.release_before(writer.unfinished());
+        }
+    });
+    Ok(acks)
+}
+
+/// Stores one worker's part of each checkpoint. A delta passes from `stash` through `gathered` and `pending` into `chain`.
+struct Writer {
+    local: Local,
+    checkpoints: Arc<Checkpoints>,
+    /// The input of incomplete epochs.
+    stash: EpochBuffer<StepDelta>,
+    /// Follows all sources, to tell which epochs end with a checkpoint.
+    watermarks: Watermarks,
+    /// The deltas for the next checkpoint. A step whose sources have ended hands in its last one at an earlier epoch.
+    gathered: Gathered,
+    /// The watermark of each step at its last delta.
+    marks: BTreeMap<StepId, Watermark>,
+    /// The checkpoints that are not acknowledged yet, in order.
+    pending: VecDeque<Pending>,
+    io_thread: IoThread<(Epoch, Gathered), Result<Written>>,
+    outboxes: Vec<(StepId, SharedOutbox)>,
+    /// See [`Inputs::log_parts`]. The `early_log_parts` have been received before their checkpoint.
+    log_parts: Receiver<ObjectRef>,
+    early_log_parts: Vec<ObjectRef>,
+    /// The objects and the runs that have this worker's state, as of the last acknowledged checkpoint.
+    chain: Chain,
+    spilled: Vec<SpilledState>,
+    folder: IoThread<FoldJob, Result<Vec<ObjectRef>>>,
+}
+
 /// A checkpoint that is being written.
 struct Pending {
     epoch: Epoch,
-    capability: Capability<Epoch>,
     marks: Vec<(StepId, Watermark)>,
     /// Set once the write has ended.
     written: Option<Written>,
@@ -104,173 +156,188 @@ struct Written {
     recorded: Option<Recorded>,
 }
 
-/// Builds the operator.
-pub fn writer<'scope>(
-    scope: Scope<'scope, Epoch>,
-    inputs: Inputs<'scope>,
-    outboxes: Vec<(StepId, SharedOutbox)>,
-    local: &Local,
-    checkpoints: &Arc<Checkpoints>,
-) -> Result<Stream<'scope, Epoch, Acks>> {
-    let mut builder = OperatorBuilder::new("checkpoint".into(), scope);
-    let mut step_deltas = builder.new_input(inputs.step_deltas, Pipeline);
-    let mut reports = builder.new_input(inputs.reports, Pipeline);
-    let mut done = builder.new_input(inputs.done, Pipeline);
-    let (output, acks) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Acks>> = OutputBuilder::from(output);
-    let mut poller = Poller::new(scope, builder.operator_info().address);
-    let sources: Vec<u32> = local.plan.sources().map(|(id, _)| id as u32).collect();
-    let mut watermarks = Watermarks::new(&sources, scope.peers(), 0);
-    let worker = scope.index();
-    let groups = groups_of(worker, scope.peers());
-    let mut maintenance = checkpoints.maintenance;
-    if !checkpoints.store.is_local() {
-        maintenance.deltas_min = maintenance.deltas_min.min(BUCKET_DELTAS_MAX);
-    }
-    let mut chain = Chain::new(&checkpoints.beginning.state(), (groups.start, groups.end), maintenance);
-    let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
-    let path_of = checkpoints.beginning.object_paths();
-    let mut io_thread =
-        IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, gathered): (Epoch, Gathered)| {
-            write(&store, &path_of, generation, epoch, worker, (groups.start, groups.end), gathered)
+impl Writer {
+    /// The writer of this worker, whose sinks have the `outboxes`. Its threads call `waker` when they have finished a job.
+    fn new(
+        outboxes: Vec<(StepId, SharedOutbox)>,
+        log_parts: Receiver<ObjectRef>,
+        local: &Local,
+        checkpoints: &Arc<Checkpoints>,
+        waker: Waker,
+    ) -> Result<Self> {
+        let (worker, workers) = (local.worker, local.context.workers);
+        let groups = (local.groups().start, local.groups().end);
+        let shared = Arc::clone(checkpoints);
+        let io_thread = IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, gathered)| {
+            write(&shared, epoch, worker, groups, gathered)
         })?;
-    let (plan, peers, folding) = (Arc::clone(&local.plan), scope.peers(), Arc::clone(checkpoints));
-    let (folded_plan, budget) = (Arc::clone(&plan), Arc::clone(&local.budget));
-    let mut folder = IoThread::start("fold", &checkpoints.offload, move |fold_job: FoldJob| {
-        fold_job.run(&folded_plan, &folding, worker, peers, budget.fold_bytes())
-    })?;
-    let (local, beginning) = (local.clone(), checkpoints.beginning.clone());
-    io_thread.wake_with(poller.waker());
-    folder.wake_with(poller.waker());
-    builder.build(move |_| {
-        let mut stash: EpochBuffer<StepDelta> = EpochBuffer::new();
-        let mut gathered = Gathered::default();
-        // as of the last acknowledged checkpoint
-        let mut all_spilled = beginning.spilled().to_vec();
-        let mut known: BTreeMap<StepId, Watermark> = BTreeMap::new();
-        let mut pending: VecDeque<Pending> = VecDeque::new();
-        let mut log_parts: Vec<ObjectRef> = Vec::new();
-        move |frontiers| {
-            reports.for_each(|message, batch| {
-                stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
-            });
-            step_deltas.for_each(|message, batch| stash.of(&message).items.append(batch));
-            done.for_each(|_, _| {});
-            if local.control.failed() {
-                stash.clear();
-                pending.clear();
-                return;
+        let (shared, plan, budget) = (Arc::clone(checkpoints), Arc::clone(&local.plan), Arc::clone(&local.budget));
+        let folder = IoThread::start("fold", &checkpoints.offload, move |job: FoldJob| {
+            job.run(&plan, &shared, worker, workers, budget.fold_bytes())
+        })?;
+        io_thread.wake_with(waker.clone());
+        folder.wake_with(waker);
+
+        let mut maintenance = checkpoints.maintenance;
+        if !checkpoints.store.is_local() {
+            maintenance.deltas_min = maintenance.deltas_min.min(BUCKET_DELTAS_MAX);
+        }
+        let sources: Vec<u32> = local.plan.sources().map(|(id, _)| id as u32).collect();
+        Ok(Writer {
+            local: local.clone(),
+            checkpoints: Arc::clone(checkpoints),
+            stash: EpochBuffer::new(),
+            watermarks: Watermarks::new(&sources, workers, 0),
+            gathered: Gathered::default(),
+            marks: BTreeMap::new(),
+            pending: VecDeque::new(),
+            io_thread,
+            outboxes,
+            log_parts,
+            early_log_parts: Vec::new(),
+            chain: Chain::new(&checkpoints.beginning.state(), groups, maintenance),
+            spilled: checkpoints.beginning.spilled().to_vec(),
+            folder,
+        })
+    }
+
+    fn on_reports(&mut self, epoch: Epoch, reports: &mut Reports) {
+        self.stash.add_reports(epoch, reports);
+    }
+
+    fn on_deltas(&mut self, epoch: Epoch, deltas: &mut Vec<StepDelta>) {
+        self.stash.of(epoch).items.append(deltas);
+    }
+
+    /// Begins to write the checkpoints before `frontier`, and acknowledges those that are durable, in order. The frontier covers the
+    /// at-least-once sinks, too: they must have flushed an epoch, because a restore does not repeat its rows.
+    fn on_frontier(&mut self, frontier: Option<Epoch>, acknowledge: &mut dyn FnMut(Epoch, Ack)) -> Option<NextTurn> {
+        if self.local.control.failed() {
+            self.stash.clear();
+            self.pending.clear();
+            return None;
+        }
+        while let Some((epoch, input)) = self.stash.pop_complete(frontier) {
+            self.gather(epoch, input);
+        }
+
+        let writes = self.io_thread.in_flight();
+        if let Err(error) = self.collect_results() {
+            self.local.control.fail(error.within("checkpoint"));
+            self.pending.clear();
+            return None;
+        }
+        while let Some((epoch, ack)) = self.next_ack() {
+            acknowledge(epoch, ack);
+        }
+
+        if self.pending.front().is_some_and(|checkpoint| checkpoint.written.is_some()) {
+            // It waits for parts of staged records. Their threads belong to the sinks, and do not call the waker.
+            return Some(if self.io_thread.in_flight() < writes { NextTurn::Soon } else { NextTurn::Later });
+        }
+        (!self.pending.is_empty() || self.folder.in_flight() > 0).then_some(NextTurn::WhenWoken)
+    }
+
+    /// The earliest epoch that the writer may acknowledge without further input.
+    fn unfinished(&self) -> Option<Epoch> {
+        self.pending.front().map(|checkpoint| checkpoint.epoch).or(self.stash.first_epoch())
+    }
+
+    /// Adds the deltas of the complete `epoch` to the next checkpoint, and begins to write that if the epoch ends with it.
+    fn gather(&mut self, epoch: Epoch, EpochInput { reports, items: deltas }: EpochInput<StepDelta>) {
+        self.watermarks.complete(reports);
+        if self.watermarks.has_ended() {
+            self.local.ended.set(self.watermarks.reports().all(|report| report.ended));
+        }
+
+        for delta in deltas {
+            if !has_index(&self.local.plan.steps[delta.step]) {
+                self.marks.insert(delta.step, delta.mark);
             }
-            while let Some((epoch, EpochInput { capability, reports, items: states })) = stash.complete(frontiers) {
-                watermarks.complete(reports);
-                if watermarks.has_ended() {
-                    local.ended.set(watermarks.reports().all(|report| report.ended));
-                }
-                for step_delta in states {
-                    if !has_index(&plan.steps[step_delta.step]) {
-                        known.insert(step_delta.step, step_delta.mark);
-                    }
-                    gathered.sections.extend(step_delta.sections);
-                    gathered.spilled.extend(step_delta.spilled.map(|runs| (step_delta.step, runs)));
-                }
-                if watermarks.checkpoint() {
-                    gathered.recorded = local.recorder.take_until(epoch);
-                    io_thread.submit((epoch, std::mem::take(&mut gathered)));
-                    let marks = known.iter().map(|(step, mark)| (*step, *mark)).collect();
-                    pending.push_back(Pending { epoch, capability, marks, written: None });
-                }
-            }
-            let mut collect = || -> Result<()> {
-                if let Some(folded) = folder.poll()? {
-                    chain.end_compaction(folded?);
-                }
-                while let Some(written) = io_thread.poll()? {
-                    let checkpoint = pending.iter_mut().find(|checkpoint| checkpoint.written.is_none());
-                    let checkpoint = checkpoint.expect("each job was given with a pending checkpoint");
-                    poller.found();
-                    if let Some(object) = &checkpoint.written.insert(written?).object {
-                        outboxes.iter().for_each(|(_, outbox)| outbox.borrow_mut().stored(object));
-                    }
-                }
-                outboxes.iter().try_for_each(|(_, outbox)| outbox.borrow_mut().collect())?;
-                while let Some(checkpoint) = pending.front().filter(|checkpoint| checkpoint.written.is_some()) {
-                    let epoch = checkpoint.epoch;
-                    let parts = outboxes.iter().map(|(_, outbox)| outbox.borrow().parts_of(epoch));
-                    let Some(parts) = parts.collect::<Option<Vec<_>>>() else { break };
-                    let Pending { capability, marks, written, .. } =
-                        pending.pop_front().expect("it was there a moment ago");
-                    let Written { object, spilled, recorded } = written.unwrap_or_default();
-                    spilled.iter().for_each(|state| state.clone().replace_in(&mut all_spilled));
-                    let mut objects: Vec<ObjectRef> = parts.into_iter().flatten().collect();
-                    log_parts.extend(inputs.log_parts.try_iter());
-                    let due = log_parts.extract_if(.., |part| part.epoch <= epoch);
-                    let (added, replaced) = chain.add(due.map(|part| ObjectRef { epoch, ..part }).chain(object));
-                    objects.extend(added);
-                    chain.forget_expired(|name| {
-                        let has_name = |id: StepId| beginning.state_name(&plan.steps[id].name) == name;
-                        marks.iter().find(|(id, _)| has_name(*id)).map(|(_, mark)| *mark)
-                    });
-                    let mut published = Vec::new();
-                    for (step, outbox) in &outboxes {
-                        published
-                            .extend(outbox.borrow().published.iter().map(|(shard, epoch)| (*step, *shard, *epoch)));
-                    }
-                    if let Some((compaction, objects)) = chain.begin_compaction(local.budget.fold_bytes()) {
-                        folder.submit(FoldJob {
-                            compaction,
-                            objects,
-                            spilled: all_spilled.clone(),
-                            marks: marks.clone(),
-                            epoch,
-                        });
-                    }
-                    let ack = Ack {
-                        worker: worker as u32,
-                        objects,
-                        replaced,
-                        pinned: chain.pinned(),
-                        spilled,
-                        marks,
-                        published,
-                        left_out: local.left_out.take_until(epoch),
-                        recorded,
-                    };
-                    output.activate().session_with_builder(&capability).give((0, ack));
-                }
-                Ok(())
-            };
-            if let Err(error) = collect() {
-                local.control.fail(error.within("checkpoint"));
-                pending.clear();
-                return;
-            }
-            if pending.front().is_some_and(|checkpoint| checkpoint.written.is_some()) {
-                // it waits for parts of staged output, whose threads belong to the sinks
-                poller.wait();
-            } else if !pending.is_empty() || folder.in_flight() > 0 {
-                poller.sleep();
-            } else {
-                poller.found();
+            self.gathered.sections.extend(delta.sections);
+            self.gathered.spilled.extend(delta.spilled.map(|runs| (delta.step, runs)));
+        }
+
+        if self.watermarks.checkpoint() {
+            self.gathered.recorded = self.local.recorder.take_until(epoch);
+            self.io_thread.submit((epoch, std::mem::take(&mut self.gathered)));
+            self.pending.push_back(Pending { epoch, marks: Vec::from_iter(self.marks.clone()), written: None });
+        }
+    }
+
+    /// Takes the results of the jobs that have finished: a fold, this worker's objects, and parts of staged records.
+    fn collect_results(&mut self) -> Result<()> {
+        if let Some(folded) = self.folder.poll()? {
+            self.chain.end_compaction(folded?);
+        }
+        while let Some(written) = self.io_thread.poll()? {
+            let checkpoint = self.pending.iter_mut().find(|checkpoint| checkpoint.written.is_none());
+            let checkpoint = checkpoint.expect("each job was given with a pending checkpoint");
+            if let Some(object) = &checkpoint.written.insert(written?).object {
+                self.outboxes.iter().for_each(|(_, outbox)| outbox.borrow_mut().stored(object));
             }
         }
-    });
-    Ok(acks)
+        self.outboxes.iter().try_for_each(|(_, outbox)| outbox.borrow_mut().collect())
+    }
+
+    /// Ends the earliest pending checkpoint, if its object and all parts of its staged records are written.
+    fn next_ack(&mut self) -> Option<(Epoch, Ack)> {
+        let epoch = self.pending.front().filter(|checkpoint| checkpoint.written.is_some())?.epoch;
+        let parts = self.outboxes.iter().map(|(_, outbox)| outbox.borrow().parts_of(epoch));
+        let parts: Vec<Vec<ObjectRef>> = parts.collect::<Option<_>>()?;
+        let Pending { marks, written, .. } = self.pending.pop_front()?;
+        let Written { object, spilled, recorded } = written?;
+
+        // The parts of key logs are older than the checkpoint's own object, so they precede it in the chain.
+        self.early_log_parts.extend(self.log_parts.try_iter());
+        let due = self.early_log_parts.extract_if(.., |part| part.epoch <= epoch);
+        let (added, replaced) = self.chain.add(due.map(|part| ObjectRef { epoch, ..part }).chain(object));
+        spilled.iter().for_each(|state| state.clone().replace_in(&mut self.spilled));
+        self.compact(epoch, &marks);
+
+        let mut published = Vec::new();
+        for (step, outbox) in &self.outboxes {
+            published.extend(outbox.borrow().published.iter().map(|(shard, epoch)| (*step, *shard, *epoch)));
+        }
+        let ack = Ack {
+            worker: self.local.worker as u32,
+            objects: parts.into_iter().flatten().chain(added).collect(),
+            replaced,
+            pinned: self.chain.pinned(),
+            spilled,
+            marks,
+            published,
+            left_out: self.local.left_out.take_until(epoch),
+            recorded,
+        };
+        Some((epoch, ack))
+    }
+
+    /// Drops the objects that have expired at the `marks` of checkpoint `epoch`, and begins a fold or a merge if one is due.
+    fn compact(&mut self, epoch: Epoch, marks: &[(StepId, Watermark)]) {
+        let state_name = |id: StepId| self.checkpoints.beginning.state_name(&self.local.plan.steps[id].name);
+        self.chain.forget_expired(|name| marks.iter().find(|(id, _)| state_name(*id) == name).map(|(_, mark)| *mark));
+        if let Some((compaction, objects)) = self.chain.begin_compaction(self.local.budget.fold_bytes()) {
+            let spilled = self.spilled.clone();
+            self.folder.submit(FoldJob { compaction, objects, spilled, marks: marks.to_vec(), epoch });
+        }
+    }
 }
 
 /// Writes a worker's object for a checkpoint, and the SSTables that are new since the last one.
 fn write(
-    store: &Store,
-    path_of: &dyn Fn(Epoch, &str) -> String,
-    generation: u64,
+    Checkpoints { store, beginning, .. }: &Checkpoints,
     epoch: Epoch,
     worker: usize,
     groups: (usize, usize),
     Gathered { sections, spilled, recorded }: Gathered,
 ) -> Result<Written> {
+    let (generation, path_of) = (beginning.generation, beginning.object_paths());
     let recorded = recorded.map(|recorded| recorded.store(store, generation, epoch, worker)).transpose()?;
     if sections.is_empty() && spilled.is_empty() {
         return Ok(Written { recorded, ..Written::default() });
     }
+
     fail::point("checkpoint.write")?;
     let mut number = 0;
     let mut next_sstable = || {

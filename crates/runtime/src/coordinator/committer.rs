@@ -16,6 +16,8 @@ use crate::checkpointing::{Commits, CommittedOutputs};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::context::recorder::Recorded;
+use crate::epochs::least;
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::handover::feeder::{Feeder, common_follower, has_rows};
 use crate::process::io_thread::{IoThread, Offload};
@@ -31,12 +33,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
-use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::Exchange;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use timely::dataflow::operators::{Capability, Exchange};
 use tracing::debug;
 
 /// Time after a commit or a read of the log after which to check for a newer generation.
@@ -58,8 +58,7 @@ pub fn committer<'scope>(
     let mut builder = OperatorBuilder::new("commit".into(), scope);
     let mut acks = builder.new_input(acks.exchange(|(worker, _)| *worker), Pipeline);
     let mut reports = builder.new_input(reports, Pipeline);
-    let (output, commits) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Commits>> = OutputBuilder::from(output);
+    let (mut output, commits) = OutputPort::<Commits>::new(&mut builder);
     let activator = scope.activator_for(builder.operator_info().address);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let new = |coordinator| Committer::new(local, coordinator, checkpoints, outputs, poller.waker());
@@ -68,28 +67,27 @@ pub fn committer<'scope>(
 
     builder.build(move |_| {
         let mut stash: EpochBuffer<Ack> = EpochBuffer::new();
-        let mut held: Option<Capability<Epoch>> = None;
         move |frontiers| {
             let Some(committer) = committer.as_mut().filter(|_| !control.failed()) else {
                 acks.for_each(|_, _| {});
                 reports.for_each(|_, _| {});
                 stash.clear();
-                return held = None;
+                return output.release_before(None);
             };
-            acks.for_each(|message, batch| stash.of(&message).items.extend(batch.drain(..).map(|(_, ack)| ack)));
-            reports.for_each(|message, batch| stash.of(&message).reports.extend(batch.drain(..).map(|(_, it)| it)));
-            while let Some((epoch, EpochInput { capability, reports, items })) = stash.complete(frontiers) {
-                held.get_or_insert(capability);
+            acks.for_each(|message, batch| {
+                stash.of(output.hold(&message)).items.extend(batch.drain(..).map(|(_, ack)| ack))
+            });
+            reports.for_each(|message, batch| stash.add_reports(output.hold(&message), batch));
+            while let Some((epoch, EpochInput { reports, items })) = stash.pop_complete(least(frontiers)) {
                 committer.on_epoch(epoch, reports, items);
             }
 
             let committed = committer.on_turn().map_err(|error| control.fail(error.within("checkpoint")));
             for epoch in committed.unwrap_or_default() {
                 poller.found();
-                let at = held.as_ref().expect("a pending checkpoint holds a capability").delayed(&epoch);
-                output.activate().session_with_builder(&at).give_iterator((0..workers).map(|worker| (worker, epoch)));
+                output.send(&output.at(epoch), [(0..workers).map(|worker| (worker, epoch)).collect()]);
             }
-            held = held.take().zip(committer.unfinished()).map(|(held, epoch)| held.delayed(&epoch));
+            output.release_before(committer.unfinished().or(stash.first_epoch()));
             match committer.next() {
                 Next::Poll => poller.wait(),
                 Next::Sleep => poller.sleep(),

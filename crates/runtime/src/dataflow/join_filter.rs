@@ -3,10 +3,11 @@
 //! Such an input has all rows of a window in one epoch, and few of them. They are sent to every worker, which drops its rows of these windows
 //! that have no partner, instead of exchanging them. Rows of other windows pass, so the filter has no state.
 
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::operators::edge_schema;
 use crate::steps::epoch_buffer::EpochBuffer;
-use crate::steps::{RowOutput, Rows, Site};
+use crate::steps::{Rows, Site, least};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::keys::hash_rows;
 use highwater_core::batch::{Batch, take_rows};
@@ -19,7 +20,6 @@ use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Operator;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::operators::vec::Broadcast;
 
@@ -64,24 +64,22 @@ impl JoinFilter {
         let mut builder = OperatorBuilder::new(format!("filter for {}", site.name()), rows.scope());
         let mut rows = builder.new_input(rows, Pipeline);
         let mut partners = builder.new_input(partners, Pipeline);
-        let (output, stream) = builder.new_output();
-        let mut output: RowOutput = OutputBuilder::from(output);
+        let (mut output, stream) = OutputPort::new(&mut builder);
         builder.build(move |_| {
             let mut stash: EpochBuffer<Item> = EpochBuffer::new();
             move |frontiers| {
                 let _busy = site.busy();
                 rows.for_each(|message, packet| {
-                    stash.of(&message).items.extend(site.attempt(|| packet.take(&schema)).map(Item::Rows));
+                    stash.of(output.hold(&message)).items.extend(site.attempt(|| packet.take(&schema)).map(Item::Rows));
                 });
-                partners.for_each(|message, some| stash.of(&message).items.extend(some.drain(..).map(Item::Partner)));
-                while let Some((_, input)) = stash.complete(frontiers) {
-                    for rows in site.attempt(|| self.filter(input.items)).into_iter().flatten() {
-                        output
-                            .activate()
-                            .session_with_builder(&input.capability)
-                            .give_container(&mut Packet::Rows(rows));
-                    }
+                partners.for_each(|message, some| {
+                    stash.of(output.hold(&message)).items.extend(some.drain(..).map(Item::Partner));
+                });
+                while let Some((epoch, input)) = stash.pop_complete(least(frontiers)) {
+                    let kept = site.attempt(|| self.filter(input.items)).unwrap_or_default();
+                    kept.into_iter().for_each(|rows| output.send(&output.at(epoch), [Packet::Rows(rows)]));
                 }
+                output.release_before(stash.first_epoch());
             }
         });
         stream

@@ -11,7 +11,7 @@ use crate::sink::takes_insertions_only;
 use crate::state::key_log::{KeyLog, LogWriter};
 use crate::state::operator_state::OperatorState;
 use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
-use crate::steps::stateful::{Prelude, StepInput, stateful};
+use crate::steps::stateful::{Prelude, StatefulStep, stateful};
 use crate::steps::{Rows, Site, router, stateless};
 use highwater_checkpoint::object::{self, Section};
 use highwater_core::batch::{Batch, from_arrow};
@@ -40,22 +40,17 @@ impl<'scope> Dataflow<'scope, '_> {
         let route = Route::Key(log.key());
         let router = router(&route, &site.input, &site).by_partitions_of(None);
         let rows = coalesce(entries, &route, &site.input, &site);
-        let input = StepInput { rows, route: DistributorPact(|_| router), schema: sink.entry_schema() };
         let writer = self.log_writer(id, role.name.clone(), log, checkpoints);
         let operator =
             StepOperator { operator: Box::new(OneInput(Box::new(writer))), inputs: vec![sink.entry_schema()] };
         let mut state = OperatorState::new(id, operator, true, self.local);
         state.hide_from_metrics();
         let sources: Vec<StepId> = self.reports.keys().copied().collect();
-        let built = stateful(
-            vec![input],
-            self.scope.concatenate(self.reports.values().cloned()),
-            self.watermarks(id, &sources),
-            site,
-            Rc::new(RefCell::new(state)),
-            Some(StepCheckpointer { step: id, name: role.name, outbox: None }),
-            Prelude::Replay(0..0),
-        );
+        let checkpointer = Some(StepCheckpointer { step: id, name: role.name, outbox: None });
+        let state = Rc::new(RefCell::new(state));
+        let step = StatefulStep::new(site, state, self.watermarks(id, &sources), checkpointer, Prelude::Replay(0..0));
+        let reports = self.scope.concatenate(self.reports.values().cloned());
+        let built = stateful(vec![(rows, DistributorPact(|_| router))], reports, step);
         self.step_deltas.push(built.step_deltas);
         self.staged.push(built.rows);
         Ok(())

@@ -8,31 +8,30 @@ use super::partial_epochs::PartialEpochs;
 use super::view_store::ViewStore;
 use super::view_writer::ViewWriter;
 use crate::context::local::Local;
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
-use crate::exchange::Router;
+use crate::exchange::{Packet, Router};
 use crate::source::absent::AbsentTables;
 use crate::source::commits::has_whole_commits;
 use crate::state::indexes::StoredIndex;
 use crate::state::step_checkpoint::StepDelta;
-use crate::steps::epoch_buffer::EpochBuffer;
+use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::stateful::StepOutputs;
-use crate::steps::{Rows, Site, epoch_of, least};
+use crate::steps::{Rows, Site, least};
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::added;
 use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
-use highwater_core::time::Epoch;
+use highwater_core::time::{Epoch, Report};
 use highwater_plan::StepId;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::mem::take;
 use std::rc::Rc;
 use std::sync::Arc;
-use timely::container::CapacityContainerBuilder;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
-use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
-use timely::progress::frontier::MutableAntichain;
 
 /// The input of one view.
 pub struct ViewInput<'scope> {
@@ -59,157 +58,230 @@ pub fn serve<'scope>(
     absent: Rc<AbsentTables>,
     local: &Local,
 ) -> Result<StepOutputs<'scope>> {
-    // only worker 0 has the rows of views
-    let mut writers = Vec::new();
-    for ViewInput { site, watermarks, index, .. } in views.iter_mut().filter(|_| scope.index() == 0) {
-        let opened = ViewWriter::open(site.clone(), index.take(), watermarks.current());
-        writers.push(opened.map_err(|error| error.within(format!("step \"{}\": restore", site.name())))?);
+    // Only worker 0 has the rows of views. Restoring them may fail, which it must not while an operator is half built.
+    let mut server = None;
+    if scope.index() == 0 {
+        let open = |view: &mut ViewInput| View::open(view.site.clone(), take(&mut view.watermarks), view.index.take());
+        let opened = views.iter_mut().map(open).collect::<Result<_>>()?;
+        server = Some(ViewServer::new(opened, view_store, partial_epochs, absent, local));
     }
-    let mut writers = writers.into_iter();
     let mut builder = OperatorBuilder::new("serve".into(), scope);
-    let mut inputs = Vec::new();
-    let mut held = Vec::new();
-    // for each view, the tables that it reads and that are absent at the start
-    let mut awaited: Vec<Vec<StepId>> = Vec::new();
-    let is_viewed = |source: &StepId| views.iter().any(|view| local.plan.sources_of(view.site.id).contains(source));
-    let lakes = local.plan.sources().filter(|(id, step)| has_whole_commits(&local.plan, step) && is_viewed(id));
-    let lakes: Vec<u32> = lakes.map(|(id, _)| id as u32).collect();
-    if !lakes.is_empty() {
-        partial_epochs.watch();
-    }
-    for ViewInput { rows, router, site, watermarks, .. } in views {
-        let schema = with_weight(&site.local.plan.steps[site.id].schema);
-        let read = local.plan.sources_of(site.id);
-        if local.plan.sources().any(|(id, step)| read.contains(&id) && step.source.log().is_some()) {
-            partial_epochs.watch();
-        }
-        let sources = local.plan.sources_of(site.id).into_iter();
-        awaited.push(Vec::from_iter(sources.filter(|source| local.host_of(*source).is_some())));
-        if let Some(writer) = writers.next() {
-            site.finished_until(site.local.first_epoch());
-            held.push((writer, watermarks));
-        }
-        inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
-    }
-    let awaits_columns = local.backfill().has_incomplete_rows();
-    if awaits_columns {
-        partial_epochs.watch();
-    }
-    if awaits_columns || local.may_begin_in_transaction() {
-        partial_epochs.insert(local.first_epoch() - 1);
-    }
+    let connect = |view: ViewInput<'scope>| (builder.new_input(view.rows, DistributorPact(|_| view.router)), view.site);
+    let mut inputs = Vec::from_iter(views.into_iter().map(connect));
     let mut reports = builder.new_input(reports, Pipeline);
-    let (_, done) = builder.new_output();
-    let (deltas, step_deltas) = builder.new_output();
-    let mut deltas: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<StepDelta>>> = OutputBuilder::from(deltas);
-    let sources: Vec<u32> = local.plan.sources().map(|(id, _)| id as u32).collect();
-    let mut of_all_sources = Watermarks::new(&sources, scope.peers(), 0);
-    let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
-    // the time of all rows from state
-    let restored = local.backfill().state_times(first).end.saturating_sub(1);
+    let (mut done, rows) = OutputPort::new(&mut builder);
+    let (mut deltas, step_deltas) = OutputPort::new(&mut builder);
+
     builder.build(move |_| {
-        // the last epoch that was given to the writers, if it is not published
-        let mut withheld: Option<Epoch> = None;
-        let mut has_begun = false;
-        let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
-        // capabilities for the second output, at the epochs that may end with a checkpoint
-        let mut for_deltas: BTreeMap<Epoch, Capability<Epoch>> = BTreeMap::new();
-        move |frontiers: &[MutableAntichain<Epoch>]| {
-            for (view, (batches, site, schema)) in inputs.iter_mut().enumerate() {
+        move |frontiers| {
+            let Some(server) = &mut server else { return reports.for_each(|_, _| {}) };
+            for (view, (input, site)) in inputs.iter_mut().enumerate() {
                 let _busy = site.busy();
-                batches.for_each(|message, packet| {
-                    let changes = site.attempt(|| {
-                        let rows = packet.take(&site.input)?;
-                        site.counters.count_input(rows.num_rows());
-                        if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
-                    });
-                    if let Some(changes) = changes.filter(|changes| is_local && changes.num_rows() > 0) {
-                        stash.of_at_least(&message, restored).items.push((view, changes));
-                    }
-                });
+                input.for_each(|message, packet| server.on_batch(done.hold(&message), view, packet));
             }
-            reports.for_each(|message, batch| {
-                if is_local {
-                    if batch.iter().any(|(_, report)| report.checkpoint || report.last) {
-                        for_deltas.entry(epoch_of(&message)).or_insert_with_key(|epoch| message.delayed(epoch, 1));
-                    }
-                    stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
-                }
+            reports.for_each(|message, reports| {
+                deltas.hold(&message);
+                server.on_reports(done.hold(&message), reports);
             });
-            if control.failed() {
-                stash.clear();
-                for_deltas.clear();
-                return;
-            }
-            if !is_local {
-                return;
-            }
-            let publish = |epoch: Epoch, held: &mut [(ViewWriter, Watermarks)]| {
-                let updates = held.iter_mut().zip(&awaited).map(|((writer, _), sources)| {
-                    writer.take_update(sources.iter().any(|source| !absent.has_joined(*source, epoch)))
-                });
-                view_store.publish(epoch, updates.collect());
-            };
-            let add = |changes: Vec<(usize, Batch)>, held: &mut [(ViewWriter, Watermarks)]| {
-                changes.into_iter().try_for_each(|(view, changes)| {
-                    let site = &inputs[view].1;
-                    let _busy = site.busy();
-                    site.attempt(|| held[view].0.add(&changes))
-                })
-            };
-            while let Some((epoch, gathered)) = stash.complete(frontiers) {
-                if add(gathered.items, &mut held).is_none() {
-                    return;
-                }
-                if gathered.reports.iter().any(|report| report.loading && lakes.contains(&report.source)) {
-                    partial_epochs.insert(epoch);
-                }
-                withheld = (epoch + 1 < first || partial_epochs.advance_to(epoch)).then_some(epoch);
-                for ((writer, watermarks), (_, site, _)) in held.iter_mut().zip(&inputs) {
-                    let _busy = site.busy();
-                    let mark = watermarks.complete(gathered.reports.iter().cloned());
-                    let ended = site.attempt(|| {
-                        writer.end_epoch(mark)?;
-                        if withheld.is_some() { writer.withhold() } else { Ok(()) }
-                    });
-                    if ended.is_none() {
-                        return;
-                    }
-                    site.counters.complete(mark, 0);
-                    site.finished_until(first.max(epoch + 1));
-                }
-                if withheld.is_none() {
-                    publish(epoch, &mut held);
-                    has_begun = true;
-                }
-                of_all_sources.complete(gathered.reports);
-                if let Some(capability) = for_deltas.remove(&epoch).filter(|_| of_all_sources.checkpoint()) {
-                    for ((writer, _), (_, site, _)) in held.iter_mut().zip(&inputs) {
-                        let _busy = site.busy();
-                        let Some(delta) = site.attempt(|| writer.checkpoint()) else { return };
-                        deltas.activate().session_with_builder(&capability).give_container(&mut vec![delta]);
-                    }
-                }
-            }
-            let Some(least) = least(frontiers) else {
-                withheld.take().into_iter().for_each(|epoch| publish(epoch, &mut held));
-                return view_store.end();
-            };
-            // restored rows may still arrive until the frontier reaches the run's first epoch, so no epoch is complete before that
-            let complete = least.checked_sub(1).filter(|_| least >= first);
-            if let Some(epoch) = complete.filter(|epoch| !partial_epochs.advance_to(*epoch)) {
-                // the writers keep changes for subscribers only after their first update
-                if withheld.take().is_some() || !has_begun {
-                    publish(epoch, &mut held);
-                    has_begun = true;
-                } else {
-                    view_store.reach(epoch);
-                }
-            }
-            // The rows of a restore or of a large epoch may not fit into memory, so they are applied on arrival. No earlier epoch is left
-            // to publish.
-            add(stash.take_items(least.max(restored)), &mut held);
+            server.on_frontier(least(frontiers), &mut |epoch, delta| deltas.send(&deltas.at(epoch), [vec![delta]]));
+            done.release_before(server.stash.first_epoch());
+            deltas.release_before(server.checkpoints.first().copied());
         }
     });
-    Ok(StepOutputs { rows: done, step_deltas })
+    Ok(StepOutputs { rows, step_deltas })
+}
+
+/// Applies the changes of all views, and publishes them together, so that a query sees all views at the same epoch.
+struct ViewServer {
+    local: Local,
+    store: Arc<ViewStore>,
+    partial_epochs: Rc<PartialEpochs>,
+    absent: Rc<AbsentTables>,
+    views: Vec<View>,
+    /// The changes of incomplete epochs, each with the index of its view.
+    stash: EpochBuffer<(usize, Batch)>,
+    /// Those epochs in the stash that may end with a checkpoint.
+    checkpoints: BTreeSet<Epoch>,
+    /// Follows all sources, to tell which of them do.
+    of_all_sources: Watermarks,
+    /// The lake tables that views read, if their commits are to be shown whole.
+    lakes: Vec<u32>,
+    /// The one epoch that all restored rows count for, in whichever round they are replayed.
+    restored: Epoch,
+    /// The last epoch that was given to the writers, if it is not published.
+    withheld: Option<Epoch>,
+    has_published: bool,
+}
+
+struct View {
+    site: Site,
+    /// The view's columns and the weight.
+    schema: SchemaRef,
+    writer: ViewWriter,
+    watermarks: Watermarks,
+    /// The tables that the view reads and that are absent at the start.
+    awaited: Vec<StepId>,
+}
+
+impl View {
+    /// The view of the step at `site`, with the rows of its stored `index`.
+    fn open(site: Site, watermarks: Watermarks, index: Option<StoredIndex>) -> Result<Self> {
+        let writer = ViewWriter::open(site.clone(), index, watermarks.current())
+            .map_err(|error| error.within(format!("step \"{}\": restore", site.name())))?;
+        let schema = with_weight(&site.local.plan.steps[site.id].schema);
+        let mut awaited = site.local.plan.sources_of(site.id);
+        awaited.retain(|source| site.local.host_of(*source).is_some());
+        Ok(View { site, schema, writer, watermarks, awaited })
+    }
+}
+
+impl ViewServer {
+    fn new(
+        views: Vec<View>,
+        store: Arc<ViewStore>,
+        partial_epochs: Rc<PartialEpochs>,
+        absent: Rc<AbsentTables>,
+        local: &Local,
+    ) -> Self {
+        views.iter().for_each(|view| view.site.finished_until(local.first_epoch()));
+
+        // Partial epochs are recorded only if they concern a view, so that views do not wait for sources that they do not read.
+        let plan = &local.plan;
+        let viewed =
+            || plan.sources().filter(|(id, _)| views.iter().any(|view| plan.sources_of(view.site.id).contains(id)));
+        let lakes = Vec::from_iter(viewed().filter(|(_, step)| has_whole_commits(plan, step)).map(|(id, _)| id as u32));
+        let awaits_columns = local.backfill().has_incomplete_rows();
+        if awaits_columns || !lakes.is_empty() || viewed().any(|(_, step)| step.source.log().is_some()) {
+            partial_epochs.watch();
+        }
+        if awaits_columns || local.may_begin_in_transaction() {
+            partial_epochs.insert(local.first_epoch() - 1);
+        }
+
+        let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
+        ViewServer {
+            local: local.clone(),
+            store,
+            partial_epochs,
+            absent,
+            views,
+            stash: EpochBuffer::new(),
+            checkpoints: BTreeSet::new(),
+            of_all_sources: Watermarks::new(&sources, local.context.workers, 0),
+            lakes,
+            restored: local.backfill().state_times(local.first_epoch()).end.saturating_sub(1),
+            withheld: None,
+            has_published: false,
+        }
+    }
+
+    fn on_batch(&mut self, epoch: Epoch, view: usize, packet: &mut Packet) {
+        let View { site, schema, .. } = &self.views[view];
+        let changes = site.attempt(|| {
+            let rows = packet.take(&site.input)?;
+            site.counters.count_input(rows.num_rows());
+            if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
+        });
+        if let Some(changes) = changes.filter(|changes| changes.num_rows() > 0) {
+            self.stash.of(epoch.max(self.restored)).items.push((view, changes));
+        }
+    }
+
+    fn on_reports(&mut self, epoch: Epoch, reports: &mut Reports) {
+        if reports.iter().any(|(_, report)| report.checkpoint || report.last) {
+            self.checkpoints.insert(epoch);
+        }
+        self.stash.add_reports(epoch, reports);
+    }
+
+    /// Publishes the epochs before `frontier`, and emits the views' parts of checkpoints. Like the methods below, it returns `None` if
+    /// the run has failed.
+    fn on_frontier(&mut self, frontier: Option<Epoch>, emit: &mut dyn FnMut(Epoch, StepDelta)) -> Option<()> {
+        if self.local.control.failed() {
+            self.stash.clear();
+            self.checkpoints.clear();
+            return None;
+        }
+        while let Some((epoch, EpochInput { reports, items })) = self.stash.pop_complete(frontier) {
+            self.apply(items)?;
+            self.end_epoch(epoch, &reports)?;
+            self.of_all_sources.complete(reports);
+            if self.checkpoints.remove(&epoch) && self.of_all_sources.checkpoint() {
+                for View { site, writer, .. } in &mut self.views {
+                    let _busy = site.busy();
+                    emit(epoch, site.attempt(|| writer.checkpoint())?);
+                }
+            }
+        }
+
+        let Some(frontier) = frontier else {
+            // No whole epoch will follow a withheld one.
+            self.withheld.into_iter().for_each(|epoch| self.publish(epoch));
+            self.store.end();
+            return Some(());
+        };
+
+        // An epoch without input is not in the stash, but queries may wait for it. Restored rows can arrive until the frontier reaches
+        // the run's first epoch, so no epoch is complete before that.
+        let complete = frontier.checked_sub(1).filter(|_| frontier >= self.local.first_epoch());
+        if let Some(epoch) = complete.filter(|epoch| !self.partial_epochs.advance_to(*epoch)) {
+            // The writers keep changes for subscribers only after their first update.
+            if self.withheld.is_some() || !self.has_published {
+                self.publish(epoch);
+            } else {
+                self.store.reach(epoch);
+            }
+        }
+
+        // The rows of a restore or of a large epoch may not fit into memory, so they are applied on arrival. No earlier epoch is left
+        // to publish.
+        let arrived = self.stash.take_items(frontier.max(self.restored));
+        self.apply(arrived)
+    }
+
+    /// Gives `changes` to the writers of their views. Queries do not see them yet.
+    fn apply(&mut self, changes: Vec<(usize, Batch)>) -> Option<()> {
+        changes.into_iter().try_for_each(|(view, changes)| {
+            let View { site, writer, .. } = &mut self.views[view];
+            let _busy = site.busy();
+            site.attempt(|| writer.add(&changes))
+        })
+    }
+
+    /// Ends the complete `epoch` in all views, and publishes it unless it is partial or more of the past is to come.
+    fn end_epoch(&mut self, epoch: Epoch, reports: &[Report]) -> Option<()> {
+        let first = self.local.first_epoch();
+        if reports.iter().any(|report| report.loading && self.lakes.contains(&report.source)) {
+            self.partial_epochs.insert(epoch);
+        }
+        let is_withheld = epoch + 1 < first || self.partial_epochs.advance_to(epoch);
+
+        for View { site, writer, watermarks, .. } in &mut self.views {
+            let _busy = site.busy();
+            let mark = watermarks.complete(reports.iter().cloned());
+            site.attempt(|| {
+                writer.end_epoch(mark)?;
+                if is_withheld { writer.withhold() } else { Ok(()) }
+            })?;
+            site.counters.complete(mark, 0);
+            site.finished_until(first.max(epoch + 1));
+        }
+
+        if is_withheld {
+            self.withheld = Some(epoch);
+        } else {
+            self.publish(epoch);
+        }
+        Some(())
+    }
+
+    /// Shows the rows that the writers have as those of `epoch`.
+    fn publish(&mut self, epoch: Epoch) {
+        let updates = self.views.iter_mut().map(|View { writer, awaited, .. }| {
+            writer.take_update(awaited.iter().any(|source| !self.absent.has_joined(*source, epoch)))
+        });
+        self.store.publish(epoch, updates.collect());
+        self.withheld = None;
+        self.has_published = true;
+    }
 }

@@ -30,6 +30,19 @@ impl Wake for Wakeup {
     }
 }
 
+/// When a state machine needs its next turn, even if no message comes and no frontier moves.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum NextTurn {
+    /// At once: it has more to do, but lets other operators run first.
+    Now,
+    /// After the shortest pause: it has made progress, and now has to poll for more.
+    Soon,
+    /// After a pause that grows each time: it has polled in vain.
+    Later,
+    /// When the [waker](Poller::waker) is called.
+    WhenWoken,
+}
+
 /// Runs an operator again after a while, less often the longer it finds nothing.
 pub struct Poller {
     activator: Activator,
@@ -73,6 +86,19 @@ impl Poller {
     /// Records that the operator has found something to do: the next poll comes soon.
     pub fn found(&mut self) {
         self.interval.reset();
+    }
+
+    /// Runs the operator again at `next`. With `None` it waits for its input.
+    pub fn schedule(&mut self, next: Option<NextTurn>) {
+        if next != Some(NextTurn::Later) {
+            self.found();
+        }
+        match next {
+            Some(NextTurn::Now) => self.poll_now(),
+            Some(NextTurn::Soon | NextTurn::Later) => self.wait(),
+            Some(NextTurn::WhenWoken) => self.sleep(),
+            None => {}
+        }
     }
 
     /// Runs the operator again at once.

@@ -1,70 +1,31 @@
-//! The adapter for stateful steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
-//! then its watermark. Input of later epochs waits in a stash.
+//! The adapter for stateful steps, which have one operator for the whole run.
+//!
+//! The operator sees one epoch after the other, each with all its rows and then its watermark. Input of later epochs waits in a stash.
+//! The results of an epoch may not fit into memory, so the operator emits them in portions, one in each turn of the step.
 
+use super::epoch_buffer::{EpochBuffer, is_complete};
 use super::input_ends::InputEnds;
 use super::kept_rows::KeptRows;
 use super::merged_epochs::MergedEpochs;
-use super::poller::Poller;
+use super::poller::{NextTurn, Poller};
 use super::stale_keys::{StaleKeys, restore_row_index};
-use super::{RowOutput, Rows, Site, epoch_of, least, send};
+use super::{Rows, Site, least};
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Packet;
 use crate::state::operator_state::OperatorState;
 use crate::state::step_checkpoint::{StepCheckpointer, StepDelta};
-use arrow::datatypes::SchemaRef;
-use highwater_core::time::{Epoch, Report, Watermark};
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Action;
 use highwater_plan::operator::Output;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::{ParallelizationContract, Pipeline};
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
-use timely::dataflow::operators::{Capability, InputCapability};
-
-/// Input of an epoch that is not complete.
-#[derive(Default)]
-struct PendingEpoch {
-    capability: Option<Capability<Epoch>>,
-    /// A capability for the second output, which carries the operator's state.
-    step_deltas: Option<Capability<Epoch>>,
-    /// Batches, each with the index of its input.
-    packets: Vec<(usize, Packet)>,
-    reports: Vec<Report>,
-}
-
-impl PendingEpoch {
-    fn hold(&mut self, capability: &InputCapability<Epoch>, step_deltas: bool) {
-        self.capability.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 0));
-        if step_deltas {
-            self.step_deltas.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 1));
-        }
-    }
-}
-
-/// An input of a stateful step.
-pub struct StepInput<'scope, P> {
-    /// The rows of the input.
-    pub rows: Rows<'scope>,
-    /// Distribution of the rows to the workers: a pact of timely.
-    pub route: P,
-    /// The columns, weight included.
-    pub schema: SchemaRef,
-}
-
-/// What a step does before the run's first epoch.
-#[derive(Clone)]
-pub enum Prelude {
-    /// It emits its restored rows again, in a round at each of these times.
-    Replay(Range<Epoch>),
-    /// It repeats the past of a restored step, and so ends with that step's watermark.
-    Repetition(Watermark),
-}
 
 /// The outputs of a stateful step.
 pub struct StepOutputs<'scope> {
@@ -74,214 +35,328 @@ pub struct StepOutputs<'scope> {
     pub step_deltas: Stream<'scope, Epoch, Vec<StepDelta>>,
 }
 
-/// Builds a step whose operator sees complete epochs in order. `reports` are those of the sources that it depends on, sent to
-/// this worker. With a `checkpointer` the operator's state is kept in checkpoints.
-///
-/// The results of an epoch may not fit into memory, so the operator gives them in pieces: it is asked for the next one after
-/// the last was sent.
+/// Runs `step` on timely. Each of its `inputs` has the pact that distributes its rows to the workers. `reports` are those of the sources
+/// that it depends on, sent to this worker.
 pub fn stateful<'scope>(
-    step_inputs: Vec<StepInput<'scope, impl ParallelizationContract<Epoch, Packet>>>,
+    inputs: Vec<(Rows<'scope>, impl ParallelizationContract<Epoch, Packet>)>,
     reports: Stream<'scope, Epoch, Reports>,
-    mut watermarks: Watermarks,
-    site: Site,
-    state: Rc<RefCell<OperatorState>>,
-    checkpointer: Option<StepCheckpointer>,
-    prelude: Prelude,
+    mut step: StatefulStep,
 ) -> StepOutputs<'scope> {
-    let scope = reports.scope();
-    let mut builder = OperatorBuilder::new(site.name(), scope);
-    let mut inputs = Vec::new();
-    for StepInput { rows, route, schema } in step_inputs {
-        inputs.push((builder.new_input(rows, route), schema));
-    }
+    let site = Rc::clone(&step.site);
+    let mut builder = OperatorBuilder::new(site.name(), reports.scope());
+    let mut poller = Poller::new(reports.scope(), builder.operator_info().address);
+    let mut inputs = Vec::from_iter(inputs.into_iter().map(|(rows, pact)| builder.new_input(rows, pact)));
     let mut reports = builder.new_input(reports, Pipeline);
-    let (rows, stream) = builder.new_output();
-    let (step_deltas, delta_stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
-    let mut step_deltas: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<StepDelta>>> =
-        OutputBuilder::from(step_deltas);
-    let mut poller = Poller::new(scope, builder.operator_info().address);
-    let first = site.local.first_epoch();
-    site.finished_until(first);
-    state.borrow_mut().measure_if_due();
+    let (mut output, rows) = OutputPort::new(&mut builder);
+    let (mut deltas, step_deltas) = OutputPort::new(&mut builder);
+
     builder.build(move |capabilities| {
-        let mut stash: BTreeMap<Epoch, PendingEpoch> = BTreeMap::new();
-        let capability = capabilities.into_iter().next().filter(|_| first > 0);
-        let (mut replaying, rounds, last_mark) = match prelude {
-            Prelude::Replay(rounds) => (capability.map(|held| held.delayed(&rounds.start)), rounds, None),
-            Prelude::Repetition(mark) => {
-                stash.entry(first - 1).or_default().capability = capability.map(|held| held.delayed(&(first - 1)));
-                (None, 0..0, Some(mark))
-            }
-        };
-        let began = site.local.context.clock.wall();
-        let mut out = Output::default();
-        // true while the stash's first epoch is complete and the operator has more results of it
-        let mut has_more = false;
-        let mut mark = watermarks.current();
-        // A keyed function is told which timers fire because the input has ended. So that these are the same for epochs of any size, it
-        // first gets the last watermark of the rows, and the end when it has emitted all results of that.
-        let tells_end = matches!(site.local.plan.steps[site.id].action, Action::Keyed(_));
-        let mut is_end_due = false;
-        let (mut stale_keys, kept_rows) = (StaleKeys::of(&site), KeptRows::of_backfill(&site));
-        let mut merged_epochs = MergedEpochs::of(&site);
-        let mut input_ends = InputEnds::of(&site);
+        // A prelude has results before any message has come.
+        output.held = capabilities.into_iter().next();
+        output.release_before(step.unfinished_rows());
         move |frontiers| {
             let _busy = site.busy();
-            let mut state = state.borrow_mut();
-            replaying =
-                replaying.take().and_then(|capability| replay(capability, &rounds, &mut state, &mut rows, &site));
-            for (port, (batches, _)) in inputs.iter_mut().enumerate() {
-                batches.for_each(|capability, packet| {
-                    let stashed = stash.entry(epoch_of(&capability)).or_default();
-                    stashed.hold(&capability, checkpointer.is_some());
-                    stashed.packets.push((port, std::mem::take(packet)));
+            for (port, input) in inputs.iter_mut().enumerate() {
+                input.for_each(|message, packet| {
+                    deltas.hold(&message);
+                    step.on_batch(output.hold(&message), port, std::mem::take(packet));
                 });
             }
-            reports.for_each(|capability, batch| {
-                let stashed = stash.entry(epoch_of(&capability)).or_default();
-                stashed.hold(&capability, checkpointer.is_some());
-                stashed.reports.extend(batch.drain(..).map(|(_, report)| report));
+            reports.for_each(|message, reports| {
+                deltas.hold(&message);
+                step.on_reports(output.hold(&message), reports);
             });
-            if site.local.control.failed() {
-                stash.clear();
-                return;
-            }
-            if replaying.is_some() {
-                poller.found();
-                return poller.wait();
-            }
-            let least = least(frontiers);
-            let last_stashed = stash.keys().next_back().copied();
-            while let Some(mut entry) = stash.first_entry() {
-                match site.attempt(|| checkpointer.as_ref().map_or(Ok(false), StepCheckpointer::is_backpressured)) {
-                    Some(false) => poller.found(),
-                    Some(true) => {
-                        poller.wait();
-                        break;
-                    }
-                    None => return,
-                }
-                let epoch = *entry.key();
-                // a later epoch waits until all earlier ones are complete
-                if least.is_some_and(|least| epoch > least) {
-                    break;
-                }
-                let stashed = entry.get_mut();
-                let complete = least.is_none_or(|least| epoch < least);
-                // true if the operator is not told of the epoch's end
-                let mut is_merged = false;
-                let worked = site.attempt(|| {
-                    let operator = state.operator();
-                    for (port, mut packet) in stashed.packets.drain(..) {
-                        let rows = packet.take_selected(&inputs[port].1)?;
-                        site.counters.count_input(rows.num_rows());
-                        merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
-                        input_ends.iter_mut().for_each(|ends| ends.observe(port, rows.whole_batch()));
-                        match &mut stale_keys {
-                            _ if let Some(kept_rows) = kept_rows.as_ref().filter(|_| epoch < first) => {
-                                let completed = kept_rows.compare(&rows.into_batch()?, operator)?.completed;
-                                completed.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut out))?;
-                            }
-                            // rows of the past are no part of the snapshot
-                            Some(stale_keys) if epoch >= first => {
-                                let rows = stale_keys.on_batch(rows.into_batch()?);
-                                rows.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut out))?;
-                            }
-                            _ => operator.on_selected(port, rows, &mut out)?,
-                        }
-                        checkpointer
-                            .as_ref()
-                            .map_or(Ok(()), |checkpointer| checkpointer.write_part_early(epoch, operator))?;
-                    }
-                    if let Some(ends) = input_ends.as_mut().filter(|_| epoch >= first && last_stashed == Some(epoch)) {
-                        let is_drained = [0, 1].map(|port| frontiers[port].is_empty());
-                        ends.announce(is_drained, watermarks.end_with(&stashed.reports), operator, &site)?;
-                    }
-                    if let Some(stale_keys) = stale_keys.as_mut().filter(|_| complete && !has_more) {
-                        if epoch == first {
-                            restore_row_index(&site, &mut state)?;
-                        }
-                        stale_keys.on_epoch(&stashed.reports, &mut state)?;
-                    }
-                    let before = mark;
-                    if complete && !has_more {
-                        mark = match (watermarks.complete(stashed.reports.drain(..)), last_mark) {
-                            (_, Some(last)) if epoch + 1 == first => last,
-                            (mark, last) => mark.min(last.unwrap_or(Watermark::END)),
-                        };
-                        is_merged = merged_epochs
-                            .as_mut()
-                            .is_some_and(|merged| merged.continues_after(epoch, watermarks.checkpoint(), &mut state));
-                    }
-                    let operator = state.operator();
-                    if complete && !has_more && !is_merged {
-                        operator.on_clock(if epoch < first { began } else { watermarks.processing_time() });
-                        is_end_due = tells_end && mark == Watermark::END && watermarks.highest_reached() > before;
-                        let given = if is_end_due { watermarks.highest_reached() } else { mark };
-                        operator.on_epoch(epoch, site.local.plan.steps[site.id].operator_mark(given), &mut out)?;
-                    }
-                    has_more = complete && !is_merged && operator.emit_next(&mut out)?;
-                    if !has_more && std::mem::take(&mut is_end_due) {
-                        operator.on_epoch(epoch, Watermark::END, &mut out)?;
-                        has_more = true;
-                    }
-                    if complete {
-                        site.counters.complete(mark, operator.take_late_rows());
-                    }
-                    Ok(())
-                });
-                if worked.is_none() {
-                    return;
-                }
-                state.measure_if_due();
-                let capability = stashed.capability.as_ref().expect("whatever made the entry brought a capability");
-                if let Some(checkpointer) = checkpointer.as_ref().filter(|_| epoch >= first && !state.is_index()) {
-                    site.local.recorder.add_results(&checkpointer.name, epoch, &out);
-                }
-                send(&mut rows, capability, &mut out, &site.counters);
-                if has_more {
-                    poller.poll_now();
-                }
-                if has_more || !complete {
-                    break;
-                }
-                if !is_merged && site.attempt(|| state.end_epoch(mark, watermarks.has_ended())).is_none() {
-                    return;
-                }
-                if let (Some(checkpointer), Some(capability), true) =
-                    (&checkpointer, &stashed.step_deltas, watermarks.checkpoint())
-// The records that a follower stages wait for its first commit.
-&& !(checkpointer.outbox.is_some() && site.local.mode.is_before_takeover(epoch))
-                {
-                    let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
-                        return;
-                    };
-                    step_deltas.activate().session_with_builder(capability).give_container(&mut vec![step_delta]);
-                }
-                entry.remove();
-                site.finished_until(first.max(epoch + 1));
-            }
+
+            let is_drained = [0, 1].map(|port| frontiers[port].is_empty());
+            poller.schedule(step.on_frontier(least(frontiers), is_drained, &mut |epoch, emitted| match emitted {
+                Emitted::Rows(out) => output.send_rows(&output.at(epoch), out, &site.counters),
+                Emitted::Delta(delta) => deltas.send(&deltas.at(epoch), [vec![delta]]),
+            }));
+            output.release_before(step.unfinished_rows());
+            deltas.release_before(step.unfinished_deltas());
         }
     });
-    StepOutputs { rows: stream, step_deltas: delta_stream }
+    StepOutputs { rows, step_deltas }
 }
 
-/// Sends restored rows again, for the steps that rebuild their state from them. Each round has one of the times `rounds`, and
-/// waits until the whole dataflow has finished the one before. Returns the capability for the next round, if there is one.
-fn replay(
-    capability: Capability<Epoch>,
-    rounds: &Range<Epoch>,
-    state: &mut OperatorState,
-    rows: &mut RowOutput,
-    site: &Site,
-) -> Option<Capability<Epoch>> {
-    let round = *capability.time();
-    if site.local.probe.less_than(&round) && !site.local.control.failed() {
-        return Some(capability);
+/// A stateful step on one worker.
+pub struct StatefulStep {
+    site: Rc<Site>,
+    state: Rc<RefCell<OperatorState>>,
+    checkpointer: Option<StepCheckpointer>,
+    watermarks: Watermarks,
+    prelude: Prelude,
+    /// The time of the next round, while restored rows are replayed.
+    replay_round: Option<Epoch>,
+    /// The first epoch of the run. Earlier ones carry restored rows and backfills.
+    first: Epoch,
+    /// The processing time of those earlier epochs.
+    began: Micros,
+    /// The input of unfinished epochs. Each batch has the index of its input.
+    stash: EpochBuffer<(usize, Packet)>,
+    /// How far the earliest of them is.
+    phase: Phase,
+    /// The watermark at the end of the last complete epoch.
+    mark: Watermark,
+    out: Output,
+    stale_keys: Option<StaleKeys>,
+    kept_rows: Option<KeptRows>,
+    merged_epochs: Option<MergedEpochs>,
+    input_ends: Option<InputEnds>,
+}
+
+/// What a step does before the run's first epoch.
+pub enum Prelude {
+    /// It emits its restored rows again, in a round at each of these times.
+    Replay(Range<Epoch>),
+    /// It repeats the past of a restored step, and so ends with that step's watermark.
+    Repetition(Watermark),
+}
+
+/// The stages that an epoch passes through.
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    /// More rows may come.
+    Open,
+    /// The epoch is complete, and the operator may have more results. If `is_end_due`, it then still has to get [`Watermark::END`].
+    Emitting { is_end_due: bool },
+    /// All results are emitted.
+    Done,
+    /// The epoch is complete, but the operator takes it and the next one for a single epoch.
+    Merged,
+}
+
+/// A result of a step. It is handed over at once, so that later steps need not wait while this one spills or takes its delta.
+enum Emitted<'a> {
+    /// Rows, which the receiver takes out.
+    Rows(&'a mut Output),
+    /// The step's part of a checkpoint.
+    Delta(StepDelta),
+}
+
+impl StatefulStep {
+    /// The step at `site`, with the operator in `state`. With a `checkpointer` that state is kept in checkpoints.
+    pub fn new(
+        site: Site,
+        state: Rc<RefCell<OperatorState>>,
+        watermarks: Watermarks,
+        checkpointer: Option<StepCheckpointer>,
+        prelude: Prelude,
+    ) -> Self {
+        let first = site.local.first_epoch();
+        site.finished_until(first);
+        state.borrow_mut().measure_if_due();
+
+        let mut stash = EpochBuffer::new();
+        let mut replay_round = None;
+        match &prelude {
+            Prelude::Replay(rounds) => replay_round = (first > 0).then_some(rounds.start),
+            // The last epoch of the past brings the restored watermark, so it has to end even if it has no input.
+            Prelude::Repetition(_) => _ = stash.of(first - 1),
+        }
+        StatefulStep {
+            state,
+            checkpointer,
+            prelude,
+            replay_round,
+            first,
+            began: site.local.context.clock.wall(),
+            stash,
+            phase: Phase::Open,
+            mark: watermarks.current(),
+            watermarks,
+            out: Output::default(),
+            stale_keys: StaleKeys::of(&site),
+            kept_rows: KeptRows::of_backfill(&site),
+            merged_epochs: MergedEpochs::of(&site),
+            input_ends: InputEnds::of(&site),
+            site: Rc::new(site),
+        }
     }
-    let mut out = Output::default();
-    let has_more = site.attempt(|| state.replay(round - rounds.start, rounds.end - rounds.start, &mut out))?;
-    send(rows, &capability, &mut out, &site.counters);
-    has_more.then(|| capability.delayed(&(round + 1)))
+
+    fn on_batch(&mut self, epoch: Epoch, port: usize, packet: Packet) {
+        self.stash.of(epoch).items.push((port, packet));
+    }
+
+    fn on_reports(&mut self, epoch: Epoch, reports: &mut Reports) {
+        self.stash.add_reports(epoch, reports);
+    }
+
+    /// Works through the stash as far as `frontier` allows. `is_drained` tells which of a join's two inputs have ended.
+    fn on_frontier(
+        &mut self,
+        frontier: Option<Epoch>,
+        is_drained: [bool; 2],
+        emit: &mut dyn FnMut(Epoch, Emitted),
+    ) -> Option<NextTurn> {
+        let site = Rc::clone(&self.site);
+        self.replay_round = self.replay_round.and_then(|round| self.replay(round, emit));
+        if site.local.control.failed() {
+            self.stash.clear();
+            return None;
+        }
+        if self.replay_round.is_some() {
+            return Some(NextTurn::Soon);
+        }
+
+        let mut retry = NextTurn::Later;
+        while let Some(epoch) = self.stash.first_epoch() {
+            if site.attempt(|| self.checkpointer.as_ref().map_or(Ok(false), StepCheckpointer::is_backpressured))? {
+                return Some(retry);
+            }
+            retry = NextTurn::Soon;
+            // An earlier epoch may still get rows, although it has had none so far.
+            if frontier.is_some_and(|frontier| frontier < epoch) {
+                break;
+            }
+
+            site.attempt(|| {
+                self.apply_input(epoch, is_drained)?;
+                if is_complete(epoch, frontier) { self.next_portion(epoch) } else { Ok(()) }
+            })?;
+            self.emit_rows(epoch, emit);
+
+            match self.phase {
+                Phase::Open => break,
+                Phase::Emitting { .. } => return Some(NextTurn::Now),
+                Phase::Done => {
+                    site.attempt(|| self.state.borrow_mut().end_epoch(self.mark, self.watermarks.has_ended()))?;
+                }
+                Phase::Merged => {}
+            }
+            if let Some(checkpointer) = self.checkpointer_for(epoch) {
+                let delta = site.attempt(|| checkpointer.step_delta(epoch, self.mark, &mut self.state.borrow_mut()))?;
+                emit(epoch, Emitted::Delta(delta));
+            }
+            self.stash.pop_complete(frontier);
+            self.phase = Phase::Open;
+            site.finished_until(self.first.max(epoch + 1));
+        }
+        None
+    }
+
+    /// The earliest epoch in which the step may emit rows without further input.
+    fn unfinished_rows(&self) -> Option<Epoch> {
+        self.replay_round.into_iter().chain(self.stash.first_epoch()).min()
+    }
+
+    /// The same for its deltas.
+    fn unfinished_deltas(&self) -> Option<Epoch> {
+        self.checkpointer.as_ref().and(self.stash.first_epoch())
+    }
+
+    /// Emits the restored rows of `round` again, for the steps that rebuild their state from them. Returns the round that is due next.
+    fn replay(&mut self, round: Epoch, emit: &mut dyn FnMut(Epoch, Emitted)) -> Option<Epoch> {
+        let Prelude::Replay(Range { start, end }) = self.prelude else { return None };
+        // Only one round may be in memory, so it waits until the whole dataflow has finished the one before.
+        if self.site.local.probe.less_than(&round) && !self.site.local.control.failed() {
+            return Some(round);
+        }
+        let has_more =
+            self.site.attempt(|| self.state.borrow_mut().replay(round - start, end - start, &mut self.out))?;
+        emit(round, Emitted::Rows(&mut self.out));
+        has_more.then_some(round + 1)
+    }
+
+    /// Gives the operator the rows of `epoch` that have come so far, and tells it of inputs that have ended.
+    fn apply_input(&mut self, epoch: Epoch, is_drained: [bool; 2]) -> Result<()> {
+        let mut state = self.state.borrow_mut();
+        let is_live = epoch >= self.first;
+        let is_last_stashed = self.stash.last_epoch() == Some(epoch);
+        let input = self.stash.of(epoch);
+
+        for (port, mut packet) in input.items.drain(..) {
+            let rows = packet.take_selected(&state.inputs[port])?;
+            self.site.counters.count_input(rows.num_rows());
+            self.merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
+            self.input_ends.iter_mut().for_each(|ends| ends.observe(port, rows.whole_batch()));
+
+            let operator = state.operator();
+            if !is_live && let Some(kept_rows) = &self.kept_rows {
+                let completed = kept_rows.compare(&rows.into_batch()?, operator)?.completed;
+                completed.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut self.out))?;
+            } else if is_live && let Some(stale_keys) = &mut self.stale_keys {
+                // Rows of the past are no part of a snapshot, so their keys are not noted.
+                let rows = stale_keys.on_batch(rows.into_batch()?);
+                rows.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut self.out))?;
+            } else {
+                operator.on_selected(port, rows, &mut self.out)?;
+            }
+            self.checkpointer.iter().try_for_each(|checkpointer| checkpointer.write_part_early(epoch, operator))?;
+        }
+
+        // An input that has ended may still have rows in a later epoch of the stash.
+        if let Some(ends) = self.input_ends.as_mut().filter(|_| is_live && is_last_stashed) {
+            ends.announce(is_drained, self.watermarks.end_with(&input.reports), state.operator(), &self.site)?;
+        }
+        Ok(())
+    }
+
+    /// Asks the operator for the next portion of the results of the complete `epoch`.
+    fn next_portion(&mut self, epoch: Epoch) -> Result<()> {
+        if self.phase == Phase::Open {
+            self.phase = self.close(epoch)?;
+        }
+        let mut state = self.state.borrow_mut();
+        let operator = state.operator();
+        if let Phase::Emitting { is_end_due } = self.phase
+            && !operator.emit_next(&mut self.out)?
+        {
+            self.phase = Phase::Done;
+            if is_end_due {
+                operator.on_epoch(epoch, Watermark::END, &mut self.out)?;
+                self.phase = Phase::Emitting { is_end_due: false };
+            }
+        }
+        self.site.counters.complete(self.mark, operator.take_late_rows());
+        Ok(())
+    }
+
+    /// Derives the watermark of the complete `epoch` from its reports, and passes it to the operator unless the epoch is merged.
+    fn close(&mut self, epoch: Epoch) -> Result<Phase> {
+        let mut state = self.state.borrow_mut();
+        let reports = &mut self.stash.of(epoch).reports;
+        if let Some(stale_keys) = &mut self.stale_keys {
+            if epoch == self.first {
+                restore_row_index(&self.site, &mut state)?;
+            }
+            stale_keys.on_epoch(reports, &mut state)?;
+        }
+
+        let before = self.mark;
+        self.mark = self.watermarks.complete(reports.drain(..));
+        if let Prelude::Repetition(last) = self.prelude {
+            self.mark = if epoch + 1 == self.first { last } else { self.mark.min(last) };
+        }
+        let is_checkpoint = self.watermarks.checkpoint();
+        if self.merged_epochs.as_mut().is_some_and(|merged| merged.continues_after(epoch, is_checkpoint, &mut state)) {
+            return Ok(Phase::Merged);
+        }
+
+        // A keyed function is told which timers fire because the input has ended. So that these are the same for epochs of any size, it
+        // first gets the last watermark of the rows, and the end when it has emitted all results of that.
+        let step = &self.site.local.plan.steps[self.site.id];
+        let is_at_end = matches!(step.action, Action::Keyed(_)) && self.mark == Watermark::END;
+        let is_end_due = is_at_end && self.watermarks.highest_reached() > before;
+        let mark = if is_end_due { self.watermarks.highest_reached() } else { self.mark };
+        state.operator().on_clock(if epoch < self.first { self.began } else { self.watermarks.processing_time() });
+        state.operator().on_epoch(epoch, step.operator_mark(mark), &mut self.out)?;
+        Ok(Phase::Emitting { is_end_due })
+    }
+
+    /// Passes on the operator's results. During a handover they are recorded, so that a follower can compare its own.
+    fn emit_rows(&mut self, epoch: Epoch, emit: &mut dyn FnMut(Epoch, Emitted)) {
+        let mut state = self.state.borrow_mut();
+        state.measure_if_due();
+        if let Some(checkpointer) = self.checkpointer.as_ref().filter(|_| epoch >= self.first && !state.is_index()) {
+            self.site.local.recorder.add_results(&checkpointer.name, epoch, &self.out);
+        }
+        emit(epoch, Emitted::Rows(&mut self.out));
+    }
+
+    /// The checkpointer, if `epoch` has just ended and needs a delta. The records that a follower stages wait for its first commit.
+    fn checkpointer_for(&self, epoch: Epoch) -> Option<&StepCheckpointer> {
+        let checkpointer = self.checkpointer.as_ref().filter(|_| self.watermarks.checkpoint())?;
+        (checkpointer.outbox.is_none() || !self.site.local.mode.is_before_takeover(epoch)).then_some(checkpointer)
+    }
 }
