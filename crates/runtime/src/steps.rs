@@ -270,3 +270,152 @@ pub fn until_the_end<'scope>(input: Rows<'scope>, site: Site, mut operator: impl
     });
     stream
 }
+
+/// What the tests of the state machines share.
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::context::checkpoints::Checkpoints;
+    use crate::context::mode::Mode;
+    use crate::context::testing::plan_of;
+    use crate::epochs::reports::Reports;
+    use crate::epochs::watermarks::Watermarks;
+    use crate::operators::StepOperator;
+    use crate::process::io_thread::{IoThread, Offload};
+    use crate::state::operator_state::OperatorState;
+    use crate::state::step_checkpoint::{Outbox, SharedOutbox};
+    use arrow::array::Int64Array;
+    use highwater_checkpoint::object::ObjectRef;
+    use highwater_checkpoint::store::Store;
+    use highwater_core::batch::{Batch, batch_of};
+    use highwater_core::state::{Delta, Table};
+    use highwater_core::time::{Micros, Report};
+    use highwater_plan::operator::MultiInputOperator;
+    use highwater_start::beginning::Beginning;
+    use std::cell::RefCell;
+    use std::collections::VecDeque;
+    use std::rc::Rc;
+    use std::sync::mpsc::{Receiver, Sender, channel};
+
+    /// The site of a view of one column, whose source is step 0, in a run from epoch `first` on. Each background job takes two polls.
+    pub fn site(first: Epoch) -> Site {
+        let plan = plan_of(
+            "SET 'unbounded_state' = 'true';
+            CREATE TABLE bid (price BIGINT) WITH ('connector' = 'nexmark');
+            CREATE MATERIALIZED VIEW prices AS SELECT price FROM bid;",
+        );
+        let (id, _) = plan.views().next().unwrap();
+        let checkpoints =
+            Checkpoints::for_reading(Store::in_memory("test"), Beginning { first, ..Beginning::default() });
+        let mode = Mode::Durable(Arc::new(Checkpoints { offload: Offload::Inline(Arc::new(|| 1)), ..checkpoints }));
+        let local = Local { mode, ..Local::for_tests(plan) };
+        Site { id, input: Arc::clone(&local.plan.steps[id].schema), counters: local.counters(id), local }
+    }
+
+    /// Follows the source of [`site`].
+    pub fn watermarks() -> Watermarks {
+        Watermarks::new(&[0], 1, 0)
+    }
+
+    /// The report of that source for an epoch that ends at watermark `mark`.
+    pub fn reports(mark: Micros, checkpoint: bool) -> Reports {
+        let report = Report {
+            source: 0,
+            worker: 0,
+            splits: Vec::new(),
+            cursors: Vec::new(),
+            reached: Watermark::at(mark),
+            floor: None,
+            ceiling: None,
+            grows: false,
+            waits: false,
+            waking: false,
+            loading: false,
+            when_all_idle: Watermark::NONE,
+            wall: 0,
+            checkpoint,
+            ended: false,
+            last: false,
+            reset: None,
+        };
+        vec![(0, report)]
+    }
+
+    /// A batch of `count` different rows for the step at `site`.
+    pub fn rows(site: &Site, count: usize) -> Batch {
+        let prices = Int64Array::from_iter_values(0..count as i64);
+        batch_of(Arc::clone(&site.input), vec![Arc::new(prices)], count).unwrap()
+    }
+
+    /// An outbox whose parts are all called `part`, and are written after `polls` calls without a result.
+    pub fn outbox(site: &Site, polls: usize) -> SharedOutbox {
+        let write = |_| Ok(ObjectRef { path: "part".into(), ..ObjectRef::default() });
+        let parts = IoThread::start("parts", &Offload::Inline(Arc::new(move || polls)), write).unwrap();
+        Rc::new(RefCell::new(Outbox::new(0, &[], parts, usize::MAX, site.local.budget.staged.reserve())))
+    }
+
+    /// An operator that emits each batch of a complete epoch as one portion, and keeps all batches. It refuses one of 13 rows.
+    struct Echo {
+        unsent: VecDeque<Batch>,
+        delta: Delta,
+        calls: Sender<String>,
+    }
+
+    /// The state of an [`Echo`] at `site`, and the calls that it gets.
+    pub fn echo(site: &Site) -> (OperatorState, Receiver<String>) {
+        let (calls, received) = channel();
+        let operator = Box::new(Echo { unsent: VecDeque::new(), delta: Delta::new(), calls });
+        let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
+        (OperatorState::new(site.id, operator, true, &site.local), received)
+    }
+
+    impl MultiInputOperator for Echo {
+        fn on_batch(&mut self, _: usize, batch: Batch, _: &mut Output) -> Result<()> {
+            if batch.num_rows() == 13 {
+                return Err(Error::invalid("13 rows"));
+            }
+            _ = self.calls.send(format!("batch of {}", batch.num_rows()));
+            self.delta.push(Table::new("rows", batch.clone(), Vec::new()));
+            self.unsent.push_back(batch);
+            Ok(())
+        }
+
+        fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
+            _ = self.calls.send(format!("end of {epoch} at {}", mark.micros()));
+            Ok(())
+        }
+
+        fn emit_next(&mut self, out: &mut Output) -> Result<bool> {
+            self.unsent.pop_front().into_iter().for_each(|batch| out.push(batch));
+            Ok(!self.unsent.is_empty())
+        }
+
+        fn take_late_rows(&mut self) -> u64 {
+            0
+        }
+
+        fn track(&mut self) {}
+
+        fn delta(&mut self) -> Result<Delta> {
+            Ok(std::mem::take(&mut self.delta))
+        }
+
+        fn restore(&mut self, saved: Delta) -> Result<()> {
+            self.unsent.extend(saved.into_iter().map(|table| table.rows));
+            Ok(())
+        }
+
+        fn restored(&mut self, _: Watermark) -> Result<()> {
+            Ok(())
+        }
+
+        fn replay_restored(&mut self, out: &mut Output) -> Result<()> {
+            self.unsent.drain(..).for_each(|batch| out.push(batch));
+            Ok(())
+        }
+
+        fn snapshot(&mut self) -> Result<Delta> {
+            unreachable!("the state of these tests neither spills nor is folded")
+        }
+    }
+}

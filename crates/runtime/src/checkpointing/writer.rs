@@ -387,3 +387,106 @@ pub fn part_writer(
         },
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
+    use crate::steps::Site;
+    use crate::steps::tests::{echo, outbox, reports, rows, site};
+    use highwater_plan::operator::Output;
+    use std::sync::mpsc::{Sender, channel};
+
+    /// The writer of the worker of `site`, and the sender for parts of key logs.
+    fn writer_at(site: &Site, outbox: Option<SharedOutbox>) -> (Writer, Sender<ObjectRef>) {
+        let (sender, log_parts) = channel();
+        let outboxes = Vec::from_iter(outbox.map(|outbox| (site.id, outbox)));
+        let checkpoints = site.local.mode.checkpoints_to().unwrap();
+        (Writer::new(outboxes, log_parts, &site.local, checkpoints, Waker::noop().clone()).unwrap(), sender)
+    }
+
+    /// The delta for `epoch` of a state called `name` that has `count` new rows.
+    fn deltas(site: &Site, epoch: Epoch, name: &str, count: usize, outbox: Option<SharedOutbox>) -> Vec<StepDelta> {
+        let (mut state, _) = echo(site);
+        state.operator().on_batch(0, rows(site, count), &mut Output::default()).unwrap();
+        let checkpointer = StepCheckpointer { step: site.id, name: name.into(), outbox };
+        vec![checkpointer.step_delta(epoch, Watermark::NONE, &mut state).unwrap()]
+    }
+
+    /// Gives `writer` turns at `frontier` for as long as it asks for them. Returns its acknowledgements.
+    fn settle(writer: &mut Writer, frontier: Epoch) -> Vec<(Epoch, Ack)> {
+        let mut acks = Vec::new();
+        let is_settled = |_| writer.on_frontier(Some(frontier), &mut |epoch, ack| acks.push((epoch, ack))).is_none();
+        assert!((0..100).any(is_settled));
+        acks
+    }
+
+    fn paths(acks: &[(Epoch, Ack)]) -> Vec<(Epoch, &str)> {
+        acks.iter().flat_map(|(epoch, ack)| ack.objects.iter().map(|object| (*epoch, object.path.as_str()))).collect()
+    }
+
+    #[test]
+    fn a_checkpoint_is_acknowledged_once_its_epoch_is_complete_and_its_object_is_stored() {
+        let site = site(0);
+        let (mut writer, _) = writer_at(&site, None);
+        let is_stored = || site.local.mode.checkpoints_to().unwrap().store.get("g0/e3/w0.hw").unwrap().is_some();
+        writer.on_reports(3, &mut reports(0, true));
+        writer.on_deltas(3, &mut deltas(&site, 3, "one", 1, None));
+        // Another step may still send a delta, or a sink has not flushed.
+        assert!(settle(&mut writer, 3).is_empty());
+
+        writer.on_deltas(3, &mut deltas(&site, 3, "other", 1, None));
+        assert_eq!(writer.on_frontier(Some(4), &mut |_, _| panic!("too early")), Some(NextTurn::WhenWoken));
+        assert!(!is_stored());
+        assert_eq!(writer.unfinished(), Some(3));
+
+        let acks = settle(&mut writer, 4);
+        assert!(is_stored());
+        assert_eq!(paths(&acks), [(3, "g0/e3/w0.hw")]);
+        assert_eq!(acks[0].1.objects[0].sections.len(), 2);
+        assert_eq!(writer.unfinished(), None);
+    }
+
+    #[test]
+    fn a_delta_between_checkpoints_holds_no_epoch_and_is_stored_with_the_next_one() {
+        let site = site(0);
+        let (mut writer, _) = writer_at(&site, None);
+        writer.on_reports(0, &mut reports(0, false));
+        writer.on_deltas(0, &mut deltas(&site, 0, "ended", 1, None));
+        assert!(settle(&mut writer, 1).is_empty());
+        assert_eq!(writer.unfinished(), None);
+
+        writer.on_reports(1, &mut reports(0, true));
+        let acks = settle(&mut writer, 2);
+        assert_eq!(paths(&acks), [(1, "g0/e1/w0.hw")]);
+        assert_eq!(acks[0].1.objects[0].sections[0].step, "ended");
+    }
+
+    #[test]
+    fn a_checkpoint_waits_for_the_parts_of_its_staged_records_and_so_does_the_next_one() {
+        let site = site(0);
+        let outbox = outbox(&site, 10);
+        let (mut writer, _) = writer_at(&site, Some(outbox.clone()));
+        writer.on_deltas(0, &mut deltas(&site, 0, "sink", PART_BYTES_MIN / 8, Some(outbox)));
+        writer.on_reports(0, &mut reports(0, true));
+        writer.on_reports(1, &mut reports(0, true));
+        let turns = [(); 5].map(|()| writer.on_frontier(Some(2), &mut |_, _| panic!("too early")));
+        assert_eq!(turns[4], Some(NextTurn::Later));
+
+        let acks = settle(&mut writer, 2);
+        assert_eq!(Vec::from_iter(acks.iter().map(|(epoch, _)| *epoch)), [0, 1]);
+        assert_eq!(paths(&acks), [(0, "part")]);
+    }
+
+    #[test]
+    fn a_part_of_a_key_log_belongs_to_the_first_checkpoint_at_or_after_its_epoch() {
+        let (mut writer, log_parts) = writer_at(&site(0), None);
+        for epoch in 0..4 {
+            log_parts.send(ObjectRef { path: format!("of {epoch}"), epoch, ..ObjectRef::default() }).unwrap();
+            writer.on_reports(epoch, &mut reports(0, epoch % 2 == 1));
+        }
+        let acks = settle(&mut writer, 4);
+        assert_eq!(paths(&acks), [(1, "of 0"), (1, "of 1"), (3, "of 2"), (3, "of 3")]);
+        assert!(acks.iter().all(|(epoch, ack)| ack.objects.iter().all(|object| object.epoch == *epoch)));
+    }
+}

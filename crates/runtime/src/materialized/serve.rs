@@ -285,3 +285,81 @@ impl ViewServer {
         self.has_published = true;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::steps::tests::{reports, rows, site, watermarks};
+    use std::time::Duration;
+
+    /// The server of one view, in a run from epoch `first` on.
+    fn server(first: Epoch) -> ViewServer {
+        let site = site(first);
+        let store = Arc::new(ViewStore::of(&site.local.plan, true));
+        let view = View::open(site.clone(), watermarks(), None).unwrap();
+        ViewServer::new(vec![view], store, Rc::default(), Rc::default(), &site.local)
+    }
+
+    fn insert(server: &mut ViewServer, epoch: Epoch, count: usize) {
+        server.on_batch(epoch, 0, &mut Packet::Rows(rows(&server.views[0].site, count)));
+    }
+
+    /// The epoch and the number of rows that a query sees after a turn at `frontier`.
+    fn shown_at(server: &mut ViewServer, frontier: Option<Epoch>) -> Option<(Epoch, usize)> {
+        server.on_frontier(frontier, &mut |_, _| {}).unwrap();
+        server.store.snapshot(Duration::ZERO).0.map(|snapshot| (snapshot.epoch, snapshot.views[0].0.count()))
+    }
+
+    #[test]
+    fn rows_are_shown_when_their_epoch_is_complete() {
+        let mut server = server(0);
+        insert(&mut server, 0, 1);
+        insert(&mut server, 1, 10);
+        insert(&mut server, 2, 100);
+        assert_eq!(shown_at(&mut server, Some(0)), None);
+        assert_eq!(shown_at(&mut server, Some(1)), Some((0, 1)));
+        assert_eq!(shown_at(&mut server, Some(1)), Some((0, 1)));
+        assert_eq!(shown_at(&mut server, Some(2)), Some((1, 11)));
+        assert_eq!(shown_at(&mut server, Some(9)), Some((8, 111)));
+    }
+
+    #[test]
+    fn a_partial_epoch_is_shown_with_the_next_whole_one_or_at_the_end() {
+        let mut server = server(0);
+        server.partial_epochs.watch();
+        insert(&mut server, 0, 1);
+        server.partial_epochs.insert(1);
+        insert(&mut server, 1, 10);
+        assert_eq!(shown_at(&mut server, Some(2)), Some((0, 1)));
+        // The whole epoch has no input.
+        assert_eq!(shown_at(&mut server, Some(3)), Some((2, 11)));
+
+        server.partial_epochs.insert(3);
+        insert(&mut server, 3, 100);
+        assert_eq!(shown_at(&mut server, Some(4)), Some((2, 11)));
+        assert_eq!(shown_at(&mut server, None), Some((3, 111)));
+        assert!(server.store.ended());
+    }
+
+    #[test]
+    fn restored_rows_are_shown_together_as_the_epoch_before_the_first_one() {
+        let mut server = server(5);
+        insert(&mut server, 0, 1);
+        assert_eq!(shown_at(&mut server, Some(1)), None);
+        // The next round of the replay waits until this one is finished.
+        assert_eq!(server.stash.first_epoch(), Some(4));
+        insert(&mut server, 1, 10);
+        assert_eq!(shown_at(&mut server, Some(4)), None);
+        assert_eq!(shown_at(&mut server, Some(5)), Some((4, 11)));
+    }
+
+    #[test]
+    fn a_view_hands_in_its_watermark_at_checkpoints_only() {
+        let mut server = server(0);
+        (0..4).for_each(|epoch| server.on_reports(epoch, &mut reports(epoch as i64 * 10, epoch % 2 == 1)));
+        let mut deltas = Vec::new();
+        server.on_frontier(Some(3), &mut |epoch, delta| deltas.push((epoch, delta.mark.micros()))).unwrap();
+        assert_eq!(deltas, [(1, 10)]);
+        assert_eq!(server.checkpoints.first(), Some(&3));
+    }
+}

@@ -360,3 +360,120 @@ impl StatefulStep {
         (checkpointer.outbox.is_none() || !self.site.local.mode.is_before_takeover(epoch)).then_some(checkpointer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::step_checkpoint::SharedOutbox;
+    use crate::steps::tests::{echo, outbox, reports, rows, site, watermarks};
+    use highwater_core::state::Table;
+    use std::sync::mpsc::Receiver;
+
+    /// A step over an operator that echoes its input.
+    struct Harness {
+        step: StatefulStep,
+        calls: Receiver<String>,
+    }
+
+    impl Harness {
+        fn new(site: Site, outbox: Option<SharedOutbox>, prelude: Prelude) -> Self {
+            let (state, calls) = echo(&site);
+            let checkpointer = Some(StepCheckpointer { step: site.id, name: "echo".into(), outbox });
+            let state = Rc::new(RefCell::new(state));
+            Harness { step: StatefulStep::new(site, state, watermarks(), checkpointer, prelude), calls }
+        }
+
+        /// Gives the step a batch of each of the `sizes` in `epoch`, and a report with ten times the epoch as its watermark.
+        fn feed(&mut self, epoch: Epoch, sizes: &[usize], checkpoint: bool) {
+            for size in sizes {
+                self.step.on_batch(epoch, 0, Packet::Rows(rows(&self.step.site, *size)));
+            }
+            self.step.on_reports(epoch, &mut reports(epoch as Micros * 10, checkpoint));
+        }
+
+        /// One turn at `frontier`: the operator's calls and the step's results in their order, and the next turn.
+        fn turn(&mut self, frontier: Epoch) -> (String, Option<NextTurn>) {
+            let mut events = Vec::new();
+            let next = self.step.on_frontier(Some(frontier), [false; 2], &mut |epoch, emitted| {
+                events.extend(self.calls.try_iter());
+                match emitted {
+                    Emitted::Rows(out) => {
+                        events.extend(out.drain().map(|rows| format!("{} out in {epoch}", rows.num_rows())))
+                    }
+                    Emitted::Delta(_) => events.push(format!("delta in {epoch}")),
+                }
+            });
+            events.extend(self.calls.try_iter());
+            (events.join(", "), next)
+        }
+    }
+
+    #[test]
+    fn rows_of_a_later_epoch_wait_for_the_earlier_one() {
+        let mut test = Harness::new(site(0), None, Prelude::Replay(0..0));
+        test.feed(1, &[5], false);
+        assert_eq!(test.turn(0), ("".into(), None));
+        test.feed(0, &[3], false);
+        assert_eq!(test.turn(0), ("batch of 3".into(), None));
+        assert_eq!(test.step.unfinished_rows(), Some(0));
+
+        assert_eq!(test.turn(1), ("end of 0 at 0, 3 out in 0, batch of 5".into(), None));
+        assert_eq!(test.step.unfinished_rows(), Some(1));
+        assert_eq!(test.turn(2), ("end of 1 at 10, 5 out in 1".into(), None));
+        assert_eq!(test.step.unfinished_rows(), None);
+    }
+
+    #[test]
+    fn the_delta_follows_the_last_portion_and_precedes_the_next_epoch() {
+        let mut test = Harness::new(site(0), None, Prelude::Replay(0..0));
+        test.feed(0, &[1, 2], true);
+        test.feed(1, &[3], false);
+        assert_eq!(test.turn(2), ("batch of 1, batch of 2, end of 0 at 0, 1 out in 0".into(), Some(NextTurn::Now)));
+        assert_eq!(test.step.unfinished_deltas(), Some(0));
+        assert_eq!(test.turn(2), ("2 out in 0, delta in 0, batch of 3, end of 1 at 10, 3 out in 1".into(), None));
+    }
+
+    #[test]
+    fn a_sink_with_a_full_backlog_takes_no_rows_and_polls() {
+        let site = site(0);
+        let outbox = outbox(&site, 0);
+        let mut test = Harness::new(site, Some(Rc::clone(&outbox)), Prelude::Replay(0..0));
+        test.feed(0, &[1], false);
+        outbox.borrow_mut().is_backlog_full = true;
+        assert_eq!(test.turn(1), ("".into(), Some(NextTurn::Later)));
+        outbox.borrow_mut().is_backlog_full = false;
+        assert_eq!(test.turn(1), ("batch of 1, end of 0 at 0, 1 out in 0".into(), None));
+    }
+
+    #[test]
+    fn restored_rows_are_replayed_before_the_first_epoch() {
+        let mut test = Harness::new(site(5), None, Prelude::Replay(2..3));
+        let restored = Table::new("rows", rows(&test.step.site, 7), Vec::new());
+        test.step.state.borrow_mut().operator().restore(vec![restored]).unwrap();
+        test.feed(5, &[1], false);
+        assert_eq!((test.step.unfinished_rows(), test.step.unfinished_deltas()), (Some(2), Some(5)));
+        assert_eq!(test.turn(5), ("7 out in 2, batch of 1".into(), None));
+        assert_eq!(test.step.unfinished_rows(), Some(5));
+    }
+
+    #[test]
+    fn a_repetition_ends_at_the_restored_watermark_and_never_passes_it() {
+        let mut behind = Harness::new(site(5), None, Prelude::Repetition(Watermark::at(25)));
+        behind.feed(2, &[], false);
+        assert_eq!(behind.turn(5).0, "end of 2 at 20, end of 4 at 25");
+
+        let mut ahead = Harness::new(site(5), None, Prelude::Repetition(Watermark::at(25)));
+        ahead.feed(3, &[], false);
+        assert_eq!(ahead.turn(5).0, "end of 3 at 25, end of 4 at 25");
+    }
+
+    #[test]
+    fn after_an_error_the_step_emits_no_delta_and_lets_all_epochs_end() {
+        let mut test = Harness::new(site(0), None, Prelude::Replay(0..0));
+        test.feed(0, &[1, 13], true);
+        assert_eq!(test.turn(1), ("batch of 1".into(), None));
+        assert!(test.step.site.local.control.failed());
+        assert_eq!(test.turn(1), ("".into(), None));
+        assert_eq!((test.step.unfinished_rows(), test.step.unfinished_deltas()), (None, None));
+    }
+}
