@@ -40,6 +40,7 @@ mod waking;
 use crate::context::file_scans;
 use crate::context::local::Local;
 use crate::epochs::orders::{AssignedSplit, Order};
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::exchange::Packet;
 use crate::metrics::StepCounters;
@@ -73,9 +74,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
-use timely::container::{CapacityContainerBuilder, NoopBuilder};
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
 use timely::scheduling::Activator;
@@ -111,12 +110,9 @@ pub fn source<'scope>(
 ) -> Streams<'scope> {
     let name = local.plan.steps[id].name.clone();
     let mut builder = OperatorBuilder::new(name.clone(), scope);
-    let (rows, row_stream) = builder.new_output_connection::<Packet, _>([]);
-    let (reports, report_stream) = builder.new_output_connection::<Reports, _>([]);
-    let (dead_letters, dead_letter_stream) = builder.new_output_connection::<Packet, _>([]);
-    let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
-    let mut reports: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(reports);
-    let mut dead_letters: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(dead_letters);
+    let (mut rows, row_stream) = OutputPort::new(&mut builder);
+    let (mut reports, report_stream) = OutputPort::new(&mut builder);
+    let (mut dead_letters, dead_letter_stream) = OutputPort::new(&mut builder);
     let may_omit = step.source.gives() == Gives::Changes && !step.key.is_empty();
     let (mut holder, held_epochs) = may_omit.then(|| Holder::new(&mut builder)).unzip();
     let mut poller = Poller::new(scope, builder.operator_info().address);
@@ -170,31 +166,23 @@ pub fn source<'scope>(
                                 if holder.as_mut().is_some_and(|holder| holder.hold(&batch, omissions)) {
                                     continue;
                                 }
-                                rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
+                                rows.send(&held[0], [Packet::Rows(batch)]);
                             }
                             Event::Truncation => {
                                 let deletions = holder.as_mut().map_or(Ok(Vec::new()), Holder::delete_earlier_rows);
                                 for batch in
                                     deletions.map_err(|error| reader.local.control.fail(error)).unwrap_or_default()
                                 {
-                                    rows.activate()
-                                        .session_with_builder(&held[0])
-                                        .give_container(&mut Packet::Rows(batch));
+                                    rows.send(&held[0], [Packet::Rows(batch)]);
                                 }
                             }
                             Event::DeadLetters(batch) => {
-                                dead_letters
-                                    .activate()
-                                    .session_with_builder(&held[2])
-                                    .give_container(&mut Packet::Rows(batch));
+                                dead_letters.send(&held[2], [Packet::Rows(batch)]);
                             }
                             Event::Closed(report, next) => {
                                 holder.iter_mut().for_each(|holder| holder.close(&held[3]));
                                 let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
-                                reports
-                                    .activate()
-                                    .session_with_builder(&held[1])
-                                    .give_container(&mut Vec::from_iter(copies));
+                                reports.send(&held[1], [Vec::from_iter(copies)]);
                                 held.iter_mut().for_each(|capability| capability.downgrade(&next));
                             }
                         }

@@ -33,18 +33,13 @@ use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ExpressionErrors, Route, StepId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use timely::container::NoopBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The rows of a step.
 pub type Rows<'scope> = Stream<'scope, Epoch, Packet>;
-
-/// Timely output handle for a step's batches.
-pub(crate) type RowOutput = OutputBuilder<Epoch, NoopBuilder<Packet>>;
 
 /// A step's place in this worker's dataflow.
 #[derive(Clone)]
@@ -148,23 +143,12 @@ pub(crate) fn routed<'scope, T>(
     build(input, pact, site)
 }
 
-/// Sends and counts the rows in `out`.
-pub(crate) fn send(rows: &mut RowOutput, capability: &Capability<Epoch>, out: &mut Output, counters: &StepCounters) {
-    let mut output = rows.activate();
-    let mut session = output.session_with_builder(capability);
-    out.drain().for_each(|batch| {
-        counters.count_output(batch.num_rows());
-        session.give_container(&mut Packet::Rows(batch));
-    });
-}
-
 /// Builds a step without state: each batch is passed on at once.
 pub fn stateless<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Operator + 'static) -> Rows<'scope> {
     let mut builder = OperatorBuilder::new(site.name(), input.scope());
     let mut batches = builder.new_input(input, Pipeline);
     builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
-    let (rows, stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let (mut rows, stream) = OutputPort::new(&mut builder);
     builder.build(move |_| {
         let mut out = Output::default();
         move |_| {
@@ -176,7 +160,7 @@ pub fn stateless<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Ope
                     operator.on_batch(batch, &mut out)
                 });
                 if taken.is_some() {
-                    send(&mut rows, &capability.delayed(&epoch_of(&capability), 0), &mut out, &site.counters);
+                    rows.send_rows(&capability.delayed(&epoch_of(&capability), 0), &mut out, &site.counters);
                 }
             });
         }
@@ -192,8 +176,7 @@ pub fn of_an_epoch<'scope, O: Operator + 'static>(
 ) -> Rows<'scope> {
     let mut builder = OperatorBuilder::new(site.name(), input.scope());
     let mut batches = builder.new_input(input, Pipeline);
-    let (rows, stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let (mut rows, stream) = OutputPort::new(&mut builder);
     builder.build(move |_| {
         let mut open: BTreeMap<Epoch, (Capability<Epoch>, O)> = BTreeMap::new();
         let mut out = Output::default();
@@ -213,7 +196,7 @@ pub fn of_an_epoch<'scope, O: Operator + 'static>(
                     operator.on_batch(batch, &mut out)
                 });
                 if taken.is_some() {
-                    send(&mut rows, &open[&epoch_of(&capability)].0, &mut out, &site.counters);
+                    rows.send_rows(&open[&epoch_of(&capability)].0, &mut out, &site.counters);
                 }
             });
             if site.local.control.failed() {
@@ -223,7 +206,7 @@ pub fn of_an_epoch<'scope, O: Operator + 'static>(
             while let Some(entry) = open.first_entry().filter(|entry| least.is_none_or(|least| *entry.key() < least)) {
                 let (epoch, (capability, mut operator)) = entry.remove_entry();
                 if site.attempt(|| operator.on_epoch(epoch, Watermark::NONE, &mut out)).is_some() {
-                    send(&mut rows, &capability, &mut out, &site.counters);
+                    rows.send_rows(&capability, &mut out, &site.counters);
                 }
             }
         }
@@ -235,8 +218,7 @@ pub fn of_an_epoch<'scope, O: Operator + 'static>(
 pub fn until_the_end<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Operator + 'static) -> Rows<'scope> {
     let mut builder = OperatorBuilder::new(site.name(), input.scope());
     let mut batches = builder.new_input(input, Pipeline);
-    let (rows, stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let (mut rows, stream) = OutputPort::new(&mut builder);
     builder.build(move |mut capabilities| {
         // this capability follows the input's frontier, so that no epoch but the last waits for this operator
         let mut held = capabilities.pop();
@@ -251,14 +233,14 @@ pub fn until_the_end<'scope>(input: Rows<'scope>, site: Site, mut operator: impl
                     operator.on_batch(batch, &mut out)
                 });
                 if taken.is_some() {
-                    send(&mut rows, &message.delayed(&epoch_of(&message), 0), &mut out, &site.counters);
+                    rows.send_rows(&message.delayed(&epoch_of(&message), 0), &mut out, &site.counters);
                 }
             });
             match least(frontiers) {
                 Some(least) => capability.downgrade(&least),
                 None => {
                     if site.attempt(|| operator.on_epoch(*capability.time(), Watermark::END, &mut out)).is_some() {
-                        send(&mut rows, capability, &mut out, &site.counters);
+                        rows.send_rows(capability, &mut out, &site.counters);
                     }
                     held = None;
                 }

@@ -3,11 +3,12 @@
 //! The sink then gets one change for each key. So it has the old query's rows meanwhile, and never a result over a part of the input.
 
 use super::last_changes::LastChanges;
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Router;
 use crate::steps::poller::Poller;
-use crate::steps::{RowOutput, Rows, Site, epoch_of, least, send};
+use crate::steps::{Rows, Site, epoch_of, least};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Report};
@@ -15,7 +16,6 @@ use highwater_plan::operator::Output;
 use std::collections::BTreeMap;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Defers `rows`, the corrections and the changes for the sink at `site`. `reports` are those of the `sources` whose snapshots it waits for.
@@ -32,8 +32,7 @@ pub(crate) fn defer_changes<'scope>(
     let mut builder = OperatorBuilder::new("deferred changes".into(), scope);
     let mut batches = builder.new_input(rows, DistributorPact(|_| router));
     let mut reports = builder.new_input(reports, Pipeline);
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let first = site.local.first_epoch();
     let mut deferral = Deferral {
@@ -69,7 +68,7 @@ pub(crate) fn defer_changes<'scope>(
                 capability.downgrade(&epoch);
                 let advanced = site.attempt(|| deferral.advance(epoch, entry.get_mut(), is_complete, &mut out));
                 let Some(has_more) = advanced else { return };
-                send(&mut output, &capability, &mut out, &site.counters);
+                output.send_rows(&capability, &mut out, &site.counters);
                 if has_more {
                     poller.poll_now();
                 }

@@ -1,6 +1,7 @@
 //! The operators on edges that only a backfill needs.
 
-use crate::steps::{RowOutput, Rows, epoch_of, least};
+use crate::epochs::output_port::OutputPort;
+use crate::steps::{Rows, epoch_of, least};
 use arrow::array::Int64Array;
 use highwater_core::batch::changes::{negated, weights};
 use highwater_core::batch::{Batch, batch_of, select_rows};
@@ -9,21 +10,19 @@ use highwater_core::time::Epoch;
 use highwater_plan::operator::{Operator, Output};
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The rows before epoch `first`. The stream ends there, so that the operators behind it end and free their state.
 pub fn before(rows: Rows<'_>, first: Epoch) -> Rows<'_> {
     let mut builder = OperatorBuilder::new("past".into(), rows.scope());
-    let mut batches = builder.new_input(rows, Pipeline);
-    let (output, stream) = builder.new_output_connection([]);
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
+    let mut batches = builder.new_input_connection(rows, Pipeline, []);
     builder.build(move |mut capabilities| {
         let mut held = capabilities.pop();
         move |frontiers| {
             batches.for_each(|message, packet| {
                 if let Some(held) = held.as_ref().filter(|_| epoch_of(&message) < first) {
-                    output.activate().session_with_builder(&held.delayed(&epoch_of(&message))).give_container(packet);
+                    output.send(&held.delayed(&epoch_of(&message)), [std::mem::take(packet)]);
                 }
             });
             let open = least(frontiers).filter(|epoch| *epoch < first);

@@ -1,9 +1,10 @@
 //! Reads the keys that a sink had at the restored checkpoint, as the entries of a [key log](crate::state::key_log).
 
 use crate::epochs::orders::Orders;
+use crate::epochs::output_port::OutputPort;
 use crate::state::stored_state::StoredState;
 use crate::steps::poller::Poller;
-use crate::steps::{RowOutput, Rows, Site, send};
+use crate::steps::{Rows, Site};
 use arrow::array::{ArrayRef, AsArray, Int64Array, make_comparator, new_null_array};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
@@ -20,7 +21,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Limit for the number of passes over the state, each of which reads all of its deltas.
@@ -32,9 +32,8 @@ const PASSES_MAX: u64 = 64;
 pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys, site: Site) -> Rows<'_> {
     let scope = orders.scope();
     let mut builder = OperatorBuilder::new("former keys".into(), scope);
-    let mut orders = builder.new_input(orders, Pipeline);
-    let (output, stream) = builder.new_output_connection([]);
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
+    let mut orders = builder.new_input_connection(orders, Pipeline, []);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     builder.build(move |mut capabilities| {
         let mut unread = site.local.groups();
@@ -47,7 +46,7 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
             site.local.mode.correction_time().iter().for_each(|time| capability.downgrade(time));
             let mut out = Output::default();
             let read = site.attempt(|| read_next_groups(&keys, &mut unread, &site, &mut out));
-            send(&mut output, &capability, &mut out, &site.counters);
+            output.send_rows(&capability, &mut out, &site.counters);
             if read.is_some() && !unread.is_empty() {
                 capabilities.push(capability);
                 poller.poll_now();

@@ -4,13 +4,14 @@
 
 use crate::context::local::Local;
 use crate::epochs::assignment::Assignment;
+use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::exchange::Packet;
 use crate::source::footprint::Estimator;
 use crate::source::row_builder::RowBuilder;
 use crate::source::row_builder_of;
+use crate::steps::Rows;
 use crate::steps::poller::Poller;
-use crate::steps::{RowOutput, Rows};
 use highwater_connector::{Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
@@ -20,8 +21,6 @@ use highwater_plan::{Position, SourceStep, StepId};
 use highwater_start::backfill::roles::PastSplit;
 use std::ops::Range;
 use std::time::Duration;
-use timely::container::CapacityContainerBuilder;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
 use tracing::warn;
@@ -45,10 +44,8 @@ pub fn reread<'scope>(
 ) -> (Rows<'scope>, Stream<'scope, Epoch, Reports>) {
     let name = local.plan.steps[id].name.clone();
     let mut builder = OperatorBuilder::new(format!("reread {name}"), scope);
-    let (rows, row_stream) = builder.new_output();
-    let (reports, report_stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
-    let mut reports: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(reports);
+    let (mut rows, row_stream) = OutputPort::new(&mut builder);
+    let (mut reports, report_stream) = OutputPort::new(&mut builder);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let times = local.backfill().reread_times(local.first_epoch());
     let mut reader = Rereader::new(id, step, times.start, local);
@@ -83,7 +80,7 @@ pub fn reread<'scope>(
             for batch in batches {
                 footprint += estimator.footprint(&batch);
                 counters.count_reread(batch.num_rows());
-                rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
+                rows.send(&held[0], [Packet::Rows(batch)]);
             }
             let is_done = reader.unread().next().is_none();
             let is_full = reader.bytes >= local.plan.settings.inflight_bytes / 2
@@ -92,7 +89,7 @@ pub fn reread<'scope>(
                 footprint = 0;
                 let report = reader.close();
                 let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
-                reports.activate().session_with_builder(&held[1]).give_iterator(copies);
+                reports.send(&held[1], [Vec::from_iter(copies)]);
                 held.iter_mut().for_each(|capability| capability.downgrade(&reader.epoch));
             }
             if is_done {
@@ -113,15 +110,14 @@ pub fn end_past_at<'scope>(
     local: &Local,
 ) -> Stream<'scope, Epoch, Reports> {
     let mut builder = OperatorBuilder::new("end of the past".into(), scope);
-    let (output, stream) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     let local = local.clone();
     builder.build(move |mut held| {
         move |_| {
             let Some(capability) = held.pop().map(|held| held.delayed(&(local.first_epoch() - 1))) else { return };
             let wall = local.context.clock.wall();
             let report = |worker| (local.worker as u64, Report { reached: watermark, ..past_report(id, worker, wall) });
-            output.activate().session_with_builder(&capability).give_iterator((0..local.context.workers).map(report));
+            output.send(&capability, [Vec::from_iter((0..local.context.workers).map(report))]);
         }
     });
     stream

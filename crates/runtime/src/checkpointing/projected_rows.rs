@@ -4,10 +4,11 @@
 //! routed by the step's own key, and stored if this run cannot use the projection.
 
 use crate::context::local::Local;
+use crate::epochs::output_port::OutputPort;
 use crate::spill::stored_runs::OpenTables;
 use crate::state::stored_state::StoredState;
 use crate::steps::poller::Poller;
-use crate::steps::{RowOutput, Rows, Site, send};
+use crate::steps::{Rows, Site};
 use arrow::array::{ArrayRef, AsArray, Int64Array, new_null_array};
 use arrow::compute::{cast, interleave};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
@@ -25,7 +26,6 @@ use highwater_plan::state::{Kind, StateDescriptor};
 use std::ops::Range;
 use std::sync::Arc;
 use timely::dataflow::Scope;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Limit for the number of rounds over state that has not spilled. Each of them reads all deltas.
@@ -42,8 +42,7 @@ pub(crate) fn read_projected_rows(scope: Scope<'_, Epoch>, site: Site) -> Option
     let times = site.local.backfill().state_times(site.local.first_epoch());
     let mut reader = Reader { projection, unread: site.local.groups(), open_tables: OpenTables::new() };
     let mut builder = OperatorBuilder::new("projected rows".into(), scope);
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     builder.build(move |mut capabilities| {
         let mut held = capabilities.pop().map(|capability| capability.delayed(&times.start));
@@ -56,7 +55,7 @@ pub(crate) fn read_projected_rows(scope: Scope<'_, Epoch>, site: Site) -> Option
             }
             let mut out = Output::default();
             let read = site.attempt(|| reader.read_round(&site, &mut out));
-            send(&mut output, capability, &mut out, &site.counters);
+            output.send_rows(capability, &mut out, &site.counters);
             if read.is_some() && !reader.unread.is_empty() {
                 held = Some(capability.delayed(&(round + 1).min(times.end - 1)));
                 poller.poll_now();

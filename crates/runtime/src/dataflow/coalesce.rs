@@ -2,9 +2,10 @@
 //!
 //! Rows are held only as long as every turn of the worker brings more, so that a trickle does not wait.
 
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::steps::async_lookup::pacing::lookups_of;
-use crate::steps::{RowOutput, Rows, Site, epoch_of};
+use crate::steps::{Rows, Site, epoch_of};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, bytes_of, from_arrow};
@@ -13,7 +14,6 @@ use highwater_plan::Route;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::progress::operate::FrontierInterest;
 
@@ -42,8 +42,7 @@ pub fn coalesce<'scope>(input: Rows<'scope>, route: &Route, schema: &SchemaRef, 
     let mut builder = OperatorBuilder::new(format!("coalesce for {}", site.name()), scope);
     let mut packets = builder.new_input(input, Pipeline);
     builder.set_notify_for(0, FrontierInterest::Never);
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     let activator = scope.activator_for(builder.operator_info().address);
     let schema = Arc::clone(schema);
     let site = site.clone();
@@ -54,7 +53,7 @@ pub fn coalesce<'scope>(input: Rows<'scope>, route: &Route, schema: &SchemaRef, 
             let mut send = |held: Option<Held>| {
                 let Some(Held { capability, batches, .. }) = held else { return };
                 if let Some(rows) = site.attempt(|| concat_batches(&schema, &batches).map_err(from_arrow)) {
-                    output.activate().session_with_builder(&capability).give_container(&mut Packet::Rows(rows));
+                    output.send(&capability, [Packet::Rows(rows)]);
                 }
             };
             let mut is_quiet = true;

@@ -2,8 +2,9 @@
 
 use super::Dataflow;
 use crate::collections::edge::drop_replayed;
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
-use crate::steps::{RowOutput, Rows, Site, epoch_of, stateless};
+use crate::steps::{Rows, Site, epoch_of, stateless};
 use arrow::array::{ArrayRef, Int64Array, new_null_array};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, batch_of, blank_column, from_arrow, with_types};
@@ -14,7 +15,6 @@ use highwater_plan::{Action, StepId};
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Concatenate;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 impl<'scope> Dataflow<'scope, '_> {
@@ -50,14 +50,14 @@ impl<'scope> Dataflow<'scope, '_> {
 fn split_by_width(rows: Rows<'_>, width: usize) -> [Rows<'_>; 2] {
     let mut builder = OperatorBuilder::new("unknown deletions".into(), rows.scope());
     let mut batches = builder.new_input(rows, Pipeline);
-    let ((wide, wide_rows), (narrow, narrow_rows)) = (builder.new_output(), builder.new_output());
-    let mut outputs: [RowOutput; 2] = [wide, narrow].map(OutputBuilder::from);
+    let (wide, wide_rows) = OutputPort::new(&mut builder);
+    let (narrow, narrow_rows) = OutputPort::new(&mut builder);
+    let mut outputs = [wide, narrow];
     builder.build(move |_| {
         move |_| {
             batches.for_each(|message, packet| {
                 let port = usize::from(matches!(packet, Packet::Rows(rows) if rows.num_columns() == width));
-                let capability = message.delayed(&epoch_of(&message), port);
-                outputs[port].activate().session_with_builder(&capability).give_container(packet);
+                outputs[port].send(&message.delayed(&epoch_of(&message), port), [std::mem::take(packet)]);
             });
         }
     });

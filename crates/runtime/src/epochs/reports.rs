@@ -4,6 +4,7 @@
 //! reports of its process for the other relays, and then those of all processes for its own workers.
 
 use super::{epoch_of, least};
+use crate::epochs::output_port::OutputPort;
 use highwater_core::time::{Epoch, Report};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +14,6 @@ use timely::dataflow::Stream;
 use timely::dataflow::channels::Message;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::channels::pushers::exchange::Distributor;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::operators::{Capability, Operator};
 use timely::progress::Stamp;
@@ -51,8 +51,7 @@ pub fn broadcast<'scope>(
 fn relay(reports: Stream<'_, Epoch, Reports>, senders: usize, receivers: Vec<usize>) -> Stream<'_, Epoch, Reports> {
     let mut builder = OperatorBuilder::new("reports".into(), reports.scope());
     let mut input = builder.new_input(reports, Pipeline);
-    let (output, stream) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     builder.build(move |_| {
         let mut gathered: BTreeMap<Epoch, (Capability<Epoch>, Vec<Report>)> = BTreeMap::new();
         let mut running = senders;
@@ -69,7 +68,7 @@ fn relay(reports: Stream<'_, Epoch, Reports>, senders: usize, receivers: Vec<usi
                 let (capability, reports) = entry.remove();
                 running = running.saturating_sub(reports.iter().filter(|report| report.last).count());
                 let copies = receivers.iter().flat_map(|to| reports.iter().map(|report| (*to as u64, report.clone())));
-                output.activate().session_with_builder(&capability).give_container(&mut Vec::from_iter(copies));
+                output.send(&capability, [Vec::from_iter(copies)]);
             }
         }
     });

@@ -9,10 +9,11 @@
 //! has read them, where they are in order. An epoch without omissions sends nothing this way.
 
 use super::Reader;
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::operators::edge_schema;
 use crate::state::operator_state::OperatorState;
-use crate::steps::{RowOutput, Rows, Site, epoch_of, least, router};
+use crate::steps::{Rows, Site, epoch_of, least, router};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, UInt32Array};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
@@ -27,11 +28,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The updates of a batch that omit values, each with its record in case it is refused.
@@ -52,7 +51,7 @@ pub(super) struct Holder {
     open: PartialEpoch,
     /// The number of the open epoch's batches that are before its last truncation.
     truncated: usize,
-    output: OutputBuilder<Epoch, CapacityContainerBuilder<PartialEpochs>>,
+    output: OutputPort<PartialEpochs>,
 }
 
 impl Holder {
@@ -60,8 +59,8 @@ impl Holder {
     pub(super) fn new<'scope>(
         builder: &mut OperatorBuilder<'scope, Epoch>,
     ) -> (Self, Stream<'scope, Epoch, PartialEpochs>) {
-        let (output, stream) = builder.new_output_connection([]);
-        (Holder { open: PartialEpoch::default(), truncated: 0, output: OutputBuilder::from(output) }, stream)
+        let (output, stream) = OutputPort::new(builder);
+        (Holder { open: PartialEpoch::default(), truncated: 0, output }, stream)
     }
 
     /// Notes a batch of the open epoch. True if it is held back.
@@ -89,7 +88,7 @@ impl Holder {
         self.truncated = 0;
         let epoch = std::mem::take(&mut self.open);
         if !epoch.records.is_empty() {
-            self.output.activate().session_with_builder(capability).give(Rc::new(epoch));
+            self.output.send(capability, [vec![Rc::new(epoch)]]);
         }
     }
 }
@@ -134,9 +133,9 @@ impl<'scope> HeldEpochs<'scope> {
         let router = router(&Route::Single, &schema, &site).by_last_column();
         let mut epochs = builder.new_input(self.epochs, Pipeline);
         let mut kept = builder.new_input(kept, DistributorPact(|_| router));
-        let (rows, row_stream) = builder.new_output();
-        let (letters, letter_stream) = builder.new_output();
-        let mut outputs: [RowOutput; 2] = [rows, letters].map(OutputBuilder::from);
+        let (rows, row_stream) = OutputPort::new(&mut builder);
+        let (letters, letter_stream) = OutputPort::new(&mut builder);
+        let mut outputs = [rows, letters];
         let reader = self.reader;
         builder.build(move |_| {
             let mut held: BTreeMap<Epoch, ([Capability<Epoch>; 2], Rc<PartialEpoch>)> = BTreeMap::new();
@@ -202,8 +201,7 @@ fn request<'scope>(
 ) -> Rows<'scope> {
     let mut builder = OperatorBuilder::new(format!("old keys for {}", site.name()), epochs.scope());
     let mut epochs = builder.new_input(epochs, Pipeline);
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     builder.build(move |_| {
         move |_| {
             epochs.for_each(|message, epochs| {
@@ -232,8 +230,7 @@ fn look_up<'scope>(
     let key: Vec<usize> = (0..keys.fields().len() - 1).collect();
     let router = router(&Route::Key(key.clone()), &keys, &site);
     let mut requests = builder.new_input(requests, DistributorPact(|_| router));
-    let (output, stream) = builder.new_output();
-    let mut output: RowOutput = OutputBuilder::from(output);
+    let (mut output, stream) = OutputPort::new(&mut builder);
     // only its frontier is used, so the dataflow has no cycle
     let mut emitted = builder.new_input_connection(emitted, Pipeline, []);
     builder.build(move |_| {
@@ -274,8 +271,8 @@ fn addressed(rows: &Batch, worker: u32, schema: &SchemaRef) -> Result<Batch> {
     batch_of(Arc::clone(schema), rows.columns().iter().cloned().chain([worker]).collect(), rows.num_rows())
 }
 
-fn give(output: &mut RowOutput, capability: &Capability<Epoch>, rows: Batch) {
+fn give(output: &mut OutputPort<Packet>, capability: &Capability<Epoch>, rows: Batch) {
     if rows.num_rows() > 0 {
-        output.activate().session_with_builder(capability).give_container(&mut Packet::Rows(rows));
+        output.send(capability, [Packet::Rows(rows)]);
     }
 }

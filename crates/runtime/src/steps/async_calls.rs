@@ -3,7 +3,9 @@
 //! The worker never waits, so earlier epochs are checkpointed and published meanwhile. Waiting rows belong to their epoch, and sources read
 //! [no faster](crate::source::pacing) than they leave.
 
-use super::{RowOutput, Rows, Site, epoch_of, send};
+use super::{Rows, Site, epoch_of};
+use crate::epochs::output_port::OutputPort;
+use crate::exchange::Packet;
 use arrow::compute::concat_batches;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
@@ -18,7 +20,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::scheduling::SyncActivator;
 
@@ -49,8 +50,7 @@ pub fn async_calls<'scope>(
     let mut builder = OperatorBuilder::new(site.name(), scope);
     let mut batches = builder.new_input(input, Pipeline);
     builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
-    let (rows, stream) = builder.new_output();
-    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let (mut rows, stream) = OutputPort::new(&mut builder);
     let activator = scope.activator_for(builder.operator_info().address);
     let mut calls = Calls {
         stages: stages.to_vec(),
@@ -139,14 +139,14 @@ impl Calls {
     }
 
     /// Sends the results of the oldest batches, as far as they are there.
-    fn finish(&mut self, output: &mut RowOutput) -> Result<()> {
+    fn finish(&mut self, output: &mut OutputPort<Packet>) -> Result<()> {
         while let Some(Running { capability, rows, since, results }) = self.running.front() {
             let mut out = match results.try_recv() {
                 Ok(results) => results?,
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => return Err(Error::internal("a thread for calls has panicked")),
             };
-            send(output, capability, &mut out, &self.site.counters);
+            output.send_rows(capability, &mut out, &self.site.counters);
             let now = self.site.local.context.clock.monotonic();
             let waited = now.saturating_sub(std::mem::replace(&mut self.accounted_until, now).max(*since));
             // calls that leave most of the concurrency unused are no load, however long they take

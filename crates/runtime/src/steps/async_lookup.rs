@@ -14,6 +14,7 @@ mod joiner;
 pub(crate) mod pacing;
 
 use super::{Rows, Site};
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -33,10 +34,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use timely::container::NoopBuilder;
 use timely::dataflow::channels::pact::ParallelizationContract;
 use timely::dataflow::operators::Capability;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::scheduling::SyncActivator;
 
@@ -64,8 +63,7 @@ pub fn async_lookup<'scope>(
     let mut builder = OperatorBuilder::new(site.name(), scope);
     let mut batches = builder.new_input(input, pact);
     builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
-    let (rows, stream) = builder.new_output();
-    let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
+    let (mut rows, stream) = OutputPort::new(&mut builder);
     let wake = scope.worker().sync_activator_for(builder.operator_info().address.to_vec());
     let activator = scope.activator_for(builder.operator_info().address);
     let mut lookup = AsyncLookup::new(step, room, &site, wake)?;
@@ -114,12 +112,8 @@ pub fn async_lookup<'scope>(
             for id in done {
                 let (capability, batch) = waiting.remove(&id).expect("what is done has waited");
                 let Some(joined) = site.attempt(|| lookup.joiner.join(&batch)) else { return };
-                let mut output = rows.activate();
-                let mut session = output.session_with_builder(&capability);
-                for batch in joined {
-                    site.counters.count_output(batch.num_rows());
-                    session.give_container(&mut Packet::Rows(batch));
-                }
+                joined.iter().for_each(|batch| site.counters.count_output(batch.num_rows()));
+                rows.send(&capability, joined.into_iter().map(Packet::Rows));
             }
             let oldest = waiting.first_key_value().map(|(_, (capability, _))| *capability.time());
             let now = site.local.context.clock.monotonic();

@@ -3,7 +3,8 @@
 //! Whether a row fails follows from its values, so its retraction is left out as well, and so is its replay after a restart. Neither makes
 //! another dead letter. Checkpoints count the rows that wait for their retraction, because a changed definition might let that pass.
 
-use super::{RowOutput, Rows, Site, epoch_of};
+use super::{Rows, Site, epoch_of};
+use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::metrics::samples::{Sample, Samples};
 use arrow::datatypes::{Field, Schema};
@@ -19,7 +20,6 @@ use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Position, StepId};
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The outputs of [`screen`].
@@ -44,9 +44,9 @@ pub(crate) fn screen_by(
     let mut builder = OperatorBuilder::new(site.name(), input.scope());
     let mut batches = builder.new_input(input, Pipeline);
     builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
-    let (passed, rows) = builder.new_output();
-    let (letters, dead_letters) = builder.new_output();
-    let mut outputs: [RowOutput; 2] = [OutputBuilder::from(passed), OutputBuilder::from(letters)];
+    let (passed, rows) = OutputPort::new(&mut builder);
+    let (letters, dead_letters) = OutputPort::new(&mut builder);
+    let mut outputs = [passed, letters];
     builder.build(move |_| {
         move |_| {
             let _busy = site.busy();
@@ -56,10 +56,7 @@ pub(crate) fn screen_by(
                 // a dead letter table takes no part in a backfill
                 let times = [epoch, epoch.max(site.local.first_epoch())];
                 for (port, (output, batches)) in outputs.iter_mut().zip(results).enumerate() {
-                    let capability = capability.delayed(&times[port], port);
-                    let mut output = output.activate();
-                    let mut session = output.session_with_builder(&capability);
-                    batches.into_iter().for_each(|batch| session.give_container(&mut Packet::Rows(batch)));
+                    output.send(&capability.delayed(&times[port], port), batches.into_iter().map(Packet::Rows));
                 }
             });
         }
