@@ -26,12 +26,13 @@ use crate::exchange::routes::{is_exchanged, partitioned_sink};
 use crate::exchange::{Packet, Router};
 use crate::metrics::{Busy, StepCounters};
 use arrow::datatypes::SchemaRef;
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::expr::GUARD_ADVICE;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ExpressionErrors, Route, StepId};
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
@@ -95,6 +96,11 @@ impl Site {
         self.local.control.fail(place.into_iter().fold(error, Error::within));
     }
 
+    /// Takes the rows out of `packet`, and counts them as the step's input.
+    pub(crate) fn take_input(&self, packet: &mut Packet) -> Result<Batch> {
+        packet.take(&self.input).inspect(|rows| self.counters.count_input(rows.num_rows()))
+    }
+
     /// Records that the step has finished all epochs before `next`.
     pub(crate) fn finished_until(&self, next: Epoch) {
         self.counters.set_next_epoch(Some(next), self.local.context.clock.monotonic());
@@ -154,12 +160,7 @@ pub fn stateless<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Ope
         move |_| {
             let _busy = site.busy();
             batches.for_each(|capability, packet| {
-                let taken = site.attempt(|| {
-                    let batch = packet.take(&site.input)?;
-                    site.counters.count_input(batch.num_rows());
-                    operator.on_batch(batch, &mut out)
-                });
-                if taken.is_some() {
+                if site.attempt(|| operator.on_batch(site.take_input(packet)?, &mut out)).is_some() {
                     rows.send_rows(&capability.delayed(&epoch_of(&capability), 0), &mut out, &site.counters);
                 }
             });
@@ -184,14 +185,11 @@ pub fn of_an_epoch<'scope, O: Operator + 'static>(
             let _busy = site.busy();
             batches.for_each(|capability, packet| {
                 let taken = site.attempt(|| {
-                    let batch = packet.take(&site.input)?;
-                    site.counters.count_input(batch.num_rows());
+                    let batch = site.take_input(packet)?;
                     let epoch = epoch_of(&capability);
                     let (_, operator) = match open.entry(epoch) {
-                        std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
-                        std::collections::btree_map::Entry::Vacant(entry) => {
-                            entry.insert((capability.delayed(&epoch, 0), make()?))
-                        }
+                        Entry::Occupied(entry) => entry.into_mut(),
+                        Entry::Vacant(entry) => entry.insert((capability.delayed(&epoch, 0), make()?)),
                     };
                     operator.on_batch(batch, &mut out)
                 });
@@ -227,12 +225,7 @@ pub fn until_the_end<'scope>(input: Rows<'scope>, site: Site, mut operator: impl
             let _busy = site.busy();
             let Some(capability) = held.as_mut() else { return };
             batches.for_each(|message, packet| {
-                let taken = site.attempt(|| {
-                    let batch = packet.take(&site.input)?;
-                    site.counters.count_input(batch.num_rows());
-                    operator.on_batch(batch, &mut out)
-                });
-                if taken.is_some() {
+                if site.attempt(|| operator.on_batch(site.take_input(packet)?, &mut out)).is_some() {
                     rows.send_rows(&message.delayed(&epoch_of(&message), 0), &mut out, &site.counters);
                 }
             });
@@ -269,7 +262,7 @@ pub(crate) mod tests {
     use arrow::array::Int64Array;
     use highwater_checkpoint::object::ObjectRef;
     use highwater_checkpoint::store::Store;
-    use highwater_core::batch::{Batch, batch_of};
+    use highwater_core::batch::batch_of;
     use highwater_core::state::{Delta, Table};
     use highwater_core::time::{Micros, Report};
     use highwater_plan::operator::MultiInputOperator;

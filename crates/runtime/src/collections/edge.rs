@@ -3,7 +3,7 @@
 use super::sorting::{Encoded, EncodedBuilder, Packed, Sorted};
 use super::{Collected, Nulls, Row, Split};
 use crate::exchange::Packet;
-use crate::steps::{Rows, Site};
+use crate::steps::{Rows, Site, epoch_of};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{Int64Type, Schema, SchemaRef};
 use differential_dataflow::AsCollection;
@@ -45,12 +45,8 @@ pub fn enter<'scope>(
         move |_| {
             let _busy = site.busy();
             batches.for_each(|capability, packet| {
-                let epoch = *capability.least().expect("a message that holds something has a time");
-                let encoded = site.attempt(|| {
-                    let batch = packet.take(&site.input)?;
-                    site.counters.count_input(batch.num_rows());
-                    encode(&batch, epoch, &split, nulls)
-                });
+                let epoch = epoch_of(&capability);
+                let encoded = site.attempt(|| encode(&site.take_input(packet)?, epoch, &split, nulls));
                 if let Some(mut encoded) = encoded {
                     output.activate().session_with_builder(&capability).give_container(&mut encoded);
                 }

@@ -178,8 +178,7 @@ impl ViewServer {
     fn on_batch(&mut self, epoch: Epoch, view: usize, packet: &mut Packet) {
         let View { site, schema, .. } = &self.views[view];
         let changes = site.attempt(|| {
-            let rows = packet.take(&site.input)?;
-            site.counters.count_input(rows.num_rows());
+            let rows = site.take_input(packet)?;
             if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
         });
         if let Some(changes) = changes.filter(|changes| changes.num_rows() > 0) {
@@ -346,7 +345,7 @@ mod tests {
         let mut server = server(5);
         insert(&mut server, 0, 1);
         assert_eq!(shown_at(&mut server, Some(1)), None);
-        // The next round of the replay waits until this one is finished.
+        // The rows do not hold the epoch of their round open, for whose end the next round waits.
         assert_eq!(server.stash.first_epoch(), Some(4));
         insert(&mut server, 1, 10);
         assert_eq!(shown_at(&mut server, Some(4)), None);

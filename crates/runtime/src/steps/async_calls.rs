@@ -67,8 +67,7 @@ pub fn async_calls<'scope>(
         move |_| {
             let _busy = site.busy();
             batches.for_each(|message, packet| {
-                let Some(batch) = site.attempt(|| packet.take(&site.input)) else { return };
-                site.counters.count_input(batch.num_rows());
+                let Some(batch) = site.attempt(|| site.take_input(packet)) else { return };
                 calls.queued.push_back((message.delayed(&epoch_of(&message), 0), batch));
             });
             if site.attempt(|| calls.finish(&mut rows).and_then(|()| calls.start())).is_none() {

@@ -13,7 +13,7 @@ mod cache;
 mod joiner;
 pub(crate) mod pacing;
 
-use super::{Rows, Site};
+use super::{Rows, Site, epoch_of};
 use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use arrow::array::ArrayRef;
@@ -76,17 +76,12 @@ pub fn async_lookup<'scope>(
             let _busy = site.busy();
             let mut done: Vec<u64> = Vec::new();
             batches.for_each(|capability, packet| {
-                let taken = site.attempt(|| {
-                    let batch = packet.take(&site.input)?;
-                    site.counters.count_input(batch.num_rows());
-                    lookup.take(next, batch)
-                });
+                let taken = site.attempt(|| lookup.take(next, site.take_input(packet)?));
                 if let Some(batch) = taken {
                     if batch.missing == 0 {
                         done.push(next);
                     }
-                    let epoch = *capability.least().expect("a message that holds something has a time");
-                    waiting.insert(next, (capability.delayed(&epoch, 0), batch));
+                    waiting.insert(next, (capability.delayed(&epoch_of(&capability), 0), batch));
                     next += 1;
                 }
             });
