@@ -115,6 +115,7 @@ pub fn source<'scope>(
     let (mut dead_letters, dead_letter_stream) = OutputPort::new(&mut builder);
     let may_omit = step.source.gives() == Gives::Changes && !step.key.is_empty();
     let (mut holder, held_epochs) = may_omit.then(|| Holder::new(&mut builder)).unzip();
+
     let mut poller = Poller::new(scope, builder.operator_info().address);
     if let Tick::Every(every) = local.plan.settings.tick {
         // rows wait for the end of their epoch anyway
@@ -124,6 +125,7 @@ pub fn source<'scope>(
         }
     }
     let waker = poller.waker();
+
     let clock = Arc::clone(&local.context.clock);
     let counters = local.counters(id);
     counters.set_next_epoch(Some(local.first_epoch()), clock.monotonic());
@@ -131,12 +133,12 @@ pub fn source<'scope>(
     sources.inboxes.open(id, activator.clone());
     let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), Rc::clone(&sources), local.clone(), activator)));
     let held_epochs = held_epochs.map(|epochs| HeldEpochs { epochs, reader: Rc::clone(&reader) });
+
+    // The reader has a clone of `local`, so a strong reference from there would keep it alive for ever.
     let known = Rc::downgrade(&reader);
-    local
-        .origins
-        .locators
-        .borrow_mut()
-        .push(Box::new(move |step, error| known.upgrade()?.try_borrow().ok()?.locate(step, error)));
+    let locate = move |step, error: &Error| known.upgrade()?.try_borrow().ok()?.locate(step, error);
+    local.origins.locators.borrow_mut().push(Box::new(locate));
+
     builder.build(move |capabilities| {
         let mut capabilities: Option<Vec<Capability<Epoch>>> = Some(capabilities);
         let mut inbox: VecDeque<Order> = VecDeque::new();
@@ -155,52 +157,11 @@ pub fn source<'scope>(
             if poller.take_woken() && inbox.is_empty() {
                 return poller.wait_at_most(WAKE_DELAY);
             }
+
             let _busy = counters.busy(clock.as_ref());
             let mut outbox = Vec::new();
-            match reader.turn(&mut inbox, &mut outbox) {
-                Ok(next_turn) => {
-                    for event in outbox {
-                        match event {
-                            Event::Rows(batch, omissions) => {
-                                counters.count_output(batch.num_rows());
-                                if holder.as_mut().is_some_and(|holder| holder.hold(&batch, omissions)) {
-                                    continue;
-                                }
-                                rows.send(&held[0], [Packet::Rows(batch)]);
-                            }
-                            Event::Truncation => {
-                                let deletions = holder.as_mut().map_or(Ok(Vec::new()), Holder::delete_earlier_rows);
-                                for batch in
-                                    deletions.map_err(|error| reader.local.control.fail(error)).unwrap_or_default()
-                                {
-                                    rows.send(&held[0], [Packet::Rows(batch)]);
-                                }
-                            }
-                            Event::DeadLetters(batch) => {
-                                dead_letters.send(&held[2], [Packet::Rows(batch)]);
-                            }
-                            Event::Closed(report, next) => {
-                                holder.iter_mut().for_each(|holder| holder.close(&held[3]));
-                                let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
-                                reports.send(&held[1], [Vec::from_iter(copies)]);
-                                held.iter_mut().for_each(|capability| capability.downgrade(&next));
-                            }
-                        }
-                    }
-                    match next_turn {
-                        Turn::Again => poller.poll_now(),
-                        Turn::Pause if reader.wake_on_rows(&waker) => poller.sleep(),
-                        Turn::Pause => poller.wait(),
-                        Turn::Done => {
-                            reader.alignment.publish(Watermark::END);
-                            reader.set_behind(false);
-                            reader.local.file_scans.end_source(id);
-                            sources.inboxes.close(id);
-                            reader.footprint = None;
-                            capabilities = None;
-                        }
-                    }
-                }
+            let next_turn = match reader.turn(&mut inbox, &mut outbox) {
+                Ok(next_turn) => next_turn,
                 Err(error) => {
                     counters.failed();
                     let mut error = restart_after_gap(error, &reader.step, &reader.local);
@@ -208,6 +169,46 @@ pub fn source<'scope>(
                         error = restart_without_table(error, id, &reader.step, &sources.absent, &reader.local);
                     }
                     reader.local.control.fail(error.within(name.clone()));
+                    capabilities = None;
+                    return;
+                }
+            };
+
+            for event in outbox {
+                match event {
+                    Event::Rows(batch, omissions) => {
+                        counters.count_output(batch.num_rows());
+                        if holder.as_mut().is_some_and(|holder| holder.hold(&batch, omissions)) {
+                            continue;
+                        }
+                        rows.send(&held[0], [Packet::Rows(batch)]);
+                    }
+                    Event::Truncation => {
+                        let deletions = holder.as_mut().map_or(Ok(Vec::new()), Holder::delete_earlier_rows);
+                        for batch in deletions.map_err(|error| reader.local.control.fail(error)).unwrap_or_default() {
+                            rows.send(&held[0], [Packet::Rows(batch)]);
+                        }
+                    }
+                    Event::DeadLetters(batch) => dead_letters.send(&held[2], [Packet::Rows(batch)]),
+                    Event::Closed(report, next) => {
+                        holder.iter_mut().for_each(|holder| holder.close(&held[3]));
+                        let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
+                        reports.send(&held[1], [Vec::from_iter(copies)]);
+                        held.iter_mut().for_each(|capability| capability.downgrade(&next));
+                    }
+                }
+            }
+
+            match next_turn {
+                Turn::Again => poller.poll_now(),
+                Turn::Pause if reader.wake_on_rows(&waker) => poller.sleep(),
+                Turn::Pause => poller.wait(),
+                Turn::Done => {
+                    reader.alignment.publish(Watermark::END);
+                    reader.set_behind(false);
+                    reader.local.file_scans.end_source(id);
+                    sources.inboxes.close(id);
+                    reader.footprint = None;
                     capabilities = None;
                 }
             }
@@ -444,6 +445,7 @@ impl Reader {
         if let Some(cursor) = self.following.take() {
             return self.follow_turn(cursor, inbox, outbox);
         }
+
         while let Some(order) = inbox.pop_front_if(|order| !self.must_finish_commit(order)) {
             match order {
                 Order::Read { splits, wall, .. } => {
@@ -495,6 +497,8 @@ impl Reader {
                 }
             }
         }
+
+        // A source that has ended does not wait for the order to close its last epoch.
         self.forget_finished();
         if self.ended() {
             let checkpoint = self.checkpoint_by_rows();
@@ -502,11 +506,14 @@ impl Reader {
             outbox.push(Event::Closed(report, self.epoch));
             return Ok(Turn::Done);
         }
+
+        // The tables that its rows are looked up in or joined with are read first.
         let (workers, epochs) = (self.local.context.workers, self.epoch + 1 - self.local.first_epoch());
         self.awaited_tables.retain(|table| !self.sources.bootstrap.is_loaded(*table, workers, epochs));
         if !self.awaited_tables.is_empty() || self.local.file_scans.must_wait(self.id, self.local.workers.len()) {
             return Ok(Turn::Pause);
         }
+
         let rows_per_split = match self.local.plan.settings.tick {
             Tick::Every(_) => u64::MAX,
             Tick::Rows(rows) => {
@@ -520,6 +527,7 @@ impl Reader {
                 rows
             }
         };
+
         let read = self.read(rows_per_split, outbox)?;
         if rows_per_split != u64::MAX && self.is_epoch_full(rows_per_split) && !self.ended() {
             let checkpoint = self.checkpoint_by_rows();

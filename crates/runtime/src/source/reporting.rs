@@ -17,6 +17,7 @@ impl Reader {
         let clock = self.local.context.clock.wall();
         let mut progress = Vec::new();
         let mut floors = Vec::new();
+
         // epochs that end after a number of rows wait for those rows: there no split is idle, so the reports are the same in
         // every run
         let by_rows = matches!(self.local.plan.settings.tick, Tick::Rows(_));
@@ -24,6 +25,7 @@ impl Reader {
         // without event time idleness means nothing, and a split that has ended permanently is not idle
         let timed = self.step.time.is_some() || self.step.when_all_idle == WhenAllIdle::FollowWallClock;
         let grows = self.step.source.discovery_interval().is_some();
+
         let splits = self.splits.iter_mut().flatten().map(|open| {
             let rows = std::mem::take(&mut open.rows_in_epoch);
             let source_watermark = open.split.watermark();
@@ -32,6 +34,7 @@ impl Reader {
                 open.watermark = source_watermark;
                 open.empty_since = None;
             }
+
             if open.split.is_queued() {
                 // it has rows, so the wait must not look like an outage or an open transaction
                 open.last_row = clock;
@@ -44,6 +47,7 @@ impl Reader {
             } else {
                 open.backlog.after_poll(open.split.as_ref(), &self.step.table, part, quiet_for)
             };
+
             let caught_up = if open.ended {
                 grows
             } else {
@@ -54,6 +58,7 @@ impl Reader {
                 // timeout to deliver them
                 open.empty_since = None;
             }
+
             let timed_out = idle_timeout.is_some_and(|timeout| open.quiet_for(now, clock) >= timeout);
             let report = SplitReport {
                 split: open.number,
@@ -73,6 +78,7 @@ impl Reader {
             if !report.idle && open.watermark.is_none() {
                 floors.push(open.floor);
             }
+
             progress.push(SplitProgress {
                 name: Arc::clone(&open.name),
                 description: open.description.clone(),
@@ -87,9 +93,12 @@ impl Reader {
             });
             report
         });
+
         let splits: Vec<SplitReport> = splits.collect();
         self.counters.set_splits(progress);
         self.counters.set_next_epoch(Some(self.epoch + 1), now);
+
+        // A worker without splits becomes idle, too, if its source may find more.
         let bare = self.splits.as_ref().is_some_and(Vec::is_empty);
         self.without_splits_since = self.without_splits_since.or(Some(now)).filter(|_| bare);
         let passed = |timeout| self.without_splits_since.is_some_and(|since| now.saturating_sub(since) >= timeout);
@@ -104,6 +113,7 @@ impl Reader {
             }
             _ => Watermark::NONE,
         };
+
         let mut cursors = Vec::new();
         let holds_log = self.sources.absent.holds_logs() && self.sources.logs.number_of(self.id).is_some();
         for open in self.splits.iter_mut().flatten() {
@@ -116,6 +126,7 @@ impl Reader {
                 self.sources.acknowledgements.add(self.epoch, acknowledgement);
             }
         }
+
         self.epoch += 1;
         let is_inside_commit =
             self.commits.as_ref().is_some_and(|commits| commits.is_inside(self.first_unread_split()));
@@ -139,12 +150,14 @@ impl Reader {
             last,
             reset: self.reset.take(),
         };
+
         report.waking = self.waking.update(&report, now);
         if report.waking {
             // the idle time begins after the grace period, so that the watermark moves in between
             let splits = self.splits.iter_mut().flatten().zip(&report.splits);
             splits.filter(|(_, split)| !split.idle).for_each(|(open, _)| open.empty_since = None);
         }
+
         self.show_watermark(&report);
         if checkpoint || !self.local.takes_checkpoints() {
             self.forget_obsolete(&report, timed && idle_timeout.is_some());

@@ -68,6 +68,7 @@ pub fn async_lookup<'scope>(
     let activator = scope.activator_for(builder.operator_info().address);
     let mut lookup = AsyncLookup::new(step, room, &site, wake)?;
     lookup.publish_room();
+
     builder.build(move |_| {
         let mut waiting: BTreeMap<u64, (Capability<Epoch>, Waiting)> = BTreeMap::new();
         let mut next = 0;
@@ -85,6 +86,7 @@ pub fn async_lookup<'scope>(
                     next += 1;
                 }
             });
+
             let completed = site.attempt(|| {
                 lookup.poll_responses(|id, place, result| {
                     if let Some((_, batch)) = waiting.get_mut(&id) {
@@ -104,12 +106,16 @@ pub fn async_lookup<'scope>(
                 return;
             }
             lookup.publish_room();
+
+            // A batch leaves as soon as all its keys are resolved, and may overtake earlier ones.
             for id in done {
                 let (capability, batch) = waiting.remove(&id).expect("what is done has waited");
                 let Some(joined) = site.attempt(|| lookup.joiner.join(&batch)) else { return };
                 joined.iter().for_each(|batch| site.counters.count_output(batch.num_rows()));
                 rows.send(&capability, joined.into_iter().map(Packet::Rows));
             }
+
+            // Responses wake the operator, but retries and a request to stop do not.
             let oldest = waiting.first_key_value().map(|(_, (capability, _))| *capability.time());
             let now = site.local.context.clock.monotonic();
             site.counters.set_next_epoch(oldest, now);
