@@ -130,6 +130,11 @@ impl Beginning {
         self.manifest.as_ref()?.steps.iter().find(|state| state.name == *name)
     }
 
+    /// How the run records the keys of `sink`; none if it does not.
+    pub fn key_record(&self, sink: &KeyedSink) -> Option<KeyRecord> {
+        if self.manifest.is_some() { self.backfill.key_records.get(&sink.id).cloned() } else { sink.first_record() }
+    }
+
     /// The watermark of `step` at the checkpoint.
     pub fn mark_of(&self, step: &str) -> Watermark {
         self.state_of(step).map_or(Watermark::NONE, |state| state.watermark)
@@ -194,7 +199,7 @@ pub fn migrations(matches: &[Match]) -> BTreeMap<String, Migration> {
 /// The [`sink_keys`](highwater_checkpoint::manifest::Manifest::sink_keys) of a run's checkpoints.
 pub fn describe_sink_keys(plan: &Plan, beginning: &Beginning) -> BTreeMap<String, SinkKeys> {
     let describe = |sink: KeyedSink| {
-        let keys = match sink.record(beginning)? {
+        let keys = match beginning.key_record(&sink)? {
             KeyRecord::Log(log) => sink.keys_in_log(&log.name),
             KeyRecord::State => {
                 let (_, keys) = sink.keys_in_state()?;

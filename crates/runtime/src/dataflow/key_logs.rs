@@ -30,7 +30,7 @@ impl<'scope> Dataflow<'scope, '_> {
     pub(super) fn add_key_log(&mut self, id: StepId) -> Result<()> {
         let checkpoints = self.local.mode.checkpoints_to();
         let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return Ok(()) };
-        let Some(KeyRecord::Log(role)) = sink.record(&checkpoints.beginning) else { return Ok(()) };
+        let Some(KeyRecord::Log(role)) = checkpoints.beginning.key_record(&sink) else { return Ok(()) };
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
         let mut entries = self.log_entries(&sink, &role);
         if let Some(keys) = role.copied {

@@ -171,7 +171,7 @@ pub(super) fn passes_for_key_logs(
 
 /// The logs of the run, by name.
 fn empty_logs(plan: &Plan, checkpoints: &Checkpoints) -> Result<BTreeMap<String, KeyLog>> {
-    let log_of = |sink: KeyedSink| match sink.record(&checkpoints.beginning)? {
+    let log_of = |sink: KeyedSink| match checkpoints.beginning.key_record(&sink)? {
         KeyRecord::Log(role) => Some(KeyLog::new(sink.entry_schema(), false).map(|log| (role.name, log))),
         KeyRecord::State => None,
     };

@@ -2,7 +2,6 @@
 
 use super::roles::{KeyRecord, LogRole, back_to_state, holds_rows};
 use super::supply::has_results_in_state;
-use crate::beginning::Beginning;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_checkpoint::sink_keys::{KeyColumn, SinkKeys};
 use highwater_connector::Changes;
@@ -54,11 +53,8 @@ impl<'a> KeyedSink<'a> {
         with_weight(&Schema::new(fields))
     }
 
-    /// How the run that starts with `beginning` records the keys; none if it does not.
-    pub fn record(&self, beginning: &Beginning) -> Option<KeyRecord> {
-        if beginning.manifest.is_some() {
-            return beginning.backfill.key_records.get(&self.id).cloned();
-        }
+    /// How a run without a checkpoint records the keys; none if it does not.
+    pub(crate) fn first_record(&self) -> Option<KeyRecord> {
         if self.keys_in_state().is_some() {
             return Some(KeyRecord::State);
         }
