@@ -5,13 +5,13 @@
 
 mod describe;
 mod fit;
-mod kinds;
+mod operators;
 mod stored;
 
 pub use crate::canonical::Formula;
 pub use crate::canonical::types::is_widening;
 pub use fit::{Differences, Fit, Migration};
-pub use kinds::Kind;
+pub use operators::Kind;
 
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};

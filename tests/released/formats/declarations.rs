@@ -27,7 +27,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("manifest", "plan/src/legacy/rules.rs"),
     ("manifest", "plan/src/state.rs"),
     ("manifest", "plan/src/state/stored.rs"),
-    ("operators", "plan/src/state/kinds.rs"),
+    ("operators", "plan/src/state/operators.rs"),
     ("object", "checkpoint/src/object.rs"),
     ("sstable", "checkpoint/src/sstable.rs"),
     ("control", "checkpoint/src/control.rs"),

@@ -3,7 +3,7 @@
 //! A column takes the stored column with its lineage, wherever that is and whatever it is called. Only the columns that are left on both
 //! sides are then paired more loosely, and count as *redefined*. So two columns that swap their names keep their values.
 
-use super::kinds::{Kind, Layout};
+use super::operators::{Kind, Layout};
 use super::{Derivation, StateColumn, StateDescriptor, is_widening};
 use crate::{Action, Step};
 use serde::{Deserialize, Serialize};
