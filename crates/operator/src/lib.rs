@@ -4,6 +4,7 @@
 
 pub mod aggregate;
 pub mod changes;
+pub mod construction;
 pub mod current_watermark;
 mod float_sum;
 pub mod forgetting;
@@ -13,4 +14,5 @@ pub mod ordered;
 pub mod processing_time;
 pub mod range_filter;
 pub mod rows;
+pub mod spilling;
 pub mod transform;

@@ -23,8 +23,6 @@ pub mod handover;
 mod legacy;
 mod materialized;
 pub mod metrics;
-#[doc(hidden)]
-pub mod operators;
 pub mod process;
 pub mod replay;
 mod run;
@@ -40,6 +38,8 @@ mod worker;
 
 pub use context::checkpoints::Maintenance;
 pub use highwater_mesh as mesh;
+#[doc(hidden)]
+pub use highwater_operator::construction as operators;
 pub use highwater_start::suspect::Suspect;
 pub use highwater_start::{StartFrom, StartOptions, checkpoint_to_restore};
 pub use run::{Environment, Running, Workers, start, start_follower, start_with};

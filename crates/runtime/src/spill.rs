@@ -14,7 +14,6 @@ pub(crate) mod downloads;
 pub(crate) mod operator;
 pub(crate) mod recording;
 pub mod runs;
-pub(crate) mod scheme;
 pub(crate) mod stored_runs;
 mod table;
 mod timers;

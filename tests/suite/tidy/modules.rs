@@ -53,7 +53,6 @@ const ORDERS: &[(&str, &[&str])] = &[
             "process",
             "epochs",
             "legacy",
-            "operators",
             "context",
             "exchange",
             "spill",

@@ -5,7 +5,6 @@
 //! order, once an epoch, and only one slice of the state is in memory.
 
 use super::by_token::ByToken;
-use super::scheme::{Access, Scheme};
 use super::table::{DiskTable, Header};
 use super::timers::{self, Timers};
 use super::tree::Tree;
@@ -18,6 +17,7 @@ use highwater_core::error::Result;
 use highwater_core::state::records::{Records, Token, TokenRange};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_operator::spilling::{Access, Scheme};
 use highwater_plan::operator::{MultiInputOperator, Output};
 use std::collections::VecDeque;
 use std::sync::Arc;

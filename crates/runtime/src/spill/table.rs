@@ -1,6 +1,5 @@
 //! One of an operator's tables on disk: its rows as the records of a tree.
 
-use super::scheme::{Access, Scheme};
 use super::tree::{Fold, Tree, TreeOptions};
 use crate::process::budget::Budget;
 use arrow::datatypes::SchemaRef;
@@ -14,6 +13,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
 use highwater_core::state::records::Records;
 use highwater_core::time::Watermark;
+use highwater_operator::spilling::{Access, Scheme};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 

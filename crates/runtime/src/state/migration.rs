@@ -6,13 +6,13 @@
 
 use super::stored_state::StoredState;
 use crate::context::local::Local;
-use crate::spill::scheme::{Access, access};
 use highwater_core::batch::keys::KEY_GROUPS;
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::state::records::Combine;
 use highwater_operator::join::forgetting_join::merged_entries::{merge_entries, newest_entries};
 use highwater_operator::migration::TableMigration;
+use highwater_operator::spilling::{Access, access};
 use highwater_plan::state::Migration;
 use highwater_plan::{Action, JoinScope, StepId};
 

@@ -1,6 +1,13 @@
 //! The steps whose state can be spilled, and the state that an epoch of each one needs.
 
-use crate::operators::{merges_rows_directly, operator_of};
+use crate::aggregate::panes::event_times;
+use crate::aggregate::{expiring, open_windows, session};
+use crate::changes::changelog;
+use crate::construction::{merges_rows_directly, operator_of};
+use crate::forgetting::FORGET_AT;
+use crate::join::{as_of, bounded_join, window_join};
+use crate::ordered::{earliest, earliest_by_time, keyed_function};
+use crate::range_filter::times_of_next_move;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
@@ -11,13 +18,6 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
 use highwater_core::state::records::{Combine, GROUP_BITS, Token, token_of};
 use highwater_core::time::{Micros, Watermark};
-use highwater_operator::aggregate::panes::event_times;
-use highwater_operator::aggregate::{expiring, open_windows, session};
-use highwater_operator::changes::changelog;
-use highwater_operator::forgetting::FORGET_AT;
-use highwater_operator::join::{as_of, bounded_join, window_join};
-use highwater_operator::ordered::{earliest, earliest_by_time, keyed_function};
-use highwater_operator::range_filter::times_of_next_move;
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, AggregateAlgorithm, Aggregation, AsOf, CollectionInputStep, JoinAlgorithm, JoinKind, JoinScope, Past, Plan,
