@@ -10,7 +10,6 @@ use crate::aggregate::session::SessionAggregate;
 use crate::aggregate::session::assign::AssignSessions;
 use crate::aggregate::updating::UpdatingAggregate;
 use crate::aggregate::windowed::{Aggregate, Feed};
-use crate::changes::changelog;
 use crate::changes::collection_input::CollectionInput;
 use crate::changes::consolidate::Consolidate;
 use crate::changes::drop_closed::DropClosed;
@@ -28,14 +27,14 @@ use crate::changes::upsert::Upsert;
 use crate::current_watermark::CurrentWatermark;
 use crate::forgetting::{ChangeOrder, Forgettable, Forgetting};
 use crate::join::append_join::AppendJoin;
-use crate::join::as_of::{self, TemporalJoin};
+use crate::join::as_of::TemporalJoin;
 use crate::join::bounded_join::BoundedJoin;
 use crate::join::forgetting_join::{ForgettingJoin, JoinInput};
 use crate::join::interval_join::IntervalJoin;
 use crate::join::updating_join::UpdatingJoin;
 use crate::join::window_join::Join;
 use crate::ordered::earliest::Earliest;
-use crate::ordered::earliest_by_time::{self, EarliestByTime};
+use crate::ordered::earliest_by_time::EarliestByTime;
 use crate::ordered::keyed_function::KeyedCalls;
 use crate::ordered::match_recognize::MatchRecognize;
 use crate::ordered::over_time::OverTime;
@@ -56,10 +55,9 @@ use highwater_core::time::Micros;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
-    Action, AggregateAlgorithm, Aggregation, CollectionInputStep, Emit, Expiry, JoinAlgorithm, JoinScope, JoinStep,
-    Plan, PresentEpochs, ReduceAlgorithm, RetractionMatching, Step, StepId, copies,
+    Action, AggregateAlgorithm, Aggregation, Emit, Expiry, JoinAlgorithm, JoinScope, JoinStep, Plan, PresentEpochs,
+    ReduceAlgorithm, RetractionMatching, Step, StepId, copies, upstream,
 };
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// An operator, with the columns of its inputs.
@@ -98,7 +96,7 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
         keys: inputs.iter().enumerate().map(keys_of).collect(),
         ttl: forgets_after(step)[0],
         is_renewed_by_output: matches!(step.action, Action::Top(_) | Action::Earliest(_)),
-        waiting: waiting_rows(plan, step),
+        waiting: plan.declaration(id).tables.waiting,
         retracts: matches!(step.action, Action::CollectionInput(_)),
     })?;
     Ok(Some(StepOperator { operator: Box::new(operator), inputs }))
@@ -114,16 +112,8 @@ fn forgets_after(step: &Step) -> [Option<Micros>; 2] {
 
 /// True if a step behind step `id` forgets.
 fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
-    let mut behind = BTreeSet::from([id]);
-    for (later, step) in plan.steps.iter().enumerate().skip(id + 1) {
-        if step.inputs.iter().any(|input| behind.contains(&input.from)) {
-            if step.forgets() {
-                return true;
-            }
-            behind.insert(later);
-        }
-    }
-    false
+    let follows = |later: StepId| upstream(&plan.steps, later, |step| &step.inputs).any(|before| before == id);
+    (id + 1..plan.steps.len()).any(|later| plan.steps[later].forgets() && follows(later))
 }
 
 /// Input `side` of a `join` that forgets.
@@ -150,146 +140,96 @@ fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     }
 }
 
-/// The table in the state of `step` whose rows may wait for the watermark, and its event-time column.
-fn waiting_rows(plan: &Plan, step: &Step) -> Option<(&'static str, usize)> {
-    match &step.action {
-        Action::Earliest(spec) => Some((earliest_by_time::WAITING, spec.time?)),
-        Action::OverTime(spec) => Some((changelog::TABLE, spec.time())),
-        Action::Join(_) => Some((as_of::WAITING, plan.due_column(step)?)),
-        _ => None,
-    }
-}
-
 /// As [`operator_of`], without the [`Forgetting`] around it.
 fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Result<Option<StepOperator>> {
     let step = &plan.steps[id];
     let input = |n: usize| edge_schema(plan, step.inputs[n].from);
     let rows = |n: usize| Arc::clone(&plan.steps[step.inputs[n].from].schema);
-    let stamps = |n: usize| plan.unmatched_stamps(step.inputs[n].from);
-    let one = |operator: Box<dyn Operator>, input: SchemaRef| {
-        Ok(Some(StepOperator { operator: Box::new(OneInput(operator)), inputs: vec![input] }))
-    };
-    match &step.action {
-        Action::Aggregate(spec) => aggregate_operator(plan, id, spec, worker, workers).map(Some),
-        Action::LateRows { lateness, .. } => {
-            let schema = input(0);
-            one(late_rows(lateness, &schema, Arc::clone(&step.schema))?, schema)
-        }
-        Action::Custom(custom) => {
-            let schema = Arc::clone(&plan.steps[step.inputs[0].from].schema);
-            one(custom.operator(&schema)?, schema)
-        }
-        Action::KeptResults(spec) => one(Box::new(KeptResults::new(spec, &step.schema)?), input(0)),
-        Action::Keyed(spec) => {
-            let operator = KeyedCalls::new(Arc::clone(spec), step.row_ttl(), input(0), Arc::clone(&step.schema))?;
-            one(Box::new(operator), input(0))
-        }
-        Action::Match(spec) => {
-            let schema = input(0);
-            let operator = MatchRecognize::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?;
-            one(Box::new(operator.with_grace(step.grace)), schema)
-        }
-        Action::AssignSessions(spec) => {
-            one(Box::new(AssignSessions::new(spec, input(0), Arc::clone(&step.schema))?), input(0))
-        }
-        Action::Rank(spec) => {
-            let schema = input(0);
-            let rank = Rank::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?;
-            one(Box::new(rank), schema)
-        }
-        Action::Top(spec) => {
-            let schema = input(0);
-            one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
-        }
-        Action::OverWithinTtl(spec) => {
-            let ranks = plan.bounded_ranks(id, &spec.reduce);
-            one(Box::new(OverWithinTtl::new(Arc::clone(spec), ranks, rows(0), &step.schema)?), input(0))
-        }
-        Action::TopWithinTtl(spec, ttl) => {
-            one(Box::new(TopWithinTtl::new(Arc::clone(spec), *ttl, input(0), &step.schema)?), input(0))
-        }
+    let output = Arc::clone(&step.schema);
+    let operator: Box<dyn MultiInputOperator> = match &step.action {
+        Action::Aggregate(spec) => return aggregate_operator(plan, id, spec, worker, workers).map(Some),
+        Action::AssignSessions(spec) => one(AssignSessions::new(spec, input(0), output)?),
+        Action::LateRows { lateness, .. } => Box::new(OneInput(late_rows(lateness, &input(0), output)?)),
+        Action::Join(spec) => return join_operator(plan, id, spec),
+
+        Action::Rank(spec) => one(Rank::new(Arc::clone(spec), input(0), output)?),
+        Action::Top(spec) => one(Top::new(Arc::clone(spec), input(0), &output)?),
+        Action::TopWithinTtl(spec, ttl) => one(TopWithinTtl::new(Arc::clone(spec), *ttl, input(0), &output)?),
         Action::Earliest(spec) if let Some(time) = spec.time => {
-            let operator = EarliestByTime::new(spec, time, input(0), Arc::clone(&step.schema))?;
-            one(Box::new(operator.with_grace(step.grace)), input(0))
+            one(EarliestByTime::new(spec, time, input(0), output)?.with_grace(step.grace))
         }
-        Action::Earliest(spec) => one(Box::new(Earliest::new(spec, input(0), Arc::clone(&step.schema))?), input(0)),
-        Action::OverTime(spec) => {
-            let operator = OverTime::new(spec, step.row_ttl(), input(0), Arc::clone(&step.schema))?;
-            one(Box::new(operator.with_grace(step.grace)), input(0))
+        Action::Earliest(spec) => one(Earliest::new(spec, input(0), output)?),
+        Action::OverTime(spec) => one(OverTime::new(spec, step.row_ttl(), input(0), output)?.with_grace(step.grace)),
+        Action::OverWithinTtl(spec) => {
+            one(OverWithinTtl::new(Arc::clone(spec), plan.bounded_ranks(id, &spec.reduce), rows(0), &output)?)
         }
-        Action::Sort(order) => one(Box::new(Sort::new(order, input(0))?), input(0)),
-        Action::CurrentWatermark => one(Box::new(CurrentWatermark::new(Arc::clone(&step.schema))), input(0)),
-        Action::ProcessingTime => {
-            one(Box::new(ProcessingTime::new(edge_schema(plan, id), step.schema.fields().len() - 1)), input(0))
+        Action::Match(spec) => one(MatchRecognize::new(Arc::clone(spec), input(0), output)?.with_grace(step.grace)),
+        Action::Sort(order) => one(Sort::new(order, input(0))?),
+        Action::Reduce(spec) => match plan.reduce_algorithm(id, spec) {
+            ReduceAlgorithm::Top(top) => one(UpdatingTop::new(top, rows(0), &output)?),
+            ReduceAlgorithm::Rank(ranks) => one(UpdatingRank::new(spec, ranks, rows(0), &output)?),
+            ReduceAlgorithm::Over(calls) => one(UpdatingOver::new(spec, calls, rows(0), &output)?),
+            ReduceAlgorithm::Differential => return Ok(None),
+        },
+
+        Action::CurrentWatermark => one(CurrentWatermark::new(output)),
+        Action::ProcessingTime => one(ProcessingTime::new(edge_schema(plan, id), output.fields().len() - 1)),
+        Action::TemporalFilter(spec) => Box::new(RangeFilter::temporal(spec, step)?),
+
+        Action::CollectionInput(_) if step.forgets() => {
+            let from = step.inputs[0].from;
+            one(HeldRows::new(&rows(0), routed_by(step), &plan.unmatched_stamps(from), order_of_changes(plan, from))?)
         }
-        Action::TemporalFilter(spec) => {
-            Ok(Some(StepOperator { operator: Box::new(RangeFilter::temporal(spec, step)?), inputs: vec![input(0)] }))
-        }
-        Action::Join(spec) => join_operator(plan, id, spec),
-        Action::CollectionInput(keeping) => {
-            let from = &plan.steps[step.inputs[0].from];
-            let (updating, by) = (from.emit == Emit::Updating, routed_by(step));
-            let operator: Box<dyn Operator> = match keeping {
-                _ if step.forgets() => {
-                    Box::new(HeldRows::new(&from.schema, by, &stamps(0), order_of_changes(plan, step.inputs[0].from))?)
-                }
-                CollectionInputStep { presence: PresentEpochs::Last, ttl: Some(ttl), .. } => {
-                    Box::new(Expire::new(&from.schema, by, *ttl))
-                }
-                CollectionInputStep { presence: PresentEpochs::Own, .. } => Box::new(Passing::new(&step.schema, by)),
-                keeping => Box::new(CollectionInput::new(&from.schema, updating, by, keeping)),
-            };
-            one(operator, input(0))
-        }
+        Action::CollectionInput(spec) => match (spec.presence, spec.ttl) {
+            (PresentEpochs::Last, Some(ttl)) => one(Expire::new(&rows(0), routed_by(step), ttl)),
+            (PresentEpochs::Own, _) => one(Passing::new(&output, routed_by(step))),
+            _ => {
+                let is_updating = plan.steps[step.inputs[0].from].emit == Emit::Updating;
+                one(CollectionInput::new(&rows(0), is_updating, routed_by(step), spec))
+            }
+        },
         Action::OfTouchedKeys => {
             let Action::Reduce(spec) = &plan.steps[step.inputs[0].from].action else {
                 return Err(Error::internal("the changes of touched keys are not those of a reduction"));
             };
-            let renewals =
-                is_forgotten_later(plan, id).then(|| Renewals::new(spec, &rows(1), &step.schema)).transpose()?;
+            let renewals = is_forgotten_later(plan, id).then(|| Renewals::new(spec, &rows(1), &output)).transpose()?;
             let operator = OfTouchedKeys::new([0, 1, 2].map(|port| keys_of_input(step, port)), &rows(1), renewals)?;
-            Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1), input(2)] }))
+            return Ok(Some(StepOperator { operator: Box::new(operator), inputs: vec![input(0), input(1), input(2)] }));
         }
-        Action::Consolidate => {
-            one(Box::new(Consolidate::new(&step.schema).with_net_input(plan.has_net_input(id))), input(0))
-        }
-        Action::EmitOnClose(windows) => {
-            one(Box::new(EmitOnClose::new(&step.schema, *windows, routed_by(step))), input(0))
-        }
-        Action::DropClosed(spec) => one(Box::new(DropClosed::new(spec.clone())), input(0)),
-        Action::EmitAtEnd => one(Box::new(EmitAtEnd::new(&step.schema, routed_by(step))), input(0)),
+        Action::Consolidate => one(Consolidate::new(&output).with_net_input(plan.has_net_input(id))),
+        Action::EmitOnClose(windows) => one(EmitOnClose::new(&output, *windows, routed_by(step))),
+        Action::DropClosed(spec) => one(DropClosed::new(spec.clone())),
+        Action::EmitAtEnd => one(EmitAtEnd::new(&output, routed_by(step))),
         Action::Upsert { key, every, stable_positions } => {
-            let schema = input(0);
-            let upsert = Upsert::new(key, *every, Arc::clone(&schema), &step.schema)?;
-            let upsert = upsert.with_forwarded_deletions(copies::forwards_deletions(plan, id));
             let time = copies::source_of(plan, id).and_then(|source| source.time.as_ref());
-            let upsert = upsert.with_tombstones(time.filter(|_| plan.emits_tombstones(id)).map(|time| time.column));
-            let upsert = upsert.with_stable_positions(stable_positions.clone());
-            let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
-            one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
+            one(Upsert::new(key, *every, input(0), &output)?
+                .with_forwarded_deletions(copies::forwards_deletions(plan, id))
+                .with_tombstones(time.filter(|_| plan.emits_tombstones(id)).map(|time| time.column))
+                .with_stable_positions(stable_positions.clone())
+                .with_only_keys(copies::keeps_only_keys(plan, id))
+                .with_repeats(is_forgotten_later(plan, id)))
         }
         Action::MatchRetractions(matching) => {
             let keeps_order =
                 step.forgets() || matches!(matching, RetractionMatching::Lookups | RetractionMatching::UntilExpired(_));
             let order = if keeps_order { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
-            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step), *matching, order)?), input(0))
+            one(MatchRetractions::new(&output, routed_by(step), *matching, order)?)
         }
         Action::NetChanges(spec) => {
             let has_equivalent_keys = plan
                 .sinks()
                 .any(|(sink, step)| plan.steps[sink].inputs[0].from == id && step.sink.equivalent_keys().is_some());
-            let operator = NetChanges::new(spec, &step.schema)?.with_deletions_first(has_equivalent_keys);
-            one(Box::new(operator.with_kept_additions(plan.keeps_additions(id))), input(0))
+            let operator = NetChanges::new(spec, &output)?.with_deletions_first(has_equivalent_keys);
+            one(operator.with_kept_additions(plan.keeps_additions(id)))
         }
-        Action::Reduce(spec) => {
-            let operator: Box<dyn Operator> = match plan.reduce_algorithm(id, spec) {
-                ReduceAlgorithm::Top(top) => Box::new(UpdatingTop::new(top, rows(0), &step.schema)?),
-                ReduceAlgorithm::Rank(ranks) => Box::new(UpdatingRank::new(spec, ranks, rows(0), &step.schema)?),
-                ReduceAlgorithm::Over(calls) => Box::new(UpdatingOver::new(spec, calls, rows(0), &step.schema)?),
-                ReduceAlgorithm::Differential => return Ok(None),
-            };
-            one(operator, input(0))
+
+        Action::KeptResults(spec) => one(KeptResults::new(spec, &output)?),
+        Action::Keyed(spec) => one(KeyedCalls::new(Arc::clone(spec), step.row_ttl(), input(0), output)?),
+        Action::Custom(custom) => {
+            let operator = Box::new(OneInput(custom.operator(&rows(0))?));
+            return Ok(Some(StepOperator { operator, inputs: vec![rows(0)] }));
         }
+
         Action::Source(_)
         | Action::DeadLetters
         | Action::Lookup(_)
@@ -299,8 +239,14 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         | Action::Union
         | Action::PreAggregate(_)
         | Action::Sink(_)
-        | Action::View(_) => Ok(None),
-    }
+        | Action::View(_) => return Ok(None),
+    };
+    Ok(Some(StepOperator { operator, inputs: vec![input(0)] }))
+}
+
+/// Adapts an `operator` with one input.
+fn one(operator: impl Operator + 'static) -> Box<dyn MultiInputOperator> {
+    Box::new(OneInput(Box::new(operator)))
 }
 
 fn aggregate_operator(
@@ -319,14 +265,13 @@ fn aggregate_operator(
     };
     let spec = Arc::clone(spec);
     let output = Arc::clone(&step.schema);
-    let one = |operator: Box<dyn Operator>| -> Box<dyn MultiInputOperator> { Box::new(OneInput(operator)) };
     let operator: Box<dyn MultiInputOperator> = match step.aggregate_algorithm(&spec) {
         AggregateAlgorithm::Expiring(keep) => {
             let Action::PreAggregate(in_panes) = &plan.steps[from].action else {
                 return Err(Error::internal("an aggregate has no partial half"));
             };
             let aggregate = ExpiringAggregate::new(Arc::clone(in_panes), keep, &output)?;
-            let operator = one(Box::new(aggregate.with_initial_result(worker == 0 && step.begins_with_result)));
+            let operator = one(aggregate.with_initial_result(worker == 0 && step.begins_with_result));
             return Ok(StepOperator { operator, inputs: vec![edge_schema(plan, from)] });
         }
         AggregateAlgorithm::Cumulate(windows) => {
@@ -335,19 +280,16 @@ fn aggregate_operator(
         AggregateAlgorithm::Hop(windows) => Box::new(HopAggregate::new(spec, windows, output).with_feed(feed)),
         AggregateAlgorithm::OpenWindows => Box::new(OpenWindows::new(spec, feed, &output)?),
         AggregateAlgorithm::Session => {
-            one(Box::new(SessionAggregate::new(spec, feed, output)?.with_changes(step.updates_open_windows())))
+            one(SessionAggregate::new(spec, feed, output)?.with_changes(step.updates_open_windows()))
         }
-        AggregateAlgorithm::DistinctKeys => one(Box::new(DistinctKeys::new(spec, feed, output)?)),
-        AggregateAlgorithm::Updating => {
-            let aggregate = UpdatingAggregate::new(spec, feed, &output)?
-                .with_empty_result(worker == 0, step.begins_with_result)
-                .with_forgetting(plan.gets_unknown_retractions(id).then(|| order_of_changes(plan, from)));
-            one(Box::new(aggregate))
-        }
+        AggregateAlgorithm::DistinctKeys => one(DistinctKeys::new(spec, feed, output)?),
+        AggregateAlgorithm::Updating => one(UpdatingAggregate::new(spec, feed, &output)?
+            .with_empty_result(worker == 0, step.begins_with_result)
+            .with_forgetting(plan.gets_unknown_retractions(id).then(|| order_of_changes(plan, from)))),
         AggregateAlgorithm::Windowed | AggregateAlgorithm::Final => {
             let aggregate = Aggregate::new(spec, feed, output);
             // without keys all rows go to worker 0
-            one(Box::new(if worker == 0 { aggregate.with_empty_result() } else { aggregate }))
+            one(if worker == 0 { aggregate.with_empty_result() } else { aggregate })
         }
     };
     Ok(StepOperator { operator, inputs: vec![input] })

@@ -21,15 +21,12 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Expiry;
 use highwater_plan::expr::{Expr, Groups};
 use highwater_plan::operator::{MultiInputOperator, Output};
+use highwater_plan::state::tables::{DUE, FORGOTTEN};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Name of the last column of a table in a delta, if it has the processing times at which the rows are forgotten.
 pub const FORGET_AT: &str = "forget at";
-
-/// Names of its own tables in a delta.
-pub(crate) const DUE: &str = "due";
-pub(crate) const FORGOTTEN: &str = "forgotten";
 
 /// The time of a key that has none yet.
 const UNSET: Micros = Micros::MAX;

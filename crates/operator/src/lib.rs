@@ -1,6 +1,7 @@
 //! The built-in operators, which implement [`highwater_plan::operator`]'s traits.
 //!
 //! They are plain state machines: they do no I/O, read no clock and know neither timely nor the number of workers.
+//! [`construction`] makes the one for a step of a plan. `plan/state/operators.rs` says what a new operator must implement.
 
 pub mod aggregate;
 pub mod changes;

@@ -1,8 +1,7 @@
 //! Converts the stored tables of a step to the columns, types and key that the step has in a new plan.
 //!
-//! Each table of a built-in operator has one block of consecutive columns that depends on the query: the rows of an input, or only their
-//! key. The columns around it, such as window bounds, weights and expiry times, are the operator's own. A migration replaces the block
-//! and keeps the rest, so operators restore only one layout.
+//! Each table has one [`Block`] of columns that depends on the query. A migration replaces the block and keeps the rest, so operators
+//! restore only one layout.
 
 mod layout;
 mod upgrades;
@@ -13,14 +12,16 @@ use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use highwater_core::batch::{Batch, batch_of, blank_column, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
+use highwater_plan::state::tables::{Block, Content, Tables};
 use highwater_plan::state::{Migration, StateColumn};
 use highwater_plan::{Plan, Step, StepId};
-use layout::{Content, InputColumns, Layout};
+use layout::InputColumns;
 use std::sync::Arc;
 
 /// Applies a [`Migration`] to the tables of one step.
 pub struct TableMigration<'a> {
     step: &'a Step,
+    tables: Tables,
     migration: &'a Migration,
     inputs: Vec<InputMapping<'a>>,
 }
@@ -38,11 +39,12 @@ impl<'a> TableMigration<'a> {
     /// Prepares the `migration` of the state that step `id` restores.
     pub fn new(plan: &'a Plan, id: StepId, migration: &'a Migration) -> Result<Self> {
         let step = &plan.steps[id];
+        let declaration = plan.declaration(id);
         let stored = &migration.stored;
         let mut origins = migration.columns.iter();
         let mut inputs = Vec::new();
         for input in 0..step.inputs.len() {
-            let new = InputColumns::of(plan, step, input)?;
+            let new = InputColumns::of(plan, step, &declaration.columns, input)?;
             let start = stored.columns.partition_point(|column| column.input < input);
             let end = stored.columns.partition_point(|column| column.input <= input);
             let within_input = |column: usize| (start..end).contains(&column).then(|| column - start);
@@ -53,7 +55,7 @@ impl<'a> TableMigration<'a> {
                 new,
             });
         }
-        Ok(TableMigration { step, migration, inputs })
+        Ok(TableMigration { step, tables: declaration.tables, migration, inputs })
     }
 
     /// True if rows move to other key groups, because the key has other columns, another order or other types.
@@ -72,7 +74,7 @@ impl<'a> TableMigration<'a> {
     }
 
     fn map_table(&self, table: Table) -> Result<Table> {
-        let Some(Layout { content, input, offset }) = Layout::of(self.step, &table.name) else { return Ok(table) };
+        let Some(Block { content, input, offset }) = self.tables.block_of(&table.name) else { return Ok(table) };
         let input = &self.inputs[input];
         let stored_width = match content {
             Content::Rows => input.stored.len(),

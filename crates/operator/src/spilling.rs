@@ -1,12 +1,12 @@
-//! The steps whose state can be spilled, and the state that an epoch of each one needs.
+//! The keys and timers of a step whose state is on disk, as its declared [`Access`] defines them. The runtime does the reading and writing.
 
+use crate::aggregate::expiring;
 use crate::aggregate::panes::event_times;
-use crate::aggregate::{expiring, open_windows, session};
 use crate::changes::changelog;
 use crate::construction::{merges_rows_directly, operator_of};
 use crate::forgetting::FORGET_AT;
 use crate::join::{as_of, bounded_join, window_join};
-use crate::ordered::{earliest, earliest_by_time, keyed_function};
+use crate::ordered::keyed_function;
 use crate::range_filter::times_of_next_move;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -16,58 +16,12 @@ use highwater_core::batch::changes::weights;
 use highwater_core::batch::keys::hash_keys;
 use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
-use highwater_core::state::records::{Combine, GROUP_BITS, Token, token_of};
+use highwater_core::state::records::{GROUP_BITS, Token, token_of};
 use highwater_core::time::{Micros, Watermark};
 use highwater_plan::operator::MultiInputOperator;
-use highwater_plan::{
-    Action, AggregateAlgorithm, Aggregation, AsOf, CollectionInputStep, JoinAlgorithm, JoinKind, JoinScope, Past, Plan,
-    PresentEpochs, RetractionMatching, Route, Step, StepId, TimeBounds, Ttl,
-};
+use highwater_plan::state::{Access, Timer};
+use highwater_plan::{Action, Aggregation, Plan, Route, StepId};
 use std::sync::Arc;
-
-/// The way in which an operator uses its state.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// A row reads the state of its key, and replaces it. So does the watermark when it reaches the key's `timer`.
-    Keyed { timer: Option<Timer> },
-    /// Rows add to the state without reading it; all of it is read when a window closes. `ends` has the column with the window's end in
-    /// the table of each input. Without it, the one window closes at the end of the input.
-    Windows { ends: Option<[usize; 2]> },
-    /// The input of a collection: rows are logged, and read when they expire and after a restore.
-    Changelog { ttl: Option<Ttl> },
-    /// A row is added to the table of its input, and reads that of the other input.
-    Join,
-    /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
-    TableJoin { table: usize },
-}
-
-impl Access {
-    /// The meaning of a key that is in several runs.
-    pub fn combine(self) -> Combine {
-        if matches!(self, Access::Keyed { .. }) { Combine::Replace } else { Combine::Append }
-    }
-}
-
-/// The times at which the watermark makes a key due.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Timer {
-    /// The times in this table and column.
-    Column(&'static str, usize),
-    /// A cleanup timer for each row, `delay` after its event time in column `time`.
-    Cleanup { time: usize, delay: Micros },
-    /// The time of each row, in column `time`, until the watermark has passed it. From then on the time at which the row leaves all frames,
-    /// if they reach back by `span`.
-    Frames { time: usize, span: Option<Micros> },
-    /// The times at which the panes of an aggregate expire, whose rows count for so many microseconds.
-    Panes(Micros),
-    /// The time of each waiting row of a temporal join, and under a time to live that at which each version expires. `times` has the
-    /// column with that time in each input. The cleanup timers of versions are delayed by `version_retention`.
-    Versions { times: [usize; 2], ttl: Option<Micros>, version_retention: Micros },
-    /// The time at which each row of an interval join can find no more match, and then the time at which it expires.
-    Interval(TimeBounds, JoinKind),
-    /// The times of the waiting rows and of the timers of a keyed function, which are in the column after the key.
-    AfterKey,
-}
 
 /// The keys of an input's rows.
 enum InputKeys {
@@ -116,7 +70,8 @@ impl Scheme {
         };
         let types =
             stored.iter().flat_map(|schema| schema.fields()).map(|field| SortField::new(field.data_type().clone()));
-        let access = access(plan, step).filter(|_| RowConverter::supports_fields(&types.collect::<Vec<_>>()))?;
+        let access =
+            plan.declaration(id).spilling.filter(|_| RowConverter::supports_fields(&types.collect::<Vec<_>>()))?;
         let inputs = plan.operator_inputs(id).into_iter().map(keys).collect::<Option<_>>()?;
         Some(Scheme { access, inputs, plan: Arc::clone(plan), id, worker, workers })
     }
@@ -239,84 +194,6 @@ impl Scheme {
             _ => Ok(None),
         }
     }
-}
-
-/// The way in which `step` uses spilled state; `None` if its kind of state stays in memory.
-pub fn access(plan: &Plan, step: &Step) -> Option<Access> {
-    // partial results begin with the start and the end of their window
-    const END_OF_PARTIALS: usize = 1;
-    let windows = |end: usize| Access::Windows { ends: Some([end; 2]) };
-    let cleanup = |time: usize, delay: Micros| Access::Keyed { timer: Some(Timer::Cleanup { time, delay }) };
-    Some(match &step.action {
-        Action::Aggregate(spec) => match step.aggregate_algorithm(spec) {
-            AggregateAlgorithm::Expiring(keep) => Access::Keyed { timer: Some(Timer::Panes(keep)) },
-            AggregateAlgorithm::Updating | AggregateAlgorithm::DistinctKeys => Access::Keyed { timer: None },
-            AggregateAlgorithm::OpenWindows => {
-                Access::Keyed { timer: Some(Timer::Column(open_windows::TABLE, END_OF_PARTIALS)) }
-            }
-            AggregateAlgorithm::Session => {
-                Access::Keyed { timer: Some(Timer::Column(session::TABLE, END_OF_PARTIALS)) }
-            }
-            AggregateAlgorithm::Windowed | AggregateAlgorithm::Hop(_) | AggregateAlgorithm::Cumulate(_) => {
-                windows(END_OF_PARTIALS)
-            }
-            AggregateAlgorithm::Final => Access::Windows { ends: None },
-        },
-        Action::Join(spec) => match spec.scope {
-            JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
-            JoinScope::AsOf(AsOf { times, .. }) => {
-                let times = [plan.due_column(step)?, times[1]];
-                Access::Keyed {
-                    timer: Some(Timer::Versions {
-                        times,
-                        ttl: step.row_ttl(),
-                        version_retention: plan.version_history(step),
-                    }),
-                }
-            }
-            JoinScope::Interval(bounds) => Access::Keyed { timer: Some(Timer::Interval(bounds, spec.kind)) },
-            JoinScope::Always if plan.join_algorithm(step) == Some(JoinAlgorithm::Append) => Access::Join,
-            JoinScope::Always | JoinScope::Remembered => Access::Keyed { timer: None },
-            JoinScope::WithTable { table } => Access::TableJoin { table },
-        },
-        Action::MatchRetractions(_) if !step.has_state() => return None,
-        Action::MatchRetractions(RetractionMatching::UntilExpired(ttl)) => cleanup(ttl.time, ttl.admit),
-        Action::Top(_) | Action::Reduce(_) | Action::Upsert { .. } | Action::MatchRetractions(_) => {
-            Access::Keyed { timer: None }
-        }
-        Action::TopWithinTtl(_, ttl) => cleanup(ttl.time, ttl.cleanup_delay()),
-        Action::OverWithinTtl(spec) => cleanup(spec.ttl.time, spec.cleanup_delay()),
-        Action::Earliest(spec) if spec.ttl.is_some() => {
-            Access::Keyed { timer: Some(Timer::Column(earliest::TABLE, spec.keys.len() + 1)) }
-        }
-        Action::Earliest(spec) => {
-            Access::Keyed { timer: spec.time.map(|time| Timer::Column(earliest_by_time::WAITING, time)) }
-        }
-        Action::KeptResults(_) | Action::TemporalFilter(_) => Access::Keyed { timer: None },
-        Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
-        Action::OverTime(spec) => {
-            let span = match spec.past {
-                Past::Rows(_) | Past::All => spec.kept_rows(step.row_ttl().is_some()).span,
-                Past::Time(span) | Past::Ttl(span) => Some(span),
-            };
-            let span = span.into_iter().chain(step.row_ttl()).min();
-            Access::Keyed { timer: Some(Timer::Frames { time: spec.time(), span }) }
-        }
-        Action::AssignSessions(_) => {
-            // the rows end with `window_end` and `window_time`
-            let end = step.schema.fields().len() - 2;
-            Access::Keyed { timer: Some(Timer::Column(session::assign::WAITING, end)) }
-        }
-        Action::Rank(spec) => windows(spec.end),
-        Action::EmitOnClose(bounds) => windows(bounds.end),
-        Action::EmitAtEnd => Access::Windows { ends: None },
-        // this input has keyed state, and only a changelog can be replayed from disk
-        Action::CollectionInput(_) if step.forgets() => return None,
-        Action::CollectionInput(CollectionInputStep { presence, ttl, .. }) if *presence != PresentEpochs::Own => {
-            Access::Changelog { ttl: *ttl }
-        }
-        _ => return None,
-    })
 }
 
 fn tokens(columns: &[ArrayRef], rows: usize) -> Result<Vec<Token>> {

@@ -6,12 +6,15 @@
 mod describe;
 mod fit;
 mod operators;
+mod spilling;
 mod stored;
+pub mod tables;
 
 pub use crate::canonical::Formula;
 pub use crate::canonical::types::is_widening;
 pub use fit::{Differences, Fit, Migration};
-pub use operators::Kind;
+pub use operators::{Columns, Declaration, Kind};
+pub use spilling::{Access, Timer};
 
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};

@@ -63,7 +63,7 @@ const TYPE: &str = r"(?m)^#\[derive\(.*Deserialize.*\n((?:#\[.*\n)*)(?:pub\S* )?
 /// The parts of formats that are not types, each with its name and its value: versions, and the table of markers in a database.
 const CONSTANTS: [&str; 3] = [
     r"(?m)^(?:pub )?const (VERSION\w*|MAGIC|HEAD): .* = (.*);",
-    r#"(?m)^    \(Kind::\w+, "(\w+)", Layout::\w+, &\[(.*)\]\),"#,
+    r#"Format \{\s*name: "(\w+)",[^}]*upgrades: &\[([^\]]*)\]"#,
     r#"CREATE TABLE IF NOT EXISTS \{(progress)\} ([^"]*)""#,
 ];
 

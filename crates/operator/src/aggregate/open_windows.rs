@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Name of the table in a delta, which is also that of each window's aggregate.
-pub const TABLE: &str = "results";
+pub const TABLE: &str = highwater_plan::state::tables::RESULTS;
 
 /// The half after the exchange.
 pub struct OpenWindows {

@@ -29,7 +29,7 @@ use open::{Item, OpenSessions, Restored};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-pub const TABLE: &str = "open";
+pub const TABLE: &str = highwater_plan::state::tables::OPEN;
 
 /// Open sessions and their accumulators.
 ///

@@ -10,7 +10,7 @@ use highwater_core::state::{Delta, Table};
 use highwater_plan::operator::Output;
 
 /// Name of the table in a delta.
-pub const TABLE: &str = "changes";
+pub const TABLE: &str = highwater_plan::state::tables::CHANGES;
 
 /// Records changes for deltas, and holds restored ones.
 pub struct ChangelogState {

@@ -38,11 +38,11 @@ use std::sync::Arc;
 
 /// Names of the tables in a delta.
 #[doc(hidden)]
-pub const DELETED: &str = "gone";
+pub const DELETED: &str = highwater_plan::state::tables::DELETED;
 #[doc(hidden)]
-pub const ROWS: &str = "rows";
+pub const ROWS: &str = highwater_plan::state::tables::ROWS;
 #[doc(hidden)]
-pub const UNTRACKED: &str = "untracked";
+pub const UNTRACKED: &str = highwater_plan::state::tables::UNTRACKED;
 
 /// The upsert operator.
 pub struct Upsert {

@@ -23,7 +23,6 @@ mod changing_rows;
 mod deltas;
 mod versions;
 
-pub(crate) use deltas::DELETED;
 pub use deltas::{DELETED_AT, VERSIONS, WAITING};
 pub use versions::NEVER;
 

@@ -39,7 +39,7 @@ pub struct BoundedJoin {
 /// Names of the tables in a delta: rows of the table, and rows that wait for it.
 const TABLE: &str = "table";
 #[doc(hidden)]
-pub const WAITING: &str = "waiting";
+pub const WAITING: &str = highwater_plan::state::tables::WAITING;
 
 /// A table with more than so many rows for each waiting row is worth filtering before it is indexed.
 const LARGE_TABLE_RATIO: usize = 3;

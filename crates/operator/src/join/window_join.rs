@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub(crate) const SLICES: usize = 16;
 
 /// Names of the tables in a delta, one for each input.
-pub const TABLES: [&str; 2] = ["left", "right"];
+pub const TABLES: [&str; 2] = highwater_plan::state::tables::SIDES;
 
 /// The window join operator.
 pub struct Join {

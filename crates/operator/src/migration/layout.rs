@@ -1,74 +1,18 @@
-//! Where the tables of each operator have the columns that its state descriptor lists.
+//! The types and keys that the columns of a migrated state get.
 
 use crate::aggregate::grouped_accumulators::GroupedAccumulators;
-use crate::changes::upsert;
-use crate::forgetting;
-use crate::join::{as_of, bounded_join, window_join};
-use crate::ordered::{earliest, over_time};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Field, Fields};
 use highwater_core::error::Result;
 use highwater_plan::expr::{FrameStart, OverCall};
-use highwater_plan::{Action, Aggregation, JoinScope, Plan, Step};
+use highwater_plan::state::Columns;
+use highwater_plan::state::tables::{BOUNDS, TOTALS};
+use highwater_plan::{Action, Aggregation, Plan, Step};
 use std::sync::Arc;
-
-/// The number of columns for the start and the end of a window.
-const BOUNDS: usize = 2;
-
-/// The block of a table's columns that depends on the query.
-pub(super) struct Layout {
-    pub content: Content,
-    /// The input of the step that the columns belong to.
-    pub input: usize,
-    /// The number of columns before the block.
-    pub offset: usize,
-}
-
-/// The columns in a block.
-#[derive(Clone, Copy)]
-pub(super) enum Content {
-    /// All columns of the input.
-    Rows,
-    /// The whole table, whose columns are found by name. Earlier releases left each delta with the columns that were read at its time.
-    NamedRows,
-    /// The columns of the key, in its order.
-    Key,
-}
-
-impl Layout {
-    /// The layout of `table` in the state of `step`. None if its columns are never mapped.
-    pub fn of(step: &Step, table: &str) -> Option<Layout> {
-        let block = |content, input, offset| Some(Layout { content, input, offset });
-        let rows_of = |input| block(Content::Rows, input, 0);
-        let key_of = |input| block(Content::Key, input, 0);
-        match (&step.action, table) {
-            (Action::Custom(_) | Action::Keyed(_) | Action::KeptResults(_) | Action::Match(_), _) => None,
-            (_, forgetting::DUE | forgetting::FORGOTTEN) => key_of(0),
-            (Action::Aggregate(_), _) if step.keeps_distinct_keys() => key_of(0),
-            (Action::Aggregate(spec), _) if spec.windowed() || step.row_ttl().is_some() => {
-                block(Content::Rows, 0, BOUNDS)
-            }
-            (Action::LateRows { .. }, _) => block(Content::Key, 0, BOUNDS),
-            (Action::Upsert { .. }, upsert::UNTRACKED) => None,
-            (Action::Upsert { .. }, upsert::ROWS) => block(Content::NamedRows, 0, 0),
-            (Action::Upsert { .. }, _) => key_of(0),
-            (Action::Earliest(_), earliest::TABLE) | (Action::OverTime(_), over_time::TOTALS) => key_of(0),
-            (Action::Join(spec), _) => match (&spec.scope, table) {
-                (JoinScope::AsOf(_), as_of::WAITING) => rows_of(0),
-                (JoinScope::AsOf(_), as_of::DELETED) => key_of(1),
-                (JoinScope::AsOf(_), _) => rows_of(1),
-                (JoinScope::WithTable { table }, bounded_join::WAITING) => rows_of(1 - table),
-                (JoinScope::WithTable { table }, _) => rows_of(*table),
-                _ => rows_of(usize::from(table == window_join::TABLES[1])),
-            },
-            _ => rows_of(0),
-        }
-    }
-}
 
 /// The columns after the block of `table` whose types follow from those of the input: the totals of running window functions.
 pub(super) fn derived_fields(step: &Step, table: &str) -> Vec<Field> {
-    let (Action::OverTime(spec), over_time::TOTALS) = (&step.action, table) else { return Vec::new() };
+    let (Action::OverTime(spec), TOTALS) = (&step.action, table) else { return Vec::new() };
     let calls = spec.calls.iter().filter_map(OverCall::incremental);
     calls.filter(|call| call.frame.start == FrameStart::Unbounded).flat_map(|call| call.totals_fields()).collect()
 }
@@ -82,21 +26,19 @@ pub(super) struct InputColumns {
 }
 
 impl InputColumns {
-    pub fn of(plan: &Plan, step: &Step, input: usize) -> Result<Self> {
+    pub fn of(plan: &Plan, step: &Step, declared: &Columns, input: usize) -> Result<Self> {
         let edge = &step.inputs[input];
-        let from = &plan.steps[edge.from];
         let of_rows = |of: &Step| InputColumns {
             fields: of.schema.fields().clone(),
             key: edge.route.key().to_vec(),
             aggregation: None,
         };
-        match (&step.action, &from.action) {
-            (Action::Aggregate(_), Action::PreAggregate(in_panes)) if step.row_ttl().is_some() => {
-                Self::of_aggregation(in_panes)
+        match declared {
+            Columns::Aggregate(spec) => Self::of_aggregation(spec),
+            Columns::Output(_) => Ok(of_rows(step)),
+            Columns::None | Columns::Input(_) | Columns::Join(_) | Columns::Call(_) => {
+                Ok(of_rows(&plan.steps[edge.from]))
             }
-            (Action::Aggregate(spec), _) => Self::of_aggregation(spec),
-            (Action::Upsert { .. }, _) => Ok(of_rows(step)),
-            _ => Ok(of_rows(from)),
         }
     }
 

@@ -21,7 +21,7 @@ use highwater_plan::operator::{Operator, Output};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-pub const TABLE: &str = "numbered";
+pub const TABLE: &str = highwater_plan::state::tables::NUMBERED;
 
 /// The operator. Its output has the columns of its input and the number of the row.
 pub struct Earliest {

@@ -18,7 +18,7 @@ use highwater_plan::{EarliestStep, Position};
 use std::sync::Arc;
 
 /// Name of the state table with the waiting rows.
-pub const WAITING: &str = "waiting";
+pub const WAITING: &str = highwater_plan::state::tables::WAITING;
 
 /// The operator. Its output has the columns of its input, the [`Position`] of the row if the schema has a column for it, and the row number.
 pub struct EarliestByTime {

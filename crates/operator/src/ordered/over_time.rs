@@ -36,7 +36,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Name of the state table with the running totals of each key: the accumulators of functions over `UNBOUNDED PRECEDING`.
-pub(crate) const TOTALS: &str = "totals";
+pub(crate) const TOTALS: &str = highwater_plan::state::tables::TOTALS;
 
 /// Number of rows that are computed together, unless one key has more. Their intermediate results fit into the processor's cache.
 const CHUNK_ROWS: usize = BATCH_ROWS / 2;

@@ -1,7 +1,7 @@
 //! The kinds of changes in a step's output.
 
 use super::Properties;
-use crate::{Action, Emit, Grouping, JoinScope, RetractionMatching, Stage, Step, StepId, Transform};
+use crate::{Action, Emit, Grouping, JoinScope, RetractionMatching, Stage, Step, StepId};
 
 /// The kinds of changes in a step's output.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,28 +47,31 @@ fn inherited_origin(step: &Step, inputs: &[&Properties]) -> Option<StepId> {
 }
 
 fn key_deletion(step: &Step, id: StepId, inputs: &[&Properties]) -> Option<StepId> {
-    let drops_rows = |stage: &Stage| matches!(stage.transform, Transform::Filter(_) | Transform::Unnest { .. });
+    use Action::*;
+    let drops_rows =
+        |stage: &Stage| matches!(stage.transform, crate::Transform::Filter(_) | crate::Transform::Unnest { .. });
     match &step.action {
-        Action::Transform(stages) if stages.iter().any(drops_rows) => Some(id),
-        Action::Transform(_) | Action::Union | Action::NetChanges(_) | Action::Consolidate | Action::KeptResults(_) => {
+        Transform(stages) if stages.iter().any(drops_rows) => Some(id),
+        Transform(_) | Union | NetChanges(_) | Consolidate | KeptResults(_) => {
             inputs.iter().find_map(|input| input.changelog.key_deletion)
         }
-        Action::Source(_)
-        | Action::Upsert { .. }
-        | Action::MatchRetractions(_)
-        | Action::Reduce(_)
-        | Action::Join(_)
-        | Action::TemporalFilter(_)
-        | Action::Recurse { .. } => Some(id),
+        Source(_) | Upsert { .. } | MatchRetractions(_) | Reduce(_) | Join(_) | TemporalFilter(_) | Recurse { .. } => {
+            Some(id)
+        }
         // each key of a top-1, and each number of a key, keeps a row from its first one on
-        Action::Top(top) if top.limit > 1 && !top.numbered => Some(id),
+        Top(top) if top.limit > 1 && !top.numbered => Some(id),
         // a group that loses its last row has no result
-        Action::Aggregate(spec) if spec.present.is_some() || step.row_ttl().is_some() => Some(id),
+        Aggregate(spec) if spec.present.is_some() || step.row_ttl().is_some() => Some(id),
         // the bounds of a session change, and it may be merged into another
-        Action::Aggregate(spec) if matches!(spec.grouping, Grouping::Session { .. }) => Some(id),
-        Action::DropClosed(_) => inputs[0].changelog.key_deletion,
-        Action::OfTouchedKeys => Some(step.inputs[0].from),
-        _ => None,
+        Aggregate(spec) if matches!(spec.grouping, Grouping::Session { .. }) => Some(id),
+        DropClosed(_) => inputs[0].changelog.key_deletion,
+        OfTouchedKeys => Some(step.inputs[0].from),
+        // there is no default, because upserts without a needed deletion would leave stale rows in a sink
+        Aggregate(_) | AssignSessions(_) | CollectionInput(_) | CurrentWatermark | Custom(_) | DeadLetters
+        | Earliest(_) | EmitAtEnd | EmitOnClose(_) | Keyed(_) | Lookup(_) | Match(_) | OverTime(_)
+        | OverWithinTtl(_) | PreAggregate(_) | ProcessingTime | Rank(_) | Round | Sink(_) | Sort(_) | Top(_)
+        | TopWithinTtl(..) | View(_) => None,
+        LateRows { .. } => None,
     }
 }
 

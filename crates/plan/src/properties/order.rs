@@ -41,11 +41,7 @@ impl Order {
             Action::Keyed(spec) => within((0..spec.keys).collect()),
             _ => BTreeSet::from([CopiedKeys::new(keys.unique())]),
         };
-        let reorders_changes = match step.action {
-            Action::Transform(_) | Action::Union => inputs.iter().any(|input| input.order.reorders_changes),
-            Action::KeptResults(_) | Action::MatchRetractions(_) | Action::TemporalFilter(_) => true,
-            _ => false,
-        };
+        let reorders_changes = reorders_changes(step, inputs);
         let is_immediate = matches!(step.action, Action::Source(_) | Action::Transform(_) | Action::Union)
             && inputs.iter().all(|input| input.order.is_immediate);
         let waiting_step = match &step.action {
@@ -61,6 +57,21 @@ impl Order {
     /// step that waits for the watermark.
     pub fn is_kept_within(&self, key: &[usize]) -> bool {
         self.kept_within.iter().all(|keys| keys.any_within(key))
+    }
+}
+
+/// This has no default, because a keyed sink that trusts the order of reordered changes would keep an older row.
+fn reorders_changes(step: &Step, inputs: &[&Properties]) -> bool {
+    use Action::*;
+    match step.action {
+        Transform(_) | Union => inputs.iter().any(|input| input.order.reorders_changes),
+        KeptResults(_) | MatchRetractions(_) | TemporalFilter(_) => true,
+        Aggregate(_) | AssignSessions(_) | CollectionInput(_) | Consolidate | CurrentWatermark | Custom(_)
+        | DeadLetters | DropClosed(_) | Earliest(_) | EmitAtEnd | EmitOnClose(_) | Join(_) | Keyed(_) | Lookup(_)
+        | Match(_) | NetChanges(_) | OfTouchedKeys | OverTime(_) | OverWithinTtl(_) | PreAggregate(_)
+        | ProcessingTime | Rank(_) | Reduce(_) | Round | Sink(_) | Sort(_) | Source(_) | Top(_) | TopWithinTtl(..)
+        | View(_) => false,
+        LateRows { .. } | Recurse { .. } | Upsert { .. } => false,
     }
 }
 

@@ -1,13 +1,9 @@
 //! Makes the descriptor of each step with state.
 
-use super::{Derivation, Formula, Kind, StateColumn, StateDescriptor};
+use super::{Columns, Derivation, Formula, Kind, StateColumn, StateDescriptor};
 use crate::canonical::actions::zone;
 use crate::canonical::{Encoder, Mode, Scope, named_columns, node, optional, types};
-use crate::expr::OverCall;
-use crate::{
-    Action, Aggregation, Emit, Grouping, JoinScope, Past, Plan, PresentEpochs, Reduction, RetractionMatching, Step,
-    StepId, Trace, copies, legacy,
-};
+use crate::{Action, Aggregation, Emit, Plan, Step, StepId, Trace, legacy};
 use arrow::datatypes::{DataType, Schema};
 use std::collections::BTreeMap;
 
@@ -35,7 +31,8 @@ struct Describer<'a> {
 impl Describer<'_> {
     fn describe(&self, id: StepId, kind: Kind) -> StateDescriptor {
         let steps = &self.plan.steps;
-        let (key, columns) = self.key_and_columns(id);
+        let declaration = self.plan.declaration(id);
+        let (key, columns) = self.key_and_columns(id, declaration.columns);
         let retracts = |from: StepId| match steps[from].action {
             Action::PreAggregate(_) => steps[steps[from].inputs[0].from].emit == Emit::Updating,
             _ => steps[from].emit == Emit::Updating,
@@ -46,7 +43,7 @@ impl Describer<'_> {
             kind: kind.name().to_owned(),
             version: self.older_versions.get(&id).copied().unwrap_or(kind.version()),
             parameters: self.derive(id, &|encoder, inputs| {
-                node("parameters", parameters(self.plan, id, encoder, inputs).iter().chain(&common))
+                node("parameters", (declaration.parameters)(encoder, inputs).iter().chain(&common))
             }),
             rows: self.exact[id].rows(),
             origin: self.exact[id].origin.clone(),
@@ -56,27 +53,22 @@ impl Describer<'_> {
         }
     }
 
-    fn key_and_columns(&self, id: StepId) -> (Vec<usize>, Vec<StateColumn>) {
+    fn key_and_columns(&self, id: StepId, declared: Columns) -> (Vec<usize>, Vec<StateColumn>) {
         let step = &self.plan.steps[id];
-        let first = &step.inputs[0];
-        let with_input = |key: &[usize]| (key.to_vec(), self.output_columns(first.from));
-        match &step.action {
-            Action::Aggregate(spec) => {
-                let spec = match &self.plan.steps[first.from].action {
-                    Action::PreAggregate(in_panes) if step.row_ttl().is_some() => in_panes,
-                    _ => spec,
-                };
-                ((0..spec.keys.len()).collect(), self.aggregate_columns(id, spec))
-            }
-            Action::Upsert { key, .. } => (key.clone(), self.output_columns(id)),
-            Action::Join(spec) => {
+        let with_input = |key: &[usize]| (key.to_vec(), self.output_columns(step.inputs[0].from));
+        match declared {
+            Columns::None => Default::default(),
+            Columns::Input(key) => with_input(key),
+            Columns::Output(key) => (key.to_vec(), self.output_columns(id)),
+            Columns::Aggregate(spec) => ((0..spec.keys.len()).collect(), self.aggregate_columns(id, spec)),
+            Columns::Join(spec) => {
                 let (mut key, mut columns) = with_input(spec.route(0).key());
                 key.extend(spec.route(1).key().iter().map(|column| columns.len() + column));
                 let right = self.output_columns(step.inputs[1].from);
                 columns.extend(right.into_iter().map(|column| StateColumn { input: 1, ..column }));
                 (key, columns)
             }
-            Action::KeptResults(spec) => {
+            Columns::Call(spec) => {
                 let output = self.output_columns(id);
                 let stored = spec.arguments.iter().map(|column| &output[*column]).chain(output.last());
                 let mut columns: Vec<_> =
@@ -84,13 +76,6 @@ impl Describer<'_> {
                 "result".clone_into(&mut columns[spec.arguments.len()].name);
                 ((0..spec.arguments.len()).collect(), columns)
             }
-            Action::Sort(_) | Action::CurrentWatermark | Action::DropClosed(_) => Default::default(),
-            // the operator chooses the keys of its tables
-            Action::Custom(_) => with_input(&[]),
-            Action::Top(spec) | Action::TopWithinTtl(spec, _) => with_input(&spec.keys),
-            Action::Earliest(spec) => with_input(&spec.keys),
-            Action::OverTime(spec) => with_input(&spec.keys),
-            _ => with_input(first.route.key()),
         }
     }
 
@@ -171,80 +156,5 @@ fn has_bytes(data_type: &DataType) -> bool {
     match data_type {
         DataType::List(element) => has_bytes(element.data_type()),
         _ => matches!(data_type, DataType::Binary | DataType::LargeBinary | DataType::BinaryView),
-    }
-}
-
-/// Encodes the parameters that the state of step `id` depends on. Others, such as the length of Flink's time to live, may change.
-fn parameters(plan: &Plan, id: StepId, encoder: &mut Encoder, inputs: &[Scope]) -> Vec<String> {
-    let step = &plan.steps[id];
-    let input = inputs[0];
-    let mut over = |calls: &[OverCall]| {
-        encoder
-            .allowing_new_code(|encoder| node("calls", calls.iter().map(|call| encoder.window_function(call, input))))
-    };
-    match &step.action {
-        Action::Aggregate(spec) => {
-            let flags = format!("{} {}", spec.grouping == Grouping::Final, spec.present.is_some());
-            vec![input.grouping(spec.grouping), flags, optional(step.row_ttl())]
-        }
-        Action::Upsert { .. } => vec![optional(copies::source_of(plan, id).map(|source| &source.table))],
-        Action::CollectionInput(spec) => {
-            let presence = match spec.presence {
-                PresentEpochs::Before => "before",
-                PresentEpochs::Through => "through",
-                PresentEpochs::WhileOpen => "while open",
-                PresentEpochs::Last => "last",
-                PresentEpochs::Own => "own",
-            };
-            let ttl = spec.ttl.map(|ttl| format!("{} {}", input.within(ttl.time, ttl.keep), ttl.admit));
-            vec![presence.to_owned(), optional(ttl)]
-        }
-        Action::Join(spec) => {
-            let [left, right] = [0, 1].map(|side| encoder.join(spec, side, [input, inputs[1]]));
-            let flags = [
-                matches!(spec.scope, JoinScope::AsOf(as_of) if as_of.changes),
-                step.joins_changes_with_versions(),
-                plan.ends_versions_at_tombstones(step),
-            ];
-            vec![left, right, node("versions", flags.map(|flag| flag.to_string()))]
-        }
-        Action::Top(top) => vec![input.top(top), top.numbered.to_string()],
-        Action::TopWithinTtl(top, ttl) => {
-            vec![input.top(top), top.numbered.to_string(), input.within(ttl.time, ttl.keep)]
-        }
-        Action::TemporalFilter(spec) => vec![encoder.range(&spec.condition, input), spec.keeps_results.to_string()],
-        Action::Rank(ranking) => vec![input.ranking(ranking)],
-        Action::Earliest(spec) => vec![input.earliest(spec)],
-        Action::OverTime(spec) => {
-            let past = match spec.past {
-                Past::Rows(rows) => format!("rows {rows}"),
-                Past::Time(span) | Past::Ttl(span) => format!("time {span}"),
-                Past::All => "all".to_owned(),
-            };
-            vec![input.order(&spec.order), over(&spec.calls), past]
-        }
-        Action::OverWithinTtl(spec) => {
-            let reduction = match &spec.reduce.reduction {
-                Reduction::First { skip, limit, numbered, .. } => format!("{skip} {} {numbered}", optional(*limit)),
-                Reduction::Over { .. } | Reduction::Aggregate(_) => over(step.action.window_functions()),
-            };
-            vec![input.order(spec.reduce.order()), reduction, input.within(spec.ttl.time, spec.ttl.keep)]
-        }
-        Action::AssignSessions(spec) => vec![input.sessions(spec.time, spec.gap, &spec.keys)],
-        Action::LateRows { lateness, .. } => vec![input.lateness(lateness)],
-        Action::EmitOnClose(bounds) => vec![input.bounds(bounds.start, bounds.end)],
-        Action::MatchRetractions(RetractionMatching::UntilExpired(ttl)) => vec![input.within(ttl.time, ttl.admit)],
-        Action::Match(spec) => {
-            vec![encoder.pattern(spec, input), node("measures", encoder.navigation(&spec.measures, input))]
-        }
-        Action::KeptResults(spec) => vec![encoder.allowing_new_code(|encoder| encoder.expr(&spec.call, input))],
-        // new code resumes with the state of the old
-        Action::Keyed(spec) => {
-            vec![spec.function.name.clone(), types::exact(&DataType::Struct(spec.function.state.clone()))]
-        }
-        Action::Custom(operator) => {
-            vec![operator.name().to_owned(), types::exact(&DataType::Struct(step.schema.fields().clone()))]
-        }
-        _ => Vec::new(),
     }
 }

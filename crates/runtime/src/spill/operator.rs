@@ -17,8 +17,9 @@ use highwater_core::error::Result;
 use highwater_core::state::records::{Records, Token, TokenRange};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
-use highwater_operator::spilling::{Access, Scheme};
+use highwater_operator::spilling::Scheme;
 use highwater_plan::operator::{MultiInputOperator, Output};
+use highwater_plan::state::Access;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -13,7 +13,8 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
 use highwater_core::state::records::Records;
 use highwater_core::time::Watermark;
-use highwater_operator::spilling::{Access, Scheme};
+use highwater_operator::spilling::Scheme;
+use highwater_plan::state::Access;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 

@@ -12,8 +12,7 @@ use highwater_core::state::Delta;
 use highwater_core::state::records::Combine;
 use highwater_operator::join::forgetting_join::merged_entries::{merge_entries, newest_entries};
 use highwater_operator::migration::TableMigration;
-use highwater_operator::spilling::{Access, access};
-use highwater_plan::state::Migration;
+use highwater_plan::state::{Access, Migration};
 use highwater_plan::{Action, JoinScope, StepId};
 
 /// Merging the entries of a join takes about this many times their stored size in memory.
@@ -36,7 +35,7 @@ pub(super) fn read_migrated(
     // if the key has changed or was not recorded, any stored row may belong to this worker
     let groups =
         if tables.changes_key_groups() || migration.stored.key.is_empty() { 0..KEY_GROUPS } else { own.clone() };
-    let combine = access(&local.plan, step).map_or(Combine::Append, Access::combine);
+    let combine = local.plan.declaration(id).spilling.map_or(Combine::Append, Access::combine);
     let mut restore_own = |delta: Delta| -> Result<()> {
         let mut share = delta.iter().map(|table| table.share(&own)).collect::<Result<Delta>>()?;
         share.retain(|table| table.rows.num_rows() > 0);

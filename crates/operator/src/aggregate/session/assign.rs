@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Name of the table of waiting rows in a delta. Both tables have the columns of the output.
-pub const WAITING: &str = "waiting";
+pub const WAITING: &str = highwater_plan::state::tables::WAITING;
 const CLOSED: &str = "closed";
 
 /// The operator of [`Action::AssignSessions`](highwater_plan::Action::AssignSessions).

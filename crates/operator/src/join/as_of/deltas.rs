@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The table of the rows that wait for the watermark.
-pub const WAITING: &str = "waiting";
+pub const WAITING: &str = highwater_plan::state::tables::WAITING;
 /// The table with all versions of some keys. They replace the earlier ones.
 pub const VERSIONS: &str = "versions";
 /// The table of new versions, which a restore appends to the lists of their keys.
 const APPENDED: &str = "appended versions";
 /// The table of keys without versions.
-pub(crate) const DELETED: &str = "gone";
+pub(crate) const DELETED: &str = highwater_plan::state::tables::DELETED;
 
 /// Name of the last column of [`VERSIONS`] in a join that reads tombstones or changing rows.
 pub const DELETED_AT: &str = "__deleted_at";

@@ -9,9 +9,8 @@ impl Identity {
     /// must [take](Identity::takes) that state, unless both keep the newest rows of the same table.
     pub fn describe_stored(&self, planned: &StateDescriptor, identity: &str) -> StateDescriptor {
         // versions that are raised after 0.3.0 do not apply to what it has stored
-        let had_two_versions =
-            matches!(planned.kind(), Some(Kind::CollectionInput | Kind::OverTime | Kind::TemporalJoin | Kind::Upsert));
-        let version = planned.version.min(if had_two_versions { 2 } else { 1 });
+        let newest_in_0_3 = planned.kind().map_or(0, Kind::version_before_descriptors);
+        let version = planned.version.min(newest_in_0_3.max(1));
         let mut stored = StateDescriptor { version, ..planned.clone() };
         match planned.kind() {
             Some(Kind::Upsert) => return self.describe_table(&stored, identity),
