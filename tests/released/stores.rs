@@ -141,6 +141,15 @@ fn check_names_the_queries_with_old_rules_until_they_are_reprocessed() {
     assert!(!messages(&["check", "p.sql"]).contains("revision"));
 }
 
+#[test]
+fn recompute_is_refused_for_a_checkpoint_without_lineages() {
+    let folder = unpack(&releases().join("f470350/stores/revised.tar.gz"));
+    let arguments = ["run", "p.sql", "--no-progress", "--no-restart", "--recompute"];
+    let output = Command::new(HIGHWATER).args(arguments).current_dir(&folder).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && said.contains("--recompute cannot tell which steps have changed"), "{said}");
+}
+
 /// f470350 could not spill these steps: first rows by processing time, `OVER` and `ORDER BY` by time, and `current_watermark`.
 const UNSPILLED: [&str; 3] = ["endless", "flink_event_time", "flink_processing_time"];
 

@@ -216,6 +216,28 @@ fn plan_revisions_stay_in_legacy_modules() {
     assert!(paths.len() <= 8, "too many files outside `legacy` mention a revision: {paths:#?}");
 }
 
+/// The enum `Old` is derived from the rows of that file, so no behaviour can lack one.
+#[test]
+fn each_old_behaviour_names_a_test_that_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |path: &PathBuf| fs::read_to_string(path).expect("it is in the repository");
+    let mut paths = Vec::new();
+    sources(&root.join("tests"), &mut paths);
+    let tests: String = paths.iter().map(read).collect();
+    let golden_files = glob::glob(&format!("{}/tests/suite/sql/golden_plans/*.txt", root.display())).unwrap();
+    let golden: String = golden_files.map(|path| format!("\n{}", read(&path.unwrap()))).collect();
+
+    let table = read(&root.join("crates/plan/src/legacy/rules.rs"));
+    let row = regex::Regex::new(r#"(?m)^    \w+: V\w+, "(.*)";$|^//! \|.*\| `(\w+)` \|$"#).unwrap();
+    let named = Vec::from_iter(row.captures_iter(&table).map(|found| found.extract::<1>().1[0]));
+    assert!(named.len() > 40, "the rows were not found");
+
+    let exists =
+        |name: &&str| tests.contains(&format!("#[test]\nfn {name}(")) || golden.contains(&format!("\n{name} "));
+    let missing = Vec::from_iter(named.into_iter().filter(|name| !exists(name)));
+    assert!(missing.is_empty(), "old behaviours name tests or golden plans that are not there: {missing:?}");
+}
+
 /// Wrappers rely on the defaults of these traits to pass calls on to what `wrapped` returns.
 #[test]
 fn wrappers_pass_every_call_on() {

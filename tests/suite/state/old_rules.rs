@@ -2,16 +2,18 @@
 
 use crate::support::landing::Run;
 use crate::support::pipeline::plan;
+use arrow::datatypes::DataType;
 use highwater::builder;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
-use highwater::plan::Plan;
+use highwater::plan::{Action, Choices, Plan, Revision, Rules};
 use highwater::runtime::{Environment, StartOptions, Workers, start_with};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
 use serde_json::Value;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -198,4 +200,77 @@ fn a_sink_that_is_added_to_a_graph_gets_the_current_rules() {
     start_with(old, Workers::Threads(1), Environment::new(Arc::new(SystemClock::default()))).unwrap().wait().1.unwrap();
     let extended = graph().step("once", "t", builder::distinct()).sink("b", "once", builder::Table::of("blackhole"));
     assert_eq!(old_queries(&extended.plan(&Builtin::default()).unwrap()), ["a"]);
+}
+
+const SECOND: Rules = Rules { revision: Revision::Second, doubles: false, before_0_4: false };
+
+fn plan_with(choices: &Choices, sql: &str) -> Plan {
+    sql::plan_with(Text { name: "p.sql", sql }, &[], choices, &Builtin::default()).unwrap()
+}
+
+fn plan_by(rules: Rules, sql: &str) -> Plan {
+    plan_with(&Choices { rules, ..Choices::default() }, sql)
+}
+
+/// A folder with a file of one instant, and a table `t` over it that declares no columns.
+fn table_of_an_instant() -> (TempDir, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("t.jsonl");
+    fs::write(&path, r#"{"at":"2026-03-01T23:30:00Z"}"#).unwrap();
+    (folder, format!("CREATE TABLE t WITH ('connector' = 'file', 'path' = '{}', 'format' = 'json');", path.display()))
+}
+
+/// True if the first column that `plan` writes is a TIMESTAMP_LTZ.
+fn writes_an_instant(plan: &Plan) -> bool {
+    let input = plan.steps[plan.outputs().next().unwrap()].inputs[0].from;
+    matches!(plan.steps[input].schema.field(0).data_type(), DataType::Timestamp(_, Some(_)))
+}
+
+#[test]
+fn old_rules_infer_no_instants() {
+    let (_folder, table) = table_of_an_instant();
+    let text = format!("{table} SELECT at FROM t");
+    assert!(!writes_an_instant(&plan_by(Rules::OF_0_3, &text)));
+    assert!(writes_an_instant(&plan_by(Rules::default(), &text)));
+}
+
+#[test]
+fn an_instant_that_release_0_4_inferred_is_converted_twice() {
+    let (_folder, table) = table_of_an_instant();
+    let text = format!("{table} SELECT at AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Berlin' AS x FROM t");
+    let mut current = plan_by(Rules::default(), &text);
+    assert!(!writes_an_instant(&current));
+
+    current.choices.columns.get_mut("t").unwrap().after_0_4 = false;
+    assert!(writes_an_instant(&plan_with(&current.choices, &text)));
+}
+
+#[test]
+fn old_rules_keep_the_whole_name_of_a_deeply_nested_call() {
+    let calls = "abs(".repeat(36);
+    let text =
+        format!("CREATE TABLE t (a INT) WITH ('connector' = 'datagen'); SELECT {calls}a{} FROM t", ")".repeat(36));
+    let has_whole_name = |rules| plan_by(rules, &text).explain_text().contains(&format!("columns {calls}"));
+    assert!(has_whole_name(Rules::OF_0_3));
+    assert!(!has_whole_name(Rules::default()));
+}
+
+#[test]
+fn old_rules_do_not_match_the_retractions_of_a_keyless_stream() {
+    let text = "CREATE TABLE t (k INT, seen AS PROCTIME()) WITH ('connector' = 'file', 'path' = 't.jsonl', 'format' = 'debezium-json');
+                SELECT k, seen FROM t";
+    let matches_retractions =
+        |rules| plan_by(rules, text).steps.iter().any(|step| matches!(step.action, Action::MatchRetractions(_)));
+    assert!(!matches_retractions(SECOND));
+    assert!(matches_retractions(Rules::OF_0_3));
+}
+
+#[test]
+fn old_rules_do_not_sort_the_columns_of_a_pattern() {
+    let text = "CREATE TABLE t (a INT, b INT, c INT, d INT, e INT, f INT, at TIMESTAMP(3), WATERMARK FOR at AS at) WITH ('connector' = 'datagen');
+                SELECT * FROM t MATCH_RECOGNIZE (ORDER BY at MEASURES p.a AS r PATTERN (p) DEFINE p AS a + b + c + d + e + f > 0)";
+    // Six columns have 720 orders, so five hash tables practically never agree on one.
+    let count_plans = |rules| BTreeSet::from_iter((0..5).map(|_| plan_by(rules, text).explain_text())).len();
+    assert!(count_plans(SECOND) > 1);
+    assert_eq!(count_plans(Rules::OF_0_3), 1);
 }

@@ -1,6 +1,17 @@
-//! The planning rules of earlier releases, as one table of named behaviours.
+//! The behaviours of earlier releases that a restored pipeline keeps, each with its release, its effect and its test.
 //!
-//! Only a behaviour that needs other steps belongs here. Any other correction raises the version of an operator (ADR 49).
+//! A test fails if the behaviour is lost. It is named by its function, or by the file whose golden plans show the behaviour.
+//!
+//! The table of [`Old`] has the planning rules. Only a behaviour that needs other steps belongs there. Any other correction raises the
+//! version of an operator (ADR 49). The following behaviours depend on the release that has written the checkpoint, and not on the
+//! rules of a query:
+//!
+//! | check | until | effect | test |
+//! |---|---|---|---|
+//! | `Manifest::predates_lineages` | 0.2.0 | The stored queries are unknown. So nothing is recomputed, a new step or aggregate of an old query begins empty, a table neither gains positions nor recovers a dropped state, and a finished pipeline notices no new output. | `recompute_is_refused_for_a_checkpoint_without_lineages` |
+//! | `Manifest::predates_lineages` | 0.2.0 | A file or lake sink may have been written without staging, so its target need not have a marker. | `parts_that_f470350_wrote_at_least_once_stay_when_their_folder_is_moved_and_their_table_changed` |
+//! | `Manifest::predates_lineages` | 0.2.0 | Keys that a database takes for equal may be staged in different shards, so these are published before the run begins. | none |
+//! | [`InferredColumns::after_0_4`](crate::InferredColumns::after_0_4) | 0.4.0 | `AT TIME ZONE 'UTC'` and then another zone convert an inferred instant twice. | `an_instant_that_release_0_4_inferred_is_converted_twice` |
 
 use crate::Settings;
 use serde::{Deserialize, Serialize};
@@ -39,101 +50,120 @@ impl Settings {
     }
 }
 
-/// A behaviour that a later release has corrected. [`Rules::has`] relies on the order of the groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Old {
-    // Only in 0.1.0.
-    /// A number such as `0.9` is a DOUBLE, not a DECIMAL.
-    DoubleLiterals,
+/// The last release that has a behaviour.
+enum Until {
+    V0_1,
+    /// Its rules are revision 1.
+    V0_2,
+    /// 0.3.0 has kept the behaviour in revision 2, too.
+    V0_2OrRevision2,
+    V0_3,
+}
 
-    // In 0.1.0 and 0.2.0, which is revision 1.
+/// Derives [`Old`] from a table with a row for each behaviour: its effect, its name, its last release and its test.
+macro_rules! behaviours {
+    ($($(#[$effect:meta])+ $name:ident: $until:ident, $test:literal;)*) => {
+        /// A behaviour that a later release has corrected.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Old { $($(#[$effect])+ $name,)* }
+
+        impl Old {
+            fn until(self) -> Until {
+                match self { $(Old::$name => Until::$until,)* }
+            }
+        }
+    };
+}
+
+behaviours! {
+    /// A number such as `0.9` is a DOUBLE, not a DECIMAL.
+    DoubleLiterals: V0_1, "tests/released/pipelines/numbers.sql";
+
     /// Rows have no arrival order. Event time or the epoch stands in for it, and a sink's key is taken to be unique.
-    NoPositions,
+    NoPositions: V0_2, "tests/released/pipelines/arrival.sql";
     /// `state_ttl` is lost behind windows, interval joins and unions, is held back by tables without event time, and does not bound
     /// all aggregates.
-    FewerTtls,
+    FewerTtls: V0_2, "tests/released/pipelines/revised.sql";
     /// `table.exec.state.ttl` and Flink's hint mean `state_ttl`.
-    FlinkTtlByEventTime,
+    FlinkTtlByEventTime: V0_2, "tests/released/pipelines/flink_revised.sql";
     /// An expression can fail for a row that a condition excludes.
-    UnguardedExpressions,
+    UnguardedExpressions: V0_2, "tests/released/pipelines/revised.sql";
     /// In Flink's dialect, casts, LIKE, windows, idleness, NULL keys and the case of names are as in the default dialect.
-    PartialFlinkDialect,
+    PartialFlinkDialect: V0_2, "tests/released/pipelines/flink_revised.sql";
     /// The precision of a time is looked up by column name in all tables and views, and nested values have none.
-    PrecisionsByName,
+    PrecisionsByName: V0_2, "flink_windows.slt";
     /// Inferred types can change values, such as BIGINT for `02134`, and some columns of schemas are left out.
-    LooseInference,
+    LooseInference: V0_2, "revision_1_infers_the_types_that_its_state_has";
     /// A view's UNION or CASE has the type of its first part.
-    UncoercedViews,
+    UncoercedViews: V0_2, "unions.slt";
     /// `percentile_cont`, ANY over a list, casts to intervals, nested `coalesce`, `lag` and `lead` lack their corrections.
-    UncorrectedFunctions,
+    UncorrectedFunctions: V0_2, "frames.slt";
     /// The first row by event time is emitted at once and may be replaced, instead of waiting for the watermark.
-    UpdatingFirstRows,
+    UpdatingFirstRows: V0_2, "tests/released/pipelines/flink_event_time.sql";
 
-    // In 0.1.0 and 0.2.0, and in revision 2 of 0.3.0.
     /// An interval join makes all pairs of a key before it filters them, and fewer conditions make one.
-    IntervalJoinOfCollections,
+    IntervalJoinOfCollections: V0_2OrRevision2, "tests/released/pipelines/corrected.sql";
     /// DataFusion alone decorrelates subqueries, and a scalar subquery may return several rows.
-    DataFusionSubqueries,
+    DataFusionSubqueries: V0_2OrRevision2, "subqueries.slt";
     /// DataFusion's own rules find join keys and functional dependencies, and converted lookup keys are not checked again.
-    DataFusionKeys,
+    DataFusionKeys: V0_2OrRevision2, "subqueries.slt";
     /// Floating-point keys are compared by their bits.
-    RawFloatKeys,
+    RawFloatKeys: V0_2OrRevision2, "tests/released/pipelines/corrected.sql";
     /// A value that has left a window frame can leave rounding errors or NaN behind.
-    InexactFrames,
+    InexactFrames: V0_2OrRevision2, "tests/released/pipelines/corrected.sql";
     /// `now()` downstream of a join is the time of the left row.
-    ClockOfLeftRow,
+    ClockOfLeftRow: V0_2OrRevision2, "tests/suite/sql/scenarios/processing_time_of_steps.sql";
     /// A retraction of a keyless change stream has its own processing time, and no TTL bounds the state that matches it.
-    UnmatchedRetractions,
+    UnmatchedRetractions: V0_2OrRevision2, "old_rules_do_not_match_the_retractions_of_a_keyless_stream";
     /// Equal calls of `random()` may be merged, and each reader of a view or CTE may get different values.
-    RepeatedRandomCalls,
+    RepeatedRandomCalls: V0_2OrRevision2, "tests/suite/sql/scenarios/volatile.sql";
     /// A view's divisions and casts are evaluated before the joins and conditions of its readers.
-    EagerViewColumns,
+    EagerViewColumns: V0_2OrRevision2, "guards.slt";
     /// Some aggregates without GROUP BY, and totals of grouping sets, have no row for an empty input.
-    NoEmptyResults,
+    NoEmptyResults: V0_2OrRevision2, "tests/suite/sql/scenarios/empty_subqueries.sql";
     /// Arrival order is lost after OVER, in ties over changes and before some sinks, and both sides of a join carry it.
-    PartialArrivalOrder,
+    PartialArrivalOrder: V0_2OrRevision2, "tests/suite/sql/scenarios/ties_of_changes.sql";
     /// The first row by event time is found by sorting all rows.
-    SortedFirstRows,
+    SortedFirstRows: V0_2OrRevision2, "tests/released/pipelines/flink_event_time.sql";
     /// Under `state_ttl`, rows expire one by one while their window is open.
-    RowsExpireInWindows,
+    RowsExpireInWindows: V0_2OrRevision2, "tests/suite/sql/scenarios/windows_of_expiring_rows.sql";
     /// An update that changes nothing does not renew Flink's TTL.
-    NoRenewals,
+    NoRenewals: V0_2OrRevision2, "tests/suite/sql/scenarios/renewed_keyless_rows.sql";
     /// A temporal join does not know the event time of a deletion.
-    UntimedDeletions,
+    UntimedDeletions: V0_2OrRevision2, "tests/released/pipelines/change_streams.sql";
     /// USING in outer joins, ordinals, ambiguous names and casts in keys are bound as DataFusion binds them.
-    LooseBinding,
+    LooseBinding: V0_2OrRevision2, "using.slt";
     /// DISTINCT ON does not sort final results, aggregates keep repeated sort keys, and `lag` rounds its default.
-    UncorrectedClauses,
+    UncorrectedClauses: V0_2OrRevision2, "frames.slt";
     /// MATCH_RECOGNIZE stores its columns in hash order.
-    UnsortedPatternColumns,
+    UnsortedPatternColumns: V0_2OrRevision2, "old_rules_do_not_sort_the_columns_of_a_pattern";
 
-    // In all releases before 0.4.0.
     /// Tables are joined in the order of the text.
-    JoinsInTextOrder,
+    JoinsInTextOrder: V0_3, "a_query_of_an_earlier_release_keeps_the_order_of_its_text";
     /// A comparison with `now()` in a materialized view is evaluated once, when the row arrives.
-    NoTemporalFilters,
+    NoTemporalFilters: V0_3, "a_restored_view_keeps_its_meaning_until_it_is_recomputed";
     /// A comparison with a scalar subquery pairs every row with its value.
-    PairedThresholds,
+    PairedThresholds: V0_3, "subqueries.slt";
     /// `EMIT CHANGES` does not apply to the windows of a query whose results are updating anyway.
-    ChangesOfClosedWindows,
+    ChangesOfClosedWindows: V0_3, "queries_that_release_0_3_accepted_wait_for_their_windows_if_they_must";
     /// Over updating rows, floating-point aggregates are rounded after each row, so a change has to read its whole group.
-    InexactAggregates,
+    InexactAggregates: V0_3, "a_query_of_an_earlier_release_keeps_its_rounding_only_where_results_are_stored";
     /// Under `EMIT FINAL`, the result of a join is never the bounded table of another, and INTERSECT and EXCEPT have no such table.
-    FewerTableJoins,
+    FewerTableJoins: V0_3, "using.slt";
     /// `round` of a DECIMAL gets its final type only after the types around it have been derived.
-    LateRoundedTypes,
+    LateRoundedTypes: V0_3, "tests/suite/flink/answers/queries/guards-of-a-view-with-two-readers/q.sql";
     /// A minus sign before an interval such as `'1 day 2 hours'` applies only to its first part.
-    PartlyNegatedIntervals,
+    PartlyNegatedIntervals: V0_3, "postgres.slt";
     /// A subquery over the arrays of its own row is a join.
-    JoinedRowQueries,
+    JoinedRowQueries: V0_3, "own_arrays.slt";
     /// The fields of a ROW are in lower case in JSON, and a cast matches them by name only if their case is the same.
-    LowerCaseFields,
+    LowerCaseFields: V0_3, "spelling.slt";
     /// The name of a deeply nested call has the whole text of its arguments.
-    LongNames,
+    LongNames: V0_3, "old_rules_keep_the_whole_name_of_a_deeply_nested_call";
     /// Inference knows no instants, maps or variants.
-    LossyInference,
+    LossyInference: V0_3, "old_rules_infer_no_instants";
     /// A VARIANT in a key is compared by its text.
-    RawVariantKeys,
+    RawVariantKeys: V0_3, "tests/suite/sql/scenarios/variants.sql";
 }
 
 /// The rules by which one query, table or view is planned. The default is the current rules.
@@ -155,11 +185,11 @@ impl Rules {
 
     /// True if these rules have the `old` behaviour.
     pub fn has(self, old: Old) -> bool {
-        match old {
-            Old::DoubleLiterals => self.doubles,
-            _ if old < Old::IntervalJoinOfCollections => self.revision == Revision::First,
-            _ if old < Old::JoinsInTextOrder => self.revision <= Revision::Second,
-            _ => self.is_old(),
+        match old.until() {
+            Until::V0_1 => self.doubles,
+            Until::V0_2 => self.revision == Revision::First,
+            Until::V0_2OrRevision2 => self.revision <= Revision::Second,
+            Until::V0_3 => self.is_old(),
         }
     }
 
