@@ -1,16 +1,18 @@
 //! The parts of a dataflow that only a [backfill](crate::backfill) has.
 
-use super::{Dataflow, Feed};
+use super::Dataflow;
+use super::stateful::Feed;
 use crate::backfill::deferred_changes::defer_changes;
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::former_keys::{UndoEntries, read_former_keys};
 use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::{end_past_at, reread};
+use crate::collections::edge::{drop_replayed, keep_epochs};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::context::mode::Mode;
+use crate::epochs::orders::Orders;
 use crate::epochs::reports::{Reports, broadcast, first_receivers};
-use crate::metrics::StepCounters;
 use crate::operators::{edge_schema, operator_of};
 use crate::sink::takes_insertions_only;
 use crate::source::tracked;
@@ -36,26 +38,65 @@ use std::sync::Arc;
 use timely::dataflow::Stream;
 use timely::dataflow::operators::Concatenate;
 
+/// The streams that carry the past of a changed plan.
+#[derive(Default)]
+pub(super) struct Past<'scope> {
+    /// In a follower, the metronome's orders, which tell when the former keys of sinks are final.
+    orders: Option<Stream<'scope, Epoch, Orders>>,
+    /// The reports of the sources that are read again, before the first epoch.
+    reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
+    /// For each sink that is corrected, the changes that remove its former rows.
+    corrections: BTreeMap<StepId, Rows<'scope>>,
+}
+
 impl<'scope> Dataflow<'scope, '_> {
+    /// The `rows` of step `id`, and before them those of its past that new steps need.
+    pub(super) fn with_past(&mut self, id: StepId, rows: Rows<'scope>) -> Result<Rows<'scope>> {
+        let Action::Source(definition) = &self.plan.steps[id].action else { return self.with_repetition(id, rows) };
+        let rows = self.with_reread(id, definition, rows);
+        self.with_converted_rows(id, definition, rows)
+    }
+
+    /// The `rows` of input `n` of step `id`, without those of the past that the step has had, or cannot take yet.
+    pub(super) fn without_unwanted_past(&self, id: StepId, n: usize, mut rows: Rows<'scope>) -> Rows<'scope> {
+        let (from, first) = (self.plan.steps[id].inputs[n].from, self.local.first_epoch());
+        // After a restart, collections output all their rows again at times before the first epoch. Earlier runs have passed these on.
+        let backfill = self.local.backfill();
+        let may_be_early = first > 0 && (self.plan.is_recomputed(from) || backfill.emits(from));
+        if may_be_early && !self.plan.gets_replay(id, n) && !backfill.takers.contains(&id) {
+            rows = drop_replayed(rows, first);
+        }
+        self.without_incomplete_rows(id, from, rows)
+    }
+
+    /// In a follower, removes the rows from the input of sink `id` that the primary writes.
+    pub(super) fn drop_rows_of_primary(&mut self, id: StepId) {
+        if self.local.beginning().follower.as_ref().is_some_and(|role| !role.filled_sinks.contains(&id)) {
+            let local = self.local.clone();
+            let rows = keep_epochs(self.input(id, 0), move |epoch| !local.mode.is_before_takeover(epoch));
+            self.screened.insert(id, rows);
+        }
+    }
+
+    /// The entries that the former query has left in `keys`.
+    pub(super) fn former_keys(&self, keys: SinkKeys, site: Site) -> Rows<'scope> {
+        read_former_keys(self.scope.concatenate(self.past.orders.clone()), keys, site)
+    }
+
     /// The `rows` of source step `id`, and before them those that it reads again.
-    pub(super) fn with_reread(&mut self, id: StepId, definition: &SourceStep, rows: Rows<'scope>) -> Rows<'scope> {
+    fn with_reread(&mut self, id: StepId, definition: &SourceStep, rows: Rows<'scope>) -> Rows<'scope> {
         if !self.local.backfill().rereads.contains_key(&id) {
             return rows;
         }
         let receivers = first_receivers(&self.local.workers, self.scope.peers());
         let tracked = tracked(definition.clone(), &self.shared.sources.last_read, self.local);
         let (past, reports) = reread(self.scope, id, &tracked, receivers, self.local);
-        self.past_reports.insert(id, broadcast(reports, &self.local.workers));
+        self.past.reports.insert(id, broadcast(reports, &self.local.workers));
         self.scope.concatenate([past, rows])
     }
 
     /// The `rows` of source step `id`, and before them the stored rows of its table if those are converted to new types.
-    pub(super) fn with_converted_rows(
-        &mut self,
-        id: StepId,
-        definition: &SourceStep,
-        rows: Rows<'scope>,
-    ) -> Result<Rows<'scope>> {
+    fn with_converted_rows(&mut self, id: StepId, definition: &SourceStep, rows: Rows<'scope>) -> Result<Rows<'scope>> {
         let Some(checkpoints) = self.local.mode.restores_from() else { return Ok(rows) };
         let Beginning { backfill, first, .. } = &checkpoints.beginning;
         let Some(&DroppedTable { step, ref state, .. }) = backfill.converted.get(&id) else { return Ok(rows) };
@@ -68,6 +109,7 @@ impl<'scope> Dataflow<'scope, '_> {
             mode: Mode::Former(Arc::new(Checkpoints::for_reading(checkpoints.store.clone(), beginning))),
             ..self.local.clone()
         };
+
         let mut former = Dataflow::new(self.scope, &local, self.shared)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         // the steps of the run take no rows before these times
@@ -78,7 +120,7 @@ impl<'scope> Dataflow<'scope, '_> {
             output: edge_schema(self.plan, id),
         };
         let past = stateless(former.rows_in_state(step)?, former.uncounted_site(step), convert);
-        self.past_reports.insert(id, end_past_at(self.scope, id, state.watermark, self.local));
+        self.past.reports.insert(id, end_past_at(self.scope, id, state.watermark, self.local));
         Ok(self.scope.concatenate([past, rows]))
     }
 
@@ -94,11 +136,11 @@ impl<'scope> Dataflow<'scope, '_> {
 
     /// The reports of those of `sources` that are read again.
     pub(super) fn past_reports_of(&self, sources: &[StepId]) -> Stream<'scope, Epoch, Reports> {
-        self.scope.concatenate(sources.iter().filter_map(|source| self.past_reports.get(source).cloned()))
+        self.scope.concatenate(sources.iter().filter_map(|source| self.past.reports.get(source).cloned()))
     }
 
     /// The `rows` of step `id`, and before them its earlier ones if it repeats those.
-    pub(super) fn with_repetition(&self, id: StepId, rows: Rows<'scope>) -> Result<Rows<'scope>> {
+    fn with_repetition(&self, id: StepId, rows: Rows<'scope>) -> Result<Rows<'scope>> {
         let (plan, local) = (self.plan, self.local);
         if !local.backfill().repeated.contains(&id) {
             return Ok(rows);
@@ -121,7 +163,8 @@ impl<'scope> Dataflow<'scope, '_> {
     }
 
     /// Builds the changes that undo what the former queries have written to the corrected sinks.
-    pub(super) fn undo_former_rows(&mut self) -> Result<()> {
+    pub(super) fn undo_former_rows(&mut self, orders: Stream<'scope, Epoch, Orders>) -> Result<()> {
+        self.past.orders = Some(orders).filter(|_| self.local.is_following());
         let mut sinks_of_states: BTreeMap<&FormerStates, Vec<StepId>> = BTreeMap::new();
         for (sink, correction) in &self.local.backfill().corrected {
             match correction {
@@ -137,9 +180,9 @@ impl<'scope> Dataflow<'scope, '_> {
         let sink =
             KeyedSink::of(self.plan, id).ok_or_else(|| Error::internal("a sink cannot delete its former keys"))?;
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
-        let entries = read_former_keys(self.orders.clone(), keys.clone(), site.clone());
+        let entries = self.former_keys(keys.clone(), site.clone());
         let undo = UndoEntries { key: sink.key, schema: self.site(id).input };
-        self.corrections.insert(id, stateless(entries, site, undo));
+        self.past.corrections.insert(id, stateless(entries, site, undo));
         Ok(())
     }
 
@@ -161,6 +204,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), migrations, ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
         let local = Local { mode: Mode::Former(Arc::new(checkpoints)), ..self.local.clone() };
+
         let mut former = Dataflow::new(self.scope, &local, self.shared)?;
         former.states.values_mut().for_each(OperatorState::hide_from_metrics);
         for id in (0..self.plan.steps.len()).filter(|id| local.backfill().emits(*id)) {
@@ -171,7 +215,8 @@ impl<'scope> Dataflow<'scope, '_> {
         }
         for (id, sink) in self.plan.sinks().filter(|(id, _)| sinks.contains(id)) {
             let rows = self.with_weights(id, former.output(self.plan.steps[id].inputs[0].from));
-            self.corrections
+            self.past
+                .corrections
                 .insert(id, stateless(rows, self.uncounted_site(id), Undo { by_key: sink.replaces_by_key() }));
         }
         Ok(())
@@ -200,16 +245,18 @@ impl<'scope> Dataflow<'scope, '_> {
     /// The input `rows` of step `id`, and before them its corrections if it is a sink that has some. They all have weights then.
     pub(super) fn with_corrections(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let step = &self.plan.steps[id];
-        let (Some(corrections), Action::Sink(sink)) = (self.corrections.get(&id), &step.action) else { return rows };
+        let (Some(corrections), Action::Sink(sink)) = (self.past.corrections.get(&id), &step.action) else {
+            return self.with_deferral(id, rows);
+        };
         let rows = match takes_insertions_only(self.plan, step.inputs[0].from, sink) {
             true => stateless(rows, self.uncounted_site(id), OnlyInsertions),
             false => self.with_weights(id, rows),
         };
-        self.scope.concatenate([corrections.clone(), rows])
+        self.with_deferral(id, self.scope.concatenate([corrections.clone(), rows]))
     }
 
     /// The `rows` that step `id` reads of step `from`. Those that lack a column wait until it is filled in.
-    pub(super) fn without_incomplete_rows(&self, id: StepId, from: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+    fn without_incomplete_rows(&self, id: StepId, from: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let Some(columns) = self.local.backfill().awaited_columns.get(&id) else {
             return rows;
         };
@@ -220,7 +267,7 @@ impl<'scope> Dataflow<'scope, '_> {
     }
 
     /// The input `rows` of step `id`. If it is a keyed sink that is written again, they wait until its new rows are complete.
-    pub(super) fn with_deferral(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+    fn with_deferral(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let Action::Sink(step) = &self.plan.steps[id].action else { return rows };
         let is_deferred = match self.local.backfill().corrected.get(&id) {
             Some(Correction::Keys(_)) => true,
@@ -243,10 +290,5 @@ impl<'scope> Dataflow<'scope, '_> {
         let by_equivalent_keys = step.sink.equivalent_keys().map(|_| Arc::clone(&step.sink));
         let router = router(&Route::Key(step.key.clone()), &site.input, &site).by_partitions_of(by_equivalent_keys);
         defer_changes(rows, router, reports, sources, step.key.clone(), site)
-    }
-
-    /// The site of step `id` for a further operator, whose rows the step would otherwise count twice.
-    pub(super) fn uncounted_site(&self, id: StepId) -> Site {
-        Site { counters: Arc::new(StepCounters::new()), ..self.site(id) }
     }
 }

@@ -3,7 +3,6 @@
 use super::Dataflow;
 use super::coalesce::coalesce;
 use crate::backfill::edges::OnlyInsertions;
-use crate::backfill::former_keys::read_former_keys;
 use crate::collections::edge::drop_replayed;
 use crate::context::checkpoints::Checkpoints;
 use crate::operators::{StepOperator, edge_schema};
@@ -34,7 +33,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
         let mut entries = self.log_entries(&sink, &role);
         if let Some(keys) = role.copied {
-            entries = self.scope.concatenate([read_former_keys(self.orders.clone(), keys, site.clone()), entries]);
+            entries = self.scope.concatenate([self.former_keys(keys, site.clone()), entries]);
         }
         let log = KeyLog::new(sink.entry_schema(), role.sums_weights)?;
         let route = Route::Key(log.key());
@@ -51,8 +50,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let step = StatefulStep::new(site, state, self.watermarks(id, &sources), checkpointer, Prelude::Replay(0..0));
         let reports = self.scope.concatenate(self.reports.values().cloned());
         let built = stateful(vec![(rows, DistributorPact(|_| router))], reports, step);
-        self.step_deltas.push(built.step_deltas);
-        self.staged.push(built.rows);
+        self.ends.step_deltas.push(built.step_deltas);
+        self.ends.staged.push(built.rows);
         Ok(())
     }
 
@@ -62,7 +61,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let generation = checkpoints.beginning.generation;
         let worker = self.local.worker;
         let groups = self.local.groups();
-        let parts = self.log_parts.0.clone();
+        let parts = self.ends.log_parts.0.clone();
         let path_of = checkpoints.beginning.object_paths();
         let mut number = 0;
         let write_part = move |table, epoch| {

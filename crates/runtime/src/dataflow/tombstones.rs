@@ -15,14 +15,14 @@ impl<'scope> Dataflow<'scope, '_> {
         if !self.plan.emits_tombstones(id) {
             return output;
         }
-        self.with_tombstones.insert(id, output.clone());
+        self.deletions.with_tombstones.insert(id, output.clone());
         stateless(output, Site { input: edge_schema(self.plan, id), ..self.uncounted_site(id) }, DropTombstones)
     }
 
     /// The output of the step that input `n` of step `id` reads.
     pub(super) fn output_for(&self, id: StepId, n: usize) -> Rows<'scope> {
         let from = self.plan.steps[id].inputs[n].from;
-        let whole = self.with_tombstones.get(&from).filter(|_| self.plan.reads_tombstones(id, n));
+        let whole = self.deletions.with_tombstones.get(&from).filter(|_| self.plan.reads_tombstones(id, n));
         whole.cloned().unwrap_or_else(|| self.output(from))
     }
 }

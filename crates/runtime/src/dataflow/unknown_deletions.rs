@@ -28,14 +28,14 @@ impl<'scope> Dataflow<'scope, '_> {
         let [changes, keys] = split_by_width(output, key.len());
         // as those of the source, which may be NULL where the table's may not
         let columns = self.plan.steps[step.inputs[0].from].schema.project(key).map_err(from_arrow)?;
-        self.unknown_deletions.insert(id, (keys, Arc::new(columns)));
+        self.deletions.unknown.insert(id, (keys, Arc::new(columns)));
         Ok(changes)
     }
 
     /// The input `rows` of step `id`, and the deletions of unknown keys if it nets the changes of a copy.
     pub(super) fn with_unknown_deletions(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let Some(copy) = UnknownDeletions::of(self.plan, id) else { return rows };
-        let Some((mut keys, columns)) = self.unknown_deletions.get(&copy.table).cloned() else { return rows };
+        let Some((mut keys, columns)) = self.deletions.unknown.get(&copy.table).cloned() else { return rows };
         let backfill = self.local.backfill();
         if backfill.emits(copy.table) && !backfill.takers.contains(&id) {
             keys = drop_replayed(keys, self.local.first_epoch());
