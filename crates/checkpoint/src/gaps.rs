@@ -19,8 +19,6 @@ const UNREADABLE: &str = "\0unreadable";
 #[derive(Default)]
 pub struct Gaps {
     digests: BTreeSet<String>,
-    /// The paths of the records that the checkpoint has made obsolete.
-    obsolete: Vec<String>,
 }
 
 impl Gaps {
@@ -39,22 +37,17 @@ impl Gaps {
         !self.digests.is_empty() && self.contains(&format!("{table}{UNREADABLE}"))
     }
 
-    /// The gaps behind a checkpoint of `generation`.
+    /// The gaps behind a checkpoint of `generation`. The records of earlier generations are deleted.
     pub fn after(store: &Store, generation: u64) -> Result<Gaps> {
-        let mut gaps = Gaps::default();
+        let mut digests = BTreeSet::new();
         for entry in store.list(FOLDER)? {
             let name = entry.path.rsplit('/').next().and_then(|name| name.split_once('-'));
             match name.filter(|(found_by, _)| found_by.parse().is_ok_and(|found_by: u64| found_by >= generation)) {
-                Some((_, digest)) => drop(gaps.digests.insert(digest.to_owned())),
-                None => gaps.obsolete.push(entry.path),
+                Some((_, digest)) => drop(digests.insert(digest.to_owned())),
+                None => store.delete(&entry.path)?,
             }
         }
-        Ok(gaps)
-    }
-
-    /// Deletes the records of the gaps that were found earlier.
-    pub fn remove_obsolete(&self, store: &Store) -> Result<()> {
-        self.obsolete.iter().try_for_each(|path| store.delete(path))
+        Ok(Gaps { digests })
     }
 
     /// True if `table` has a gap.

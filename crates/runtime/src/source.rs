@@ -28,6 +28,7 @@ mod rehearsal;
 mod reporting;
 pub(crate) mod reservations;
 pub(crate) mod restarts;
+pub(crate) mod resumption;
 pub(crate) mod row_builder;
 mod sampler;
 pub(crate) mod shared;

@@ -1,10 +1,10 @@
 //! Executes the [`Start`] of a run on worker 0, and sends its [`Beginning`] to all workers before they build their dataflow.
 //!
 //! ```text
-//! dry run ─ append Start ─ prepare ─ alter copies ─ publish leftover records ─▶ Beginning, to every worker
+//! dry run ─ append Start ─ prepare ─ alter copies ─ publish leftover records ─ resume the sources ─▶ Beginning, to every worker
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it, and a dry
-//! run before it refuses a plan that does not fit while the older generation is still undisturbed. Nothing is decided here.
+//! run before it refuses a plan that does not fit while the older generation is still undisturbed.
 
 pub(crate) mod announcement;
 mod copies;
@@ -17,6 +17,7 @@ use crate::context::local::Local;
 use crate::sink::unpublished::publish_all;
 use crate::source::leftovers::Leftovers;
 use crate::source::reservations::record_reservations;
+use crate::source::resumption::{Resumption, resume_sources};
 use crate::source::start_positions::StartPositions;
 use copies::alter_copies;
 use highwater_checkpoint::log::{Log, Record};
@@ -26,7 +27,8 @@ use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_start::beginning::Beginning;
-use highwater_start::{Generation, Purpose, Start, StartFrom, StartOptions, Stored, prepare};
+use highwater_start::unpublished::{Reason, Unpublished};
+use highwater_start::{Purpose, Start, StartFrom, StartOptions, Stored, prepare};
 use sinks::{expect_targets, pin_sinks};
 use takeovers::with_takeover_count;
 use tracing::info;
@@ -62,12 +64,10 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
 
     let mut stored = Stored::read(store, &log, &options.from).map_err(within)?;
     import_savepoint(&mut stored, store, generation)?;
-    let mut start = prepare(plan, stored, options, Purpose::Run(generation_of(local, store, generation)), context)?;
+    let start = prepare(plan, stored, options, Purpose::Run(store, generation), context)?;
     start.accept(plan)?;
-    alter_copies(std::mem::take(&mut start.schemas), local, store)?;
     start.report(plan);
-    start.beginning.manifest.iter().for_each(|manifest| expect_targets(plan, manifest));
-    let mut beginning = settle(local, store, start)?;
+    let mut beginning = execute(local, store, start, options)?;
 
     match (&beginning.manifest, beginning.rewind) {
         (Some(manifest), _) => info!(generation, epoch = manifest.epoch, "resuming from a checkpoint"),
@@ -79,18 +79,25 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
     Ok(beginning)
 }
 
-/// This run as generation `number` of `store`.
-pub(crate) fn generation_of<'a>(local: &Local, store: &'a Store, number: u64) -> Generation<'a> {
-    Generation { store, number, is_distributed: local.workers.len() < local.context.workers }
-}
+/// Brings the targets and the sources to where `start` needs them.
+fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -> Result<Beginning> {
+    let Start { mut beginning, mut unpublished, schemas, decision, .. } = start;
+    let publish = |records: Unpublished| publish_all(local, store, &beginning, &records);
+    // The records of an abandoned checkpoint are for the copies as they were, and altering may empty a copy for its new rows.
+    unpublished.take_if(|records| records.reason == Reason::Rewound).map_or(Ok(()), publish)?;
+    alter_copies(schemas, local, store)?;
+    beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
+    unpublished.map_or(Ok(()), publish)?;
 
-/// Publishes what the earlier generation has left. That is done even if the sources then turn out not to resume.
-pub(crate) fn settle(local: &Local, store: &Store, start: Start) -> Result<Beginning> {
-    if let Some(unpublished) = &start.unpublished {
-        publish_all(local, store, &start.beginning, unpublished)?;
-    }
-    start.gaps.remove_obsolete(store)?;
-    start.late_refusal.map_or(Ok(start.beginning), Err)
+    // What is committed has been published by now, even if a source then refuses to resume.
+    let resumption = match &mut beginning.manifest {
+        Some(manifest) => resume_sources(local, store, manifest, options.accept_gap, &decision.snapshots)?,
+        None => Resumption::default(),
+    };
+    beginning.absent =
+        resumption.choose_absent(&local.plan, store, beginning.manifest.as_ref(), &beginning.backfill)?;
+    beginning.new_snapshots = &resumption.new_snapshots | &beginning.backfill.awaited_tables;
+    Ok(beginning)
 }
 
 /// Reads the log, and fails unless it admits this run.

@@ -19,12 +19,11 @@ pub mod fit;
 pub mod obstacles;
 mod options;
 mod prepare;
-pub mod resumption;
 mod stored;
 pub mod suspect;
 pub mod tables;
 pub mod unpublished;
 
 pub use options::{StartFrom, StartOptions};
-pub use prepare::{Generation, Purpose, Start, prepare};
+pub use prepare::{Purpose, Start, prepare};
 pub use stored::{Stored, checkpoint_to_restore};

@@ -1,7 +1,7 @@
 //! The one function that decides a start, for every purpose in the same order.
 //!
 //! ```text
-//! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers ─ ask the sources
+//! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers
 //! ```
 
 use crate::backfill::{BackfillOptions, Decision};
@@ -12,12 +12,10 @@ use crate::changed_sinks::{SinkChanges, drop_outputs, targets_of};
 use crate::custom_state;
 use crate::obstacles::{follower_role, missing_columns, obstacle};
 use crate::options::{StartFrom, StartOptions};
-use crate::resumption::{Resumption, read_gaps};
 use crate::stored::Stored;
 use crate::unpublished::{Reason, Unpublished};
 use highwater_checkpoint::decide::match_states;
-use highwater_checkpoint::feed::Base;
-use highwater_checkpoint::gaps::Gaps;
+use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
@@ -38,23 +36,12 @@ pub enum Purpose<'a> {
     Diff,
     /// A preview, which also asks the targets that are to be filled. Every run makes one before it fences the running generation.
     DryRun,
-    /// A run that has fenced the generation before it, so that its checkpoint is final.
-    Run(Generation<'a>),
-    /// The follower with this number, which begins beside the running generation at the checkpoint of this base.
-    Follow(Generation<'a>, u64, &'a Base),
+    /// The generation with this number in its store. It has fenced the one before it, so that its checkpoint is final.
+    Run(&'a Store, u64),
+    /// A follower, which begins beside the running generation at the checkpoint of this base.
+    Follow(&'a Store, FollowerId, &'a Base),
     /// A follower that has its state already, and goes on from its primary's last checkpoint.
-    TakeOver(Generation<'a>),
-}
-
-/// The generation that a run is, or that a follower is to become.
-#[derive(Clone, Copy)]
-pub struct Generation<'a> {
-    /// The pipeline's checkpoint store.
-    pub store: &'a Store,
-    /// Its number in the log of that store.
-    pub number: u64,
-    /// True if its workers are in more than one process.
-    pub is_distributed: bool,
+    TakeOver,
 }
 
 /// Everything that a start will do, and the reasons why it may not.
@@ -64,17 +51,15 @@ pub struct Start {
     pub checkpoint: Option<Manifest>,
     /// The states that are kept and lost, the backfills and the corrections of sinks, each explained in words.
     pub decision: Decision,
-    /// What the workers restore, and where the sources resume.
+    /// What the workers restore. The run adds what its sources say about their positions.
     pub beginning: Beginning,
     /// The copies of mirrored tables that are altered first.
     pub schemas: ChangedSchemas,
     /// The records that are published first.
     pub unpublished: Option<Unpublished>,
-    /// The gaps that earlier runs have found in their sources.
-    pub gaps: Gaps,
     /// The reason why the plan may not start. Nothing is changed then.
     pub refusal: Option<Error>,
-    /// A reason that lets copies be altered and records be published first, since these are committed in any case.
+    /// The same for a pipeline that has finished, whose committed records are published nevertheless.
     pub late_refusal: Option<Error>,
     /// The reason why the plan cannot take over from the running generation, and needs a restart.
     pub obstacle: Option<String>,
@@ -100,7 +85,7 @@ pub fn prepare(
     let mut preparation = Preparation { plan, stored, options, purpose, context, start: Start::default() };
     match (checkpoint, purpose) {
         (Some(manifest), Purpose::Fit) => preparation.fit(manifest),
-        (Some(manifest), Purpose::TakeOver(generation)) => preparation.take_over(manifest, generation),
+        (Some(manifest), Purpose::TakeOver) => preparation.take_over(manifest),
         (checkpoint, _) => preparation.begin(checkpoint)?,
     }
     Ok(preparation.start)
@@ -136,20 +121,15 @@ impl Preparation<'_> {
             translate(manifest, plan);
         }
 
-        if let Purpose::Run(Generation { store, number, .. }) | Purpose::Follow(Generation { store, number, .. }, ..) =
-            self.purpose
+        if let Purpose::Run(store, generation) | Purpose::Follow(store, FollowerId { generation, .. }, _) = self.purpose
         {
-            self.start.beginning.generation = number;
+            self.start.beginning.generation = generation;
             self.start.schemas =
-                ChangedSchemas::find(plan, store, number, checkpoint.as_mut(), self.options.accept_gap)?;
+                ChangedSchemas::find(plan, store, generation, checkpoint.as_mut(), self.options.accept_gap)?;
         }
         match checkpoint {
             Some(manifest) => self.resume(manifest)?,
             None => self.begin_without_state(),
-        }
-
-        if let (Purpose::Run(generation), None) = (self.purpose, &self.start.refusal) {
-            self.start.late_refusal = self.ask_sources(generation).err();
         }
         self.note_unchecked();
         Ok(())
@@ -239,7 +219,7 @@ impl Preparation<'_> {
     fn ask_targets(&mut self) {
         let is_repeated = match self.purpose {
             _ if self.start.refusal.is_some() => return,
-            Purpose::DryRun => self.stored.fruitless_plan.as_ref() == Some(&self.start.beginning.fingerprint),
+            Purpose::DryRun => self.stored.plan_without_checkpoint.as_ref() == Some(&self.start.beginning.fingerprint),
             Purpose::Follow(..) if self.start.obstacle.is_none() => false,
             _ => return,
         };
@@ -259,7 +239,7 @@ impl Preparation<'_> {
         beginning.migrations = migrations(&decision.matches);
         beginning.backfill = decision.backfill.clone();
         beginning.first = beginning.first.max(manifest.epoch + 1) + decision.backfill.epochs();
-        if let Purpose::Follow(_, number, base) = self.purpose {
+        if let Purpose::Follow(_, FollowerId { number, .. }, base) = self.purpose {
             beginning.follower = Some(follower_role(plan, decision, &beginning.states, number, base));
         }
 
@@ -270,7 +250,7 @@ impl Preparation<'_> {
         let workers = self.context.workers;
         let has_equivalent_keys = plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
         let moves_keys = workers > 1 && manifest.predates_lineages() && has_equivalent_keys;
-        if matches!(self.purpose, Purpose::Run(_)) && (manifest.workers as usize != workers || moves_keys) {
+        if matches!(self.purpose, Purpose::Run(..)) && (manifest.workers as usize != workers || moves_keys) {
             self.start.unpublished = Some(Unpublished::take(&mut manifest, plan, Reason::Rescaled));
         }
         self.start.beginning.manifest = Some(manifest);
@@ -283,23 +263,8 @@ impl Preparation<'_> {
         drop_outputs(manifest, &sinks.map(|(id, _)| self.plan.steps[id].name.clone()).collect());
     }
 
-    /// Lets the sources check their positions, and chooses the tables that take a new snapshot.
-    fn ask_sources(&mut self, generation: Generation) -> Result<()> {
-        let Start { beginning, decision, gaps, .. } = &mut self.start;
-        *gaps = read_gaps(self.plan, generation.store, beginning.manifest.as_ref())?;
-        let mut resumption = Resumption::new(self.plan, gaps, self.options.accept_gap, generation.is_distributed);
-        if let Some(manifest) = &mut beginning.manifest {
-            resumption.resume_sources(manifest, &decision.snapshots, self.context)?;
-        }
-        if let Purpose::Run(_) = self.purpose {
-            beginning.absent = resumption.choose_absent(beginning.manifest.as_ref(), &beginning.backfill)?;
-        }
-        beginning.new_snapshots = &resumption.new_snapshots | &beginning.backfill.awaited_tables;
-        Ok(())
-    }
-
-    /// Only the sinks and the sources are left to decide, because the follower has its state.
-    fn take_over(&mut self, mut last: Manifest, generation: Generation) {
+    /// Only the sinks are left to decide, because the follower has its state.
+    fn take_over(&mut self, mut last: Manifest) {
         if self.stored.has_stopped_cleanly {
             last.targets.mark_published();
         }
@@ -315,10 +280,6 @@ impl Preparation<'_> {
         self.drop_published_records(&mut last);
         self.start.unpublished = Some(Unpublished::take(&mut last, self.plan, Reason::Followed));
         self.start.beginning.manifest = Some(last);
-
-        self.start.late_refusal = self.ask_sources(generation).err();
-        let new_snapshot = self.start.beginning.new_snapshots.first();
-        self.start.obstacle = new_snapshot.map(|table| format!("table \"{table}\" takes a new snapshot"));
     }
 
     fn fit(&mut self, mut manifest: Manifest) {

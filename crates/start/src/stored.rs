@@ -1,7 +1,7 @@
 //! Chooses the checkpoint that a start restores, and collects what the pipeline's log knows beside it.
 //!
-//! A restart takes the newest checkpoint, and so does a plain rollback, which only changes the definition. A start from a savepoint or from an
-//! earlier checkpoint takes the one that [`StartFrom`] names.
+//! A restart takes the newest checkpoint. So does `highwater rollback`, which only changes the definition, unless it is given a savepoint.
+//! [`StartFrom`] names such a savepoint, or an earlier checkpoint.
 
 use crate::beginning::skips;
 use crate::options::StartFrom;
@@ -27,7 +27,7 @@ pub struct Stored {
     /// True if a run has stopped since the newest checkpoint, and so has published it.
     pub(crate) has_stopped_cleanly: bool,
     /// The fingerprint of the newest run's plan, if that run has taken no checkpoint.
-    pub(crate) fruitless_plan: Option<String>,
+    pub(crate) plan_without_checkpoint: Option<String>,
     /// The first epoch after all that were ever committed.
     pub(crate) next_epoch: Epoch,
     /// The processing time of the last epoch of `checkpoint`.
@@ -38,7 +38,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Reads the checkpoint that `from` names.
+    /// Reads the checkpoint that `from` names, and all else that a new generation needs.
     ///
     /// # Errors
     /// `Invalid` if there is no such checkpoint or savepoint, and those of the store.
@@ -55,13 +55,13 @@ impl Stored {
         if let Some(Record::Start { fingerprint, .. }) =
             records.find(|record| matches!(record, Record::Start { .. } | Record::Checkpoint { .. }))
         {
-            stored.fruitless_plan = Some(fingerprint.clone());
+            stored.plan_without_checkpoint = Some(fingerprint.clone());
         }
         Ok(stored)
     }
 
     /// For a caller that has its `checkpoint` already, as a follower has from its primary.
-    pub fn with(store: &Store, log: &Log, checkpoint: Option<Manifest>) -> Stored {
+    pub fn with_checkpoint(store: &Store, log: &Log, checkpoint: Option<Manifest>) -> Stored {
         let is_later_stop = |latest: &Committed<'_>, (number, record): &(u64, Record)| {
             *number > latest.number && matches!(record, Record::Stop { .. })
         };
@@ -76,9 +76,9 @@ impl Stored {
         }
     }
 
-    /// As [`Stored::read`], but only the checkpoint is certain to be filled in.
+    /// Reads only the checkpoint that `from` names.
     pub fn choose(store: &Store, log: &Log, from: &StartFrom) -> Result<Stored> {
-        let mut stored = Stored::with(store, log, None);
+        let mut stored = Stored::with_checkpoint(store, log, None);
         let committed = match from {
             StartFrom::Input(_) => None,
             StartFrom::Latest => log.latest_checkpoint(),

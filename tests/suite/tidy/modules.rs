@@ -38,7 +38,6 @@ const ORDERS: &[(&str, &[&str])] = &[
             "options",
             "beginning",
             "changed_schemas",
-            "resumption",
             "obstacles",
             "unpublished",
             "stored",

@@ -7,7 +7,7 @@
 //!    [`MultiInputOperator`](crate::operator::MultiInputOperator) for several inputs. If it keeps rows from one epoch to the next, it
 //!    needs `track`, `delta`, `restore`, `snapshot` and `state_bytes` besides `on_batch` and `on_epoch`.
 //! 3. An entry in this file. An operator with state in checkpoints has a [`Format`] and a [`Declaration`], whose fields say what is needed.
-//! 4. An arm in each other `match` that has no default. The compiler names them:
+//! 4. An arm in the other matches over `Action`. The compiler names them:
 //!
 //!    | file | what it asks |
 //!    |---|---|
@@ -16,13 +16,13 @@
 //!    | `plan/properties/changelog.rs`, `plan/properties/order.rs` | whether it deletes keys, and whether it reorders changes |
 //!    | `plan/explain.rs`, `plan/captions.rs`, `plan/legacy/text.rs` | its text in EXPLAIN, in messages and in the fingerprint |
 //!
-//! Elsewhere an unknown operator is taken to have no unique key and to depend on the history of its input, so further arms only allow
-//! better plans and backfills. The exceptions are these:
+//! All remaining code has a safe default: it assumes that the operator has no unique key, and that its results depend on the history of its
+//! input. Telling it more only improves plans and backfills, except in these cases:
 //!
 //! | if it | add it to |
 //! |---|---|
-//! | holds rows until a window closes | `waiting_step` in `plan/properties/order.rs`, and the runtime's `waits_for_watermark` |
-//! | emits rows because processing time passes | `has_clock` in `plan/properties/sources.rs`, and the runtime's `uses_processing_time` |
+//! | holds rows until a window closes | `waiting_step` in `plan/properties/order.rs`, and `waits_for_watermark` in `runtime/metrics/facts.rs` |
+//! | emits rows because processing time passes | `has_clock` in `plan/properties/sources.rs`, and `uses_processing_time` in `runtime/coordinator/processing_time.rs` |
 //! | evaluates expressions that can fail | `plan/expressions.rs` and `plan/failing_rows.rs` |
 //!
 //! ADR 47 says how to raise a version.

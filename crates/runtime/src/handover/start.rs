@@ -3,8 +3,8 @@
 use super::feed_reader;
 use crate::context::local::Local;
 use crate::process::handover::give_up;
+use crate::startup;
 use crate::startup::sinks::update_pins;
-use crate::startup::{self, generation_of};
 use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
@@ -54,9 +54,8 @@ fn follow(
     options: &StartOptions,
 ) -> Result<Beginning> {
     let plan = local.plan.as_ref();
-    let stored = Stored::with(store, log, Some(base.manifest.clone()));
-    let purpose = Purpose::Follow(generation_of(local, store, follower.generation), follower.number, &base);
-    let mut start = prepare(plan, stored, options, purpose, &local.context)?;
+    let stored = Stored::with_checkpoint(store, log, Some(base.manifest.clone()));
+    let mut start = prepare(plan, stored, options, Purpose::Follow(store, follower, &base), &local.context)?;
     start.accept(plan)?;
     if let Some(reason) = &start.obstacle {
         return Err(give_up(reason));

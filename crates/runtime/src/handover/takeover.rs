@@ -4,8 +4,10 @@ use super::feed_reader::FeedReader;
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::process::handover::{Progress, give_up};
+use crate::sink::unpublished::publish_all;
+use crate::source::resumption::resume_sources;
 use crate::startup::sinks::update_pins;
-use crate::startup::{PreparedSources, VERSION, generation_of, prepare_sources, settle};
+use crate::startup::{PreparedSources, VERSION, prepare_sources};
 use highwater_checkpoint::log::{Log, Order, Starter};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::{pins, savepoint};
@@ -15,6 +17,7 @@ use highwater_core::time::Epoch;
 use highwater_start::backfill::roles::Backfill;
 use highwater_start::beginning::Beginning;
 use highwater_start::{Purpose, StartOptions, Stored, prepare};
+use std::collections::BTreeSet;
 use tracing::info;
 
 /// Appends `Start`, and returns the primary's last checkpoint.
@@ -45,8 +48,8 @@ pub(super) fn resume(
 ) -> Result<(Checkpoints, PreparedSources)> {
     let store = &own.store;
     let (generation, epoch) = (own.beginning.generation, last.epoch);
-    let purpose = Purpose::TakeOver(generation_of(local, store, generation));
-    let mut start = prepare(&local.plan, Stored::with(store, log, Some(last)), options, purpose, &local.context)?;
+    let stored = Stored::with_checkpoint(store, log, Some(last));
+    let start = prepare(&local.plan, stored, options, Purpose::TakeOver, &local.context)?;
     if let Some(reason) = &start.obstacle {
         return Err(give_up(reason));
     }
@@ -55,11 +58,18 @@ pub(super) fn resume(
         savepoint::save_before_change(store, log, generation, None)?;
     }
     store_pins(local, own, log, start.checkpoint.as_ref())?;
-    let manifest = start.beginning.manifest.take();
-    start.beginning = Beginning { first, manifest, backfill: Backfill::default(), ..own.beginning.clone() };
-    let beginning = settle(local, store, start)?;
+    start.unpublished.iter().try_for_each(|records| publish_all(local, store, &own.beginning, records))?;
+
+    let mut manifest = start.beginning.manifest;
+    if let Some(manifest) = &mut manifest
+        && let Some(table) =
+            resume_sources(local, store, manifest, options.accept_gap, &BTreeSet::new())?.new_snapshots.first()
+    {
+        return Err(give_up(format!("table \"{table}\" takes a new snapshot")));
+    }
     info!(generation, epoch, "taking over at a checkpoint");
 
+    let beginning = Beginning { first, manifest, backfill: Backfill::default(), ..own.beginning.clone() };
     let resumed = Checkpoints {
         offload: own.offload.clone(),
         maintenance: own.maintenance,

@@ -1,13 +1,13 @@
 //! Turns the failure of one table into a restart of the run, which sets the table aside or takes a new snapshot of it.
 
 use super::absent::AbsentTables;
+use super::resumption::{is_lasting, needed_sources};
 use crate::context::local::Local;
 use highwater_checkpoint::gaps::{Gaps, Refusal};
 use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, ErrorKind};
 use highwater_plan::{Action, SourceStep, StepId};
 use highwater_start::backfill::roles::Backfill;
-use highwater_start::resumption::{is_lasting, needed_sources};
 
 /// Turns an `error` that concerns only source `id` into a restart without its table, if the others can go on. The run itself cannot, because
 /// the table may have given a part of a transaction.

@@ -197,7 +197,8 @@ impl Machine {
 
     /// True once the target has taken a checkpoint of this run, with records or without. Then the sink counts as having worked.
     ///
-    /// The records need not be published yet, or a sink that completes a file each hour would be untried for an hour.
+    /// The records need not be published yet, or a sink that completes a file each hour would not have worked for an hour.
+    /// An at-least-once sink has no publisher. It has worked with the first commit, because a checkpoint waits for its writes.
     pub fn has_worked(&self) -> bool {
         self.progress.delivered >= Some(self.rules.first_epoch)
     }
