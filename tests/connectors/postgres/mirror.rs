@@ -77,6 +77,19 @@ fn five_lines_mirror_a_schema_and_follow_its_changes() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn rows_that_were_staged_before_a_reprocess_do_not_outlive_a_new_key() {
+    let table = "CREATE TABLE t (id int PRIMARY KEY, v text NOT NULL); INSERT INTO t VALUES (1, 'a'), (2, 'b')";
+    let (from, into) = (database("rekeyed_staged", table), database("rekeyed_staged_copy", "SELECT"));
+    let folder = folder_with(&documented(&from, &into));
+    Program::run(folder.path(), "", Some("publish.begun@1:kill")).dies();
+    sql(&from, "DELETE FROM t WHERE id = 1; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)");
+    let mut run = Program::run(folder.path(), "--reprocess beginning", None);
+    run.until(|_| is_mirrored(&from, &into));
+    run.stop();
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
     let (from, into) = (
         database("staged", "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a')"),
