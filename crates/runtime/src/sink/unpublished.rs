@@ -4,7 +4,7 @@ use super::groups::backlog::Shards;
 use super::groups::members::{group_member_of, published_groups};
 use super::groups::publisher::GroupTarget;
 use super::publisher::ledger::{Origin, ShardId, shards_of};
-use super::publisher::machine::{Action, End, Failure, Machine, Rules};
+use super::publisher::machine::{Action, End, Machine, Rules};
 use super::publisher::target::{Target, attempts};
 use super::shard::ShardTarget;
 use super::shared_commits::commit::LeftoverTarget;
@@ -105,14 +105,16 @@ impl<'a> Leftovers<'a> {
                 match machine.next_action(clock.monotonic(), || pieces.next()) {
                     Action::Attempt(job) => match attempt(job) {
                         Ok((progress, _)) => machine.on_success(progress, clock.monotonic()),
-                        Err(Failure::Transient(error)) if control.failed() => return Err(error),
                         Err(failure) => {
                             if let Some(error) = machine.on_failure(failure, clock.monotonic())? {
                                 warn!(table = name.table, shard = name.shard, %error, "cannot publish the records that the previous run left; trying again");
                             }
                         }
                     },
-                    Action::Pause(pause) => clock.sleep(pause),
+                    Action::Pause(pause) => {
+                        control.error().map_or(Ok(()), Err)?;
+                        clock.sleep(pause);
+                    }
                     Action::Finish => return Ok(()),
                     Action::Wait => unreachable!("after the end, the machine waits only for an outcome"),
                 }
