@@ -238,10 +238,6 @@ impl MultiInputOperator for RangeFilter {
         self.flush(out)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {
         self.sets.iter_mut().for_each(SortedRows::track);
     }
@@ -257,10 +253,6 @@ impl MultiInputOperator for RangeFilter {
             let changes = self.encode(vec![table.into_rows(TABLES[set], &with_weight(&self.input))?])?;
             changes.iter().for_each(|(row, _, weight)| self.sets[set].restore(row, weight));
         }
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 

@@ -145,7 +145,9 @@ pub trait MultiInputOperator: Send {
     }
 
     /// The number of late rows since the last call: those whose windows had all closed.
-    fn take_late_rows(&mut self) -> u64;
+    fn take_late_rows(&mut self) -> u64 {
+        0
+    }
 
     /// As [`Operator::track`].
     fn track(&mut self);
@@ -163,7 +165,9 @@ pub trait MultiInputOperator: Send {
     fn restore(&mut self, saved: Delta) -> Result<()>;
 
     /// As [`Operator::restored`].
-    fn restored(&mut self, mark: Watermark) -> Result<()>;
+    fn restored(&mut self, _mark: Watermark) -> Result<()> {
+        Ok(())
+    }
 
     /// As [`Operator::replay_restored`].
     fn replay_restored(&mut self, _out: &mut Output) -> Result<()> {

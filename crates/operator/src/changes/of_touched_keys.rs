@@ -101,10 +101,6 @@ impl MultiInputOperator for OfTouchedKeys {
         self.touched.drain().map(drop)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {}
 
     fn delta(&mut self) -> Result<Delta> {
@@ -112,10 +108,6 @@ impl MultiInputOperator for OfTouchedKeys {
     }
 
     fn restore(&mut self, _: Delta) -> Result<()> {
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 

@@ -199,10 +199,6 @@ impl MultiInputOperator for AppendJoin {
         Ok(!self.probes.is_empty())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn state_bytes(&self) -> usize {
         let rows = self.sides.iter().map(|side| side.rows.bytes() + size_of_val(side.previous.as_slice()));
         self.keys.bytes() + size_of_val(self.newest.as_slice()) + rows.sum::<usize>()
@@ -224,10 +220,6 @@ impl MultiInputOperator for AppendJoin {
             let stored = rows.project(&(keys..rows.num_columns()).collect::<Vec<_>>()).map_err(from_arrow)?;
             self.insert(port, &rows.columns()[..keys], &stored, false)?;
         }
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 

@@ -148,10 +148,6 @@ impl MultiInputOperator for BoundedJoin {
         }
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {
         self.unsaved.get_or_insert_default();
     }

@@ -540,10 +540,6 @@ impl MultiInputOperator for ForgettingJoin {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {
         for side in &mut self.sides {
             side.unsaved.get_or_insert_default();
@@ -575,10 +571,6 @@ impl MultiInputOperator for ForgettingJoin {
                 self.next_due = self.next_due.min(due);
             }
         }
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 

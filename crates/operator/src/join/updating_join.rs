@@ -398,10 +398,6 @@ impl MultiInputOperator for UpdatingJoin {
         Ok(true)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {}
 
     fn delta(&mut self) -> Result<Delta> {
@@ -421,10 +417,6 @@ impl MultiInputOperator for UpdatingJoin {
                 self.footprint.add(&mut self.rows.values_of_mut(key)[port], values.row(row), *weight);
             }
         }
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 
