@@ -18,11 +18,11 @@ use super::text::{action, aggregation, fields, zone};
 use super::versions::inputs_of_inexact_calls;
 use crate::expr::Expr;
 use crate::{Action, Aggregation, Expiry, Grouping, Old, Plan, RetractionMatching, Step, StepId, Transform};
-use arrow::datatypes::{DataType, FieldRef, Schema};
+use arrow::datatypes::{FieldRef, Schema};
 use first_release::FirstReleaseState;
 use highwater_core::error::Result;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 use unguarded::any_unguarded;
@@ -334,13 +334,6 @@ impl Identity {
         stored
     }
 
-    /// The type of each column of the state stored with `identity`, by name. Empty unless it is restored column by column.
-    pub fn stored_types(identity: &str) -> BTreeMap<String, DataType> {
-        let columns: Option<Vec<(String, String)>> =
-            identity.splitn(3, '-').nth(2).and_then(|text| serde_json::from_str(text).ok());
-        columns.into_iter().flatten().filter_map(|(name, data_type)| Some((name, data_type.parse().ok()?))).collect()
-    }
-
     /// True if the state stored with `identity` is of the same kind, and made of the same rows.
     pub fn continues(&self, identity: &str) -> bool {
         identity.split('-').nth(1) == Some(self.rows.as_str()) && self.takes(identity)
@@ -349,13 +342,6 @@ impl Identity {
     /// True if the step can restore the state stored with `identity`.
     pub fn takes(&self, identity: &str) -> bool {
         self.absent(identity).is_some_and(|absent| absent.iter().all(|column| column.nullable))
-    }
-
-    /// Names of the step's columns that are missing in the state stored with `identity`: the nullable ones or the others. If all of them
-    /// are nullable, the step can restore the state.
-    pub fn new_columns(&self, identity: &str, nullable: bool) -> Vec<&str> {
-        let absent = self.absent(identity).unwrap_or_default();
-        absent.into_iter().filter(|column| column.nullable == nullable).map(|column| column.name.as_str()).collect()
     }
 
     /// The step's columns that are missing in the state stored with `identity`; None if that is the state of something else.
@@ -420,10 +406,8 @@ mod tests {
         let stored = identity(vec![column("id", false), column("a", true)]).stored();
         let more = identity(vec![column("id", false), column("a", true), column("b", true)]);
         assert!(more.takes(&stored) && more.continues(&stored));
-        assert_eq!(more.new_columns(&stored, true), ["b"]);
         let strict = identity(vec![column("id", false), column("b", true), column("c", false)]);
         assert!(!strict.takes(&stored));
-        assert_eq!(strict.new_columns(&stored, false), ["c"]);
         assert!(identity(vec![column("id", false)]).takes(&stored), "one less");
         let text = StateColumn { data_type: "Utf8".into(), ..column("a", true) };
         assert!(!identity(vec![column("id", false), text]).takes(&stored));
