@@ -18,7 +18,7 @@
 
 mod draw;
 mod kind;
-mod options;
+pub(crate) mod options;
 mod vocabulary;
 
 pub use options::OPTIONS;

@@ -19,6 +19,7 @@ mod events;
 mod random;
 mod texts;
 
+use crate::datagen::options::{SEED, SPLITS};
 use arrow::datatypes::SchemaRef;
 use columns::{Generator, Projection};
 use events::{Cursor, EVENTS_MAX, GROUP_STEP, Kind, Run, Shape};
@@ -66,14 +67,6 @@ const GROUP: OptionSpec = OptionSpec::reading(
     COUNT,
     Preset::Is("1"),
     "the number of consecutive events that are shuffled",
-);
-const SEED: OptionSpec =
-    OptionSpec::reading("seed", Takes::Whole(0, u64::MAX as i128), Preset::Is("0"), "the random seed");
-const SPLITS: OptionSpec = OptionSpec::reading(
-    "splits",
-    Takes::Whole(1, 1024),
-    Preset::Is("4"),
-    "the number of splits, which can be read in parallel",
 );
 const PERSONS: OptionSpec =
     OptionSpec::reading("person.proportion", SHARE, Preset::Is("1"), "the number of persons in each round of events");

@@ -14,8 +14,8 @@ pub(super) const RATE: OptionSpec = OptionSpec::reading(
     Preset::None("as fast as possible"),
     "the number of rows per second, across all splits",
 );
-pub(super) const SEED: OptionSpec = OptionSpec::reading("seed", ANY, Preset::Is("0"), "the random seed");
-pub(super) const SPLITS: OptionSpec = OptionSpec::reading(
+pub(crate) const SEED: OptionSpec = OptionSpec::reading("seed", ANY, Preset::Is("0"), "the random seed");
+pub(crate) const SPLITS: OptionSpec = OptionSpec::reading(
     "splits",
     Takes::Whole(1, 1024),
     Preset::Is("4"),
