@@ -166,14 +166,7 @@ impl Events {
             option("seed", case.seed.to_string()),
             option("splits", "1".into()),
         ];
-        let table = Table {
-            name: table.into(),
-            schema: Arc::new(Schema::new(fields)),
-            metadata: Default::default(),
-            primary_key: Vec::new(),
-            key_trusted: false,
-            options: Options::new(options),
-        };
+        let table = Table::new(table, Arc::new(Schema::new(fields)), Options::new(options));
         let source = Nexmark::new(&table, &(0..columns.len()).collect::<Vec<_>>())?;
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let starts: Vec<SplitStart> = source.splits(&context)?.into_iter().map(SplitStart::whole).collect();

@@ -232,20 +232,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         max_future: settings.max_future,
         bad: BadRecords::default(),
     };
-    let step = |name: &str, action, inputs| Step {
-        name: name.into(),
-        action,
-        inputs,
-        schema: Arc::clone(&schema),
-        emit: Emit::Append,
-        lateness: 0,
-        grace: 0,
-        zone: None,
-        begins_with_result: false,
-        rules: Default::default(),
-        view: None,
-        expiry: None,
-    };
+    let step = |name: &str, action, inputs| Step::new(name.into(), action, inputs, Arc::clone(&schema), Emit::Append);
     let read = step("source rows", Action::Source(source), Vec::new());
     let input = highwater_plan::Input { from: 0, route: Route::Key(vec![0]) };
     let sink = SinkStep {
@@ -259,17 +246,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         delivery: Delivery::AtLeastOnce,
         always_backfills: false,
     };
-    Plan {
-        settings,
-        steps: vec![read, step("sink moved", Action::Sink(sink), vec![input])].into(),
-        notes: Vec::new(),
-        warnings: Vec::new(),
-        choices: Default::default(),
-        mirrors: Vec::new(),
-        copies: Vec::new(),
-        set_aside: Vec::new(),
-        view_planner: None,
-    }
+    Plan { settings, steps: vec![read, step("sink moved", Action::Sink(sink), vec![input])].into(), ..Plan::default() }
 }
 
 /// JSON records in memory, which are decoded as they are read.

@@ -46,6 +46,7 @@ pub struct Topic {
     pub partitions: Vec<Arc<Mutex<Log>>>,
 }
 
+#[derive(Default)]
 pub struct Topics {
     by_name: RwLock<BTreeMap<String, Arc<Topic>>>,
     storage: Option<Storage>,
@@ -60,16 +61,7 @@ pub struct Topics {
 
 impl Topics {
     pub fn new(storage: Option<Storage>, memory_limit: usize) -> Self {
-        Topics {
-            by_name: RwLock::default(),
-            storage,
-            memory_limit,
-            memory_used: AtomicUsize::new(0),
-            partition_count: AtomicUsize::new(0),
-            trimming: Mutex::default(),
-            has_trimmed: AtomicBool::new(false),
-            notifier: Notifier::default(),
-        }
+        Topics { storage, memory_limit, ..Topics::default() }
     }
 
     /// Creates a topic, or adds partitions to the one of this name. Stored logs are opened with their records.

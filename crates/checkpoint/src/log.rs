@@ -172,7 +172,7 @@ impl Binding {
 }
 
 /// End positions of a source's splits in an epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceBinding {
     /// Table of the source.
     pub source: String,

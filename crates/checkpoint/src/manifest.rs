@@ -251,7 +251,7 @@ impl FailingRows {
 }
 
 /// A step with a state or a watermark.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepState {
     /// Name of the step in the plan.
     pub name: String,
@@ -288,16 +288,7 @@ pub struct Projection {
 impl StepState {
     /// A state without a descriptor, a watermark and a partition key.
     pub fn new(name: String, identity: String) -> StepState {
-        let descriptor = StateDescriptor::default();
-        StepState {
-            name,
-            descriptor,
-            successor: None,
-            identity,
-            watermark: Watermark::NONE,
-            partition_key: None,
-            projection: None,
-        }
+        StepState { name, identity, ..StepState::default() }
     }
 }
 

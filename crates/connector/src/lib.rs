@@ -934,16 +934,15 @@ pub struct Table {
 }
 
 impl Table {
+    /// A table without a key and without metadata columns.
+    pub fn new(name: impl Into<String>, schema: SchemaRef, options: Options) -> Table {
+        let name = name.into();
+        Table { name, schema, metadata: BTreeMap::new(), primary_key: Vec::new(), key_trusted: false, options }
+    }
+
     /// A table with the bytes of each record as its only column.
     pub fn of_records(name: &str, options: Options) -> Table {
-        Table {
-            name: name.to_owned(),
-            schema: Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, true)])),
-            metadata: BTreeMap::new(),
-            primary_key: Vec::new(),
-            key_trusted: false,
-            options,
-        }
+        Table::new(name, Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, true)])), options)
     }
 }
 
@@ -1111,13 +1110,15 @@ pub trait Connector: Send + Sync {
         Ok(Sample::Nameless)
     }
     /// The wanted tables of the database that `options` name, for `CREATE MIRROR`; none if the connector has no catalog.
+    /// The default asks [`Connector::open_catalog`].
     fn catalog(
         &self,
-        _options: &Options,
-        _is_wanted: catalog::TableFilter,
-        _context: &Context,
+        options: &Options,
+        is_wanted: catalog::TableFilter,
+        context: &Context,
     ) -> Result<Option<Vec<catalog::CatalogTable>>> {
-        Ok(None)
+        let Some(catalog) = self.open_catalog(options, context)? else { return Ok(None) };
+        Ok(Some(catalog.describe(is_wanted)?.into_iter().map(|described| described.table).collect()))
     }
     /// As [`Connector::catalog`], for a connector whose migrations mirrors can follow. Its sources must take the option
     /// [`TABLE_VERSION`](catalog::TABLE_VERSION). It does no I/O.

@@ -96,7 +96,7 @@ pub struct Ceiling {
 }
 
 /// A worker's report about its share of a source, made when it closes an epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The source's step in the plan.
     pub source: u32,

@@ -71,7 +71,7 @@ use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
 #[cfg(feature = "mysql")]
-use highwater_connector::{Context, Options, Sample, catalog::Catalog, catalog::CatalogTable, catalog::TableFilter};
+use highwater_connector::{Context, Options, Sample, catalog::Catalog};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -174,17 +174,6 @@ impl Connector for MysqlConnector {
     #[cfg(feature = "mysql")]
     fn sample(&self, options: &Options, _: usize, context: &Context) -> Result<Sample> {
         ddl::table(options, context).map(Sample::Table)
-    }
-
-    #[cfg(feature = "mysql")]
-    fn catalog(
-        &self,
-        options: &Options,
-        is_wanted: TableFilter,
-        context: &Context,
-    ) -> Result<Option<Vec<CatalogTable>>> {
-        let tables = schemas::open(options, context)?.describe(is_wanted)?;
-        Ok(Some(tables.into_iter().map(|described| described.table).collect()))
     }
 
     #[cfg(feature = "mysql")]

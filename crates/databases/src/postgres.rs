@@ -81,7 +81,7 @@ use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
 #[cfg(feature = "postgres")]
-use highwater_connector::{Context, Options, Sample, catalog::Catalog, catalog::CatalogTable, catalog::TableFilter};
+use highwater_connector::{Context, Options, Sample, catalog::Catalog};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -223,17 +223,6 @@ impl Connector for PostgresConnector {
     #[cfg(feature = "postgres")]
     fn quoted_name(&self, name: &str) -> String {
         if target::needs_quotes(name) { target::quoted(name) } else { name.to_owned() }
-    }
-
-    #[cfg(feature = "postgres")]
-    fn catalog(
-        &self,
-        options: &Options,
-        is_wanted: TableFilter,
-        context: &Context,
-    ) -> Result<Option<Vec<CatalogTable>>> {
-        let tables = schemas::open(options, context)?.describe(is_wanted)?;
-        Ok(Some(tables.into_iter().map(|described| described.table).collect()))
     }
 
     #[cfg(feature = "postgres")]

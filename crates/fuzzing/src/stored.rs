@@ -199,15 +199,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         workers: 2,
         fingerprint: "ab".repeat(32),
         has_descriptors: false,
-        steps: vec![StepState {
-            name: "count".into(),
-            identity: "ef".repeat(32),
-            watermark: Watermark::at(5),
-            partition_key: None,
-            projection: None,
-            descriptor: Default::default(),
-            successor: None,
-        }],
+        steps: vec![StepState { watermark: Watermark::at(5), ..StepState::new("count".into(), "ef".repeat(32)) }],
         sources: vec![SourceState {
             input: None,
             table: "t".into(),
@@ -389,10 +381,7 @@ fn journals() -> Vec<Vec<u8>> {
 
 fn reseal_journal(bytes: &mut Vec<u8>) {
     let parts: Vec<Vec<u8>> = parts(bytes).into_iter().map(<[u8]>::to_vec).collect();
-    let [mut journal_bytes, mut batches] = match <[_; 2]>::try_from(parts) {
-        Ok(parts) => parts,
-        Err(_) => return,
-    };
+    let Ok([mut journal_bytes, mut batches]) = <[_; 2]>::try_from(parts) else { return };
     let mut at = b"hwbroker1".len();
     while let Some(length) = journal_bytes.get(at..at + 4) {
         let length = u32::from_be_bytes(length.try_into().expect("four bytes were taken")) as usize;

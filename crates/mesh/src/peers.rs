@@ -165,6 +165,7 @@ pub struct Watch {
 }
 
 /// State of all peers, and the threads to wake when it changes.
+#[derive(Default)]
 pub(super) struct State {
     /// One for each process; this process's own place is not used.
     pub peers: Vec<Peer>,
@@ -219,15 +220,8 @@ impl Watch {
     pub fn new(process: usize, processes: usize, deadlines: Deadlines, clock: Arc<dyn Clock>) -> Arc<Self> {
         let state = State {
             peers: (0..processes).map(|_| Peer::default()).collect(),
-            table: None,
-            drained: false,
-            closed: false,
-            lost_peer: None,
-            last_sent: false,
-            stop: false,
-            finished: false,
             counters: vec![Vec::new(); processes],
-            listeners: Vec::new(),
+            ..State::default()
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
         Arc::new(Watch {

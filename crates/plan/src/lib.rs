@@ -109,7 +109,7 @@ use views::ViewPlanner;
 pub type StepId = usize;
 
 /// A pipeline, ready to be built by every worker.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Plan {
     /// Tick, limits, checkpoints and state retention.
     pub settings: Settings,
@@ -296,6 +296,24 @@ pub struct Step {
 }
 
 impl Step {
+    /// A step with the default rules, and without allowed lateness, expiry or time zone.
+    pub fn new(name: String, action: Action, inputs: Vec<Input>, schema: SchemaRef, emit: Emit) -> Self {
+        Step {
+            name,
+            action,
+            inputs,
+            schema,
+            emit,
+            lateness: 0,
+            grace: 0,
+            expiry: None,
+            zone: None,
+            begins_with_result: false,
+            rules: Rules::default(),
+            view: None,
+        }
+    }
+
     /// True if checkpoints list the step, with its state or its watermark.
     pub fn has_state(&self) -> bool {
         state::Kind::of(self).is_some()

@@ -35,6 +35,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// What the metronome and the committer know together.
+#[derive(Default)]
 pub struct Coordinator {
     /// The sources of worker 0, which has the splits that read the logs of databases.
     sources: Rc<Sources>,
@@ -67,14 +68,8 @@ impl Coordinator {
             sources,
             options,
             prepared: RefCell::new(prepared),
-            names: SplitNames::default(),
-            committed: Cell::default(),
-            snapshots: Snapshots::default(),
-            rounds: RefCell::default(),
             last_reports: plan.sources().any(|(_, step)| has_ceiling(plan, step)).then(LastReports::default),
-            partial_epochs: Rc::default(),
-            shadow: RefCell::default(),
-            resumed: Cell::default(),
+            ..Coordinator::default()
         }
     }
 

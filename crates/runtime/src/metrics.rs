@@ -92,7 +92,7 @@ struct StepMetrics {
 }
 
 /// The counters of one step on one worker.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StepCounters {
     rows_in: AtomicU64,
     rows_out: AtomicU64,
@@ -211,42 +211,12 @@ impl StepCounters {
     }
 
     pub(crate) fn new() -> Self {
-        let zero = || AtomicU64::new(0);
         StepCounters {
-            rows_in: zero(),
-            rows_out: zero(),
-            batches_in: zero(),
-            batches_out: zero(),
-            read_bytes: zero(),
-            written_bytes: zero(),
-            exchanged_bytes: zero(),
-            exchanged_batches: zero(),
-            errors: zero(),
-            late_rows: zero(),
-            bad_records: zero(),
-            new_field_values: zero(),
             watermark: AtomicI64::new(Micros::MIN),
-            busy_nanos: zero(),
             turn_since: AtomicU64::new(UNKNOWN),
-            lookup_hits: zero(),
-            lookup_misses: zero(),
-            lookup_responses: zero(),
-            lookup_nanos: zero(),
             lookup_keys: AtomicU64::new(UNKNOWN),
-            held_rows: zero(),
-            reread_rows: zero(),
-            held_bytes: zero(),
-            spilled_bytes: zero(),
             epochs: AtomicU64::new(UNKNOWN),
-            epochs_since: zero(),
-            splits: Mutex::default(),
-            slowed_until: zero(),
-            retry: Mutex::default(),
-            publishing: Mutex::default(),
-            table_status: Mutex::default(),
-            newest_rows: NewestRows::default(),
-            share: Mutex::default(),
-            recent: Mutex::default(),
+            ..StepCounters::default()
         }
     }
 

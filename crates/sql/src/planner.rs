@@ -282,17 +282,7 @@ impl<'a> Planner<'a> {
             self.warnings,
         ]
         .concat();
-        Plan {
-            settings: self.env.settings.clone(),
-            steps: self.steps,
-            choices: Default::default(),
-            notes: Vec::new(),
-            warnings,
-            mirrors: Vec::new(),
-            copies: Vec::new(),
-            set_aside: Vec::new(),
-            view_planner: None,
-        }
+        Plan { settings: self.env.settings.clone(), steps: self.steps, warnings, ..Plan::default() }
     }
 
     pub(crate) fn step(
@@ -314,20 +304,7 @@ impl<'a> Planner<'a> {
         let lateness =
             inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.query.context.lateness, Micros::max);
         let grace = Micros::from(self.emits_rows_at_watermark(&action, &inputs));
-        self.steps.push(Step {
-            name,
-            action,
-            inputs,
-            schema,
-            emit,
-            lateness,
-            grace,
-            zone: None,
-            expiry: None,
-            begins_with_result: false,
-            rules: self.rules,
-            view: None,
-        });
+        self.steps.push(Step { lateness, grace, rules: self.rules, ..Step::new(name, action, inputs, schema, emit) });
         self.steps.len() - 1
     }
 

@@ -127,22 +127,9 @@ impl<'a> Relations<'a> {
         let text = self.session.text;
         let mut wrong = Vec::new();
         let mut table = CreateTable {
-            name: Ident::new(""),
-            if_not_exists: false,
-            columns: Vec::new(),
-            watermark: None,
-            primary_key: Vec::new(),
             // a front end has no syntax for NOT ENFORCED, so a key always has it
             key_trusted: true,
-            options: BTreeMap::new(),
-            query: None,
-            ending: TrailingClauses::default(),
-            columns_inferred: false,
-            inherits_from: None,
-            catalog: None,
-            hinted: None,
-            like: None,
-            wrong: Vec::new(),
+            ..CreateTable::new(Ident::new(""))
         };
         let mut keep = |result: Result<()>| wrong.extend(result.err());
         keep(parts.name.ident(text).map(|name| table.name = name));

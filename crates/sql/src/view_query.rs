@@ -40,7 +40,6 @@ use highwater_plan::{Connectors, Rules};
 use highwater_plan::{SortColumn, Tick};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -245,14 +244,7 @@ impl Session<'_> {
         self.note_served_texts(name, schema);
         let schema = &Arc::new(Schema::new(schema.fields().clone()));
         let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from(VIEWS))]);
-        let definition = connector::Table {
-            name: name.to_owned(),
-            schema: Arc::clone(schema),
-            metadata: BTreeMap::new(),
-            primary_key: Vec::new(),
-            key_trusted: false,
-            options,
-        };
+        let definition = connector::Table::new(name, Arc::clone(schema), options);
         self.definitions.insert(name.to_owned(), Rc::new(definition));
         let table = TableDef {
             name: name.to_owned(),

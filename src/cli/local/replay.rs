@@ -311,12 +311,9 @@ impl Printer {
             (FORMAT.name.to_owned(), name.into())
         });
         let printed = connector::Table {
-            name: table.table.clone(),
-            schema: Arc::new(Schema::new(fields.clone())),
-            metadata: BTreeMap::new(),
             primary_key: table.key.iter().map(|column| column + added).collect(),
             key_trusted: true,
-            options: Options::new(given),
+            ..connector::Table::new(&table.table, Arc::new(Schema::new(fields.clone())), Options::new(given))
         };
         let input = SinkInput::new(Arc::clone(&printed.schema), table.updating);
         let shard = PrintSink::new(&printed, &input)?.open(0, 1, context)?;

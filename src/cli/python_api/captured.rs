@@ -31,20 +31,8 @@ pub fn capture(plan: &mut Plan, id: StepId) {
 
 /// Adds an updating step with the columns of its `input`.
 fn append(plan: &mut Plan, name: String, action: Action, input: Input) -> StepId {
-    plan.steps.push(Step {
-        name,
-        action,
-        schema: Arc::clone(&plan.steps[input.from].schema),
-        inputs: vec![input],
-        emit: Emit::Updating,
-        lateness: 0,
-        expiry: None,
-        grace: 0,
-        zone: None,
-        begins_with_result: false,
-        rules: Default::default(),
-        view: None,
-    });
+    let schema = Arc::clone(&plan.steps[input.from].schema);
+    plan.steps.push(Step::new(name, action, vec![input], schema, Emit::Updating));
     plan.steps.len() - 1
 }
 

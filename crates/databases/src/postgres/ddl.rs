@@ -48,11 +48,9 @@ pub(super) fn read_table(client: &Client, name: &TableName) -> Result<CatalogTab
         Some(CatalogColumn { name: column.name.clone(), data_type, native_type: native_type(column, row.get(1)) })
     };
     Ok(CatalogTable {
-        schema: described.name.schema().unwrap_or_default().to_owned(),
-        name: described.name.table().to_owned(),
-        option_value: described.name.option_value(),
         columns: client.query(COLUMNS, &[&text])?.iter().filter_map(column).collect(),
         key: client.query(KEY, &[&text])?.iter().map(|row| row.get(0)).collect(),
+        ..without_columns(&described.name)
     })
 }
 

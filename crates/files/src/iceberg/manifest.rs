@@ -106,7 +106,7 @@ pub(super) struct Entry {
 }
 
 /// An entry of a manifest list, `manifest_file` in the specification.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Manifest {
     pub path: String,
     pub size: i64,

@@ -116,6 +116,7 @@ pub(super) struct TopicPublisher {
 }
 
 /// The open transaction.
+#[derive(Default)]
 struct Transaction {
     started: Duration,
     bytes: usize,
@@ -377,14 +378,7 @@ impl TopicPublisher {
         self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
         self.rebootstrap_at = self.clock.monotonic() + REQUEST_TIMEOUT;
         self.update_window();
-        Ok(Transaction {
-            started: self.clock.monotonic(),
-            bytes: 0,
-            rows: 0,
-            queued: 0,
-            last_queued: 0,
-            markers: BTreeMap::new(),
-        })
+        Ok(Transaction { started: self.clock.monotonic(), ..Transaction::default() })
     }
 
     /// Hands a marker to librdkafka; waits while its queue is full.

@@ -8,6 +8,7 @@ use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::exchange::Packet;
 use crate::source::footprint::Estimator;
+use crate::source::recorded::recorded_report;
 use crate::source::row_builder::RowBuilder;
 use crate::source::row_builder_of;
 use crate::steps::Rows;
@@ -116,34 +117,13 @@ pub fn end_past_at<'scope>(
         move |_| {
             let Some(capability) = held.pop().map(|held| held.delayed(&(local.first_epoch() - 1))) else { return };
             let wall = local.context.clock.wall();
-            let report = |worker| (local.worker as u64, Report { reached: watermark, ..past_report(id, worker, wall) });
+            let report = |worker| {
+                (local.worker as u64, Report { reached: watermark, ..recorded_report(id, worker, wall, None) })
+            };
             output.send(&capability, [Vec::from_iter((0..local.context.workers).map(report))]);
         }
     });
     stream
-}
-
-/// A report without splits for an epoch of the past.
-fn past_report(id: StepId, worker: usize, wall: Micros) -> Report {
-    Report {
-        source: id as u32,
-        worker: worker as u32,
-        splits: Vec::new(),
-        cursors: Vec::new(),
-        reached: Watermark::NONE,
-        floor: None,
-        grows: false,
-        waits: false,
-        waking: false,
-        ceiling: None,
-        loading: false,
-        when_all_idle: Watermark::NONE,
-        wall,
-        checkpoint: false,
-        ended: false,
-        last: false,
-        reset: None,
-    }
 }
 
 /// Reads one worker's splits of one source.
@@ -293,7 +273,7 @@ impl Rereader {
         (self.epoch, self.bytes) = (self.epoch + 1, 0);
         Report {
             splits: self.splits.iter_mut().map(report).collect(),
-            ..past_report(self.id, self.local.worker, self.wall)
+            ..recorded_report(self.id, self.local.worker, self.wall, None)
         }
     }
 

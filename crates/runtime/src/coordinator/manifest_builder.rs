@@ -208,10 +208,8 @@ impl ManifestBuilder {
                 waits: true,
                 waking: are_waking(shares.clone()),
                 ceiling: shares.clone().find_map(|share| share.ceiling),
-                when_all_idle: Watermark::NONE,
-                reached: Watermark::NONE,
                 floor: shares.filter_map(|share| share.floor).min().unwrap_or_default(),
-                splits: Vec::new(),
+                ..SourceBinding::default()
             });
             let reached = self.reached.entry(report.source).or_default();
             *reached = report.reached.max(*reached);

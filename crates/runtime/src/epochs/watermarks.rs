@@ -28,15 +28,7 @@ impl Watermarks {
     /// For `sources`, each of which is read by `workers` workers. The result is `lateness` behind their watermark.
     pub fn new(sources: &[u32], workers: usize, lateness: Micros) -> Self {
         let shares = sources.iter().flat_map(|&source| (0..workers as u32).map(move |worker| ((source, worker), None)));
-        Watermarks {
-            shares: shares.collect(),
-            bystanders: Vec::new(),
-            mark: None,
-            lateness,
-            checkpoint: false,
-            stays_finite: false,
-            grace: 0,
-        }
+        Watermarks { shares: shares.collect(), lateness, ..Watermarks::default() }
     }
 
     /// If it `stays_finite`, the end of the input takes the watermark to the highest one that a source has reached, and no further. So the

@@ -202,13 +202,8 @@ fn record_scan(recorded: &mut RecordedEpochs, step: &SourceStep, rows: u64) {
     recorded.names.insert(step.table.clone(), [(0, "current rows".to_owned())].into());
     recorded.bindings[0].sources.push(SourceBinding {
         source: step.table.clone(),
-        waits: false,
-        waking: false,
-        when_all_idle: Watermark::NONE,
-        reached: Watermark::NONE,
-        floor: Watermark::NONE,
-        ceiling: None,
         splits: vec![SplitReport { split: 0, position: rows, rows, watermark, idle: false }],
+        ..SourceBinding::default()
     });
 }
 

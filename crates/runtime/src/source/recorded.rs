@@ -397,21 +397,14 @@ pub(crate) fn recorded_report(source: StepId, worker: usize, wall: Micros, bound
     Report {
         source: source as u32,
         worker: worker as u32,
-        splits: Vec::new(),
-        cursors: Vec::new(),
         reached: bound.map_or(Watermark::NONE, |bound| bound.reached),
         floor: bound.map(|bound| bound.floor),
         ceiling: bound.and_then(|bound| bound.ceiling),
-        grows: false,
         waits: bound.is_some_and(|bound| bound.waits),
         waking: bound.is_some_and(|bound| bound.waking),
-        loading: false,
         when_all_idle: bound.map_or(Watermark::NONE, |bound| bound.when_all_idle),
         wall,
-        checkpoint: false,
-        ended: false,
-        last: false,
-        reset: None,
+        ..Report::default()
     }
 }
 

@@ -141,7 +141,7 @@ pub struct Outbox {
 }
 
 /// The records of one checkpoint, in order: first the parts that were written early, then the rest.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Staged {
     /// The checkpoint.
     pub epoch: Epoch,
@@ -225,14 +225,12 @@ impl Outbox {
         let records: Vec<Batch> = self.cached.drain(..).flat_map(|(part, _)| part).chain(rest.clone()).collect();
         self.waiting.push_back(Staged {
             epoch,
-            parts: Vec::new(),
             bytes: memory_of(&records),
             records: Some(records),
             cached_parts,
             has_rest: !rest.is_empty(),
-            object: None,
             due,
-            committed: false,
+            ..Staged::default()
         });
         self.assign_parts();
         rest
@@ -309,13 +307,8 @@ impl Staged {
         let of_epoch = |objects: &[ObjectRef]| Staged {
             epoch: objects[0].epoch,
             parts: objects.to_vec(),
-            records: None,
-            cached_parts: 0,
-            has_rest: false,
-            object: None,
-            due: 0,
             committed: true,
-            bytes: 0,
+            ..Staged::default()
         };
         stored.chunk_by(|one, other| one.epoch == other.epoch).map(of_epoch).collect()
     }

@@ -473,7 +473,7 @@ impl Definition {
 }
 
 /// Desired state of a pipeline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     /// Desired status.
     pub state: DesiredStatus,
@@ -581,23 +581,7 @@ pub struct Rollback {
 impl Spec {
     /// The desired state in which `deployment` runs.
     pub fn running(Deployment { version, workers, processes }: Deployment) -> Spec {
-        let state = DesiredStatus::Running;
-        Spec {
-            state,
-            version,
-            workers,
-            processes,
-            autoscale: None,
-            scaled: None,
-            first_start: None,
-            savepoint: None,
-            upgrade: None,
-            rollback: None,
-            rebalanced: false,
-            standby: false,
-            restart: None,
-            keeps: None,
-        }
+        Spec { state: DesiredStatus::Running, version, workers, processes, ..Spec::default() }
     }
 
     /// Version and parallelism.
@@ -626,10 +610,11 @@ impl Spec {
 }
 
 /// Desired status of a pipeline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DesiredStatus {
     /// The pipeline runs.
+    #[default]
     Running,
     /// The pipeline is stopped, with a last checkpoint.
     Stopped,

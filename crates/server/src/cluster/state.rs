@@ -96,7 +96,7 @@ pub struct SpecRecord {
 }
 
 /// An attempt to run a pipeline.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Attempt {
     /// Number of the attempt, from 1.
     pub number: u64,

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 /// A table of CREATE TABLE, with names resolved.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct TableDef {
     pub name: String,
     /// All columns, in order.

@@ -78,14 +78,9 @@ fn plan_in<'a>(
     }
     let at_start = |error| text.datafusion_error(error, Span::new(start, start));
     let plan = project(plan, exprs).and_then(|plan| session.queries().optimize_for(plan, true)).map_err(at_start)?;
-    let table = connector::Table {
-        name: ROWS_TABLE.into(),
-        schema: SchemaRef::clone(schema),
-        metadata: BTreeMap::new(),
-        primary_key: Vec::new(),
-        key_trusted: true,
-        options: Options::new([(CONNECTOR.name.to_owned(), OptionText::from("memory"))]),
-    };
+    let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from("memory"))]);
+    let table =
+        connector::Table { key_trusted: true, ..connector::Table::new(ROWS_TABLE, SchemaRef::clone(schema), options) };
     session.steps(&[Query::at_end(plan, table, start)], connectors)
 }
 

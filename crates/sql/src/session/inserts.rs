@@ -30,7 +30,6 @@ use highwater_plan::expr::from_datafusion;
 use highwater_plan::type_name;
 use sqlparser::ast::{self, Distinct, Ident, SelectItem, SetExpr, Spanned};
 use sqlparser::tokenizer::{Location, Span};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -315,14 +314,8 @@ pub(crate) fn printed(plan: &LogicalPlan, number: usize, casing: &NameCasing) ->
     let name = printed_name(number);
     let fields = plan.schema().fields().iter().enumerate();
     let fields = fields.map(|(position, field)| casing.on_result(position, field).as_ref().clone()).collect();
-    connector::Table {
-        name,
-        schema: Arc::new(Schema::new(with_distinct_names(fields))),
-        metadata: BTreeMap::new(),
-        primary_key: Vec::new(),
-        key_trusted: false,
-        options: Options::new([(CONNECTOR.name.to_owned(), OptionText::from("print"))]),
-    }
+    let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from("print"))]);
+    connector::Table::new(name, Arc::new(Schema::new(with_distinct_names(fields))), options)
 }
 
 /// The place in the text of the expression for the query's column `position`.

@@ -4,6 +4,7 @@ pub(super) mod like;
 pub(crate) mod typed;
 
 use super::TrailingClauses;
+use super::calls::cast;
 use super::create_catalog::CatalogEntry;
 use super::dialect::normal;
 use super::nesting::parse_query;
@@ -277,13 +278,7 @@ fn parse_column(text: Text, parser: &mut Parser, table: &mut CreateTable, at: Lo
             ColumnKind::Metadata { data_type: data_type.1, nullable, name, is_virtual, at }
         }
         (Some((value, at)), None) => {
-            let value = Expr::Cast {
-                kind: sqlparser::ast::CastKind::Cast,
-                expr: Box::new(value),
-                data_type: data_type.0,
-                array: false,
-                format: None,
-            };
+            let value = cast(value, data_type.0);
             ColumnKind::Computed { value: Box::new(value), at }
         }
         (None, None) => ColumnKind::Physical { data_type: data_type.1, nullable },

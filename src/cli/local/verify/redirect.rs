@@ -108,14 +108,7 @@ impl Trial {
         }
         let schema = Arc::new(Schema::new(vec![Field::new("line", DataType::Utf8, true)]));
         let options = Options::new(options);
-        let read = Table {
-            name: table.name.clone(),
-            schema,
-            metadata: Default::default(),
-            primary_key: Vec::new(),
-            key_trusted: false,
-            options,
-        };
+        let read = Table::new(&table.name, schema, options);
         Builtin::default().source(&read, &[0])
     }
 }

@@ -90,13 +90,8 @@ fn unlisted_manifest(table: &Table, url: &str, snapshot: &Snapshot) -> Result<Ma
         path: url.to_owned(),
         size: content.len() as i64,
         spec_id: spec_id.unwrap_or(0),
-        has_deletes: false,
-        sequence_number: 0,
-        min_sequence_number: 0,
         snapshot_id: writer.unwrap_or(snapshot.snapshot_id),
-        counts: None,
-        partitions: None,
-        first_row_id: None,
+        ..Manifest::default()
     })
 }
 

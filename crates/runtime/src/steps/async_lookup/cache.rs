@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// LRU cache of lookup results.
+#[derive(Default)]
 pub(super) struct Cache {
     rows_max: usize,
     ttl: Option<Duration>,
@@ -26,13 +27,7 @@ struct Entry {
 
 impl Cache {
     pub fn new(limits: Asking) -> Self {
-        Cache {
-            rows_max: limits.cache_rows,
-            ttl: limits.cache_ttl,
-            entries: HashMap::new(),
-            used: VecDeque::new(),
-            uses: 0,
-        }
+        Cache { rows_max: limits.cache_rows, ttl: limits.cache_ttl, ..Cache::default() }
     }
 
     /// The cached result for `key`, if there is one that has not expired.

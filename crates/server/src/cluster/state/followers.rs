@@ -54,14 +54,10 @@ impl Pipeline {
                     version: deployment.version,
                     node: Some(node),
                     members,
-                    program: String::new(),
-                    checkpoint: None,
-                    first_start: None,
                     first,
                     deployment: Some(deployment),
                     follower: Some(record),
-                    restart: None,
-                    end: None,
+                    ..Attempt::default()
                 };
                 let phase = FollowerPhase::Starting;
                 self.followers.push_back(Follower { attempt, is_standby: standby, phase, phase_record: record });

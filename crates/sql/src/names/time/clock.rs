@@ -219,18 +219,7 @@ pub(crate) fn with_clock_column(table: &TableDef) -> TableDef {
         schema = with_clock(&schema);
         columns.push(ColumnDef::Computed(Expr::Column(Column::from_name(CLOCK))));
     }
-    TableDef {
-        name: table.name.clone(),
-        schema,
-        columns,
-        primary_key: table.primary_key.clone(),
-        physical: Arc::clone(&table.physical),
-        time: table.time.clone(),
-        all_event_time: table.all_event_time,
-        by_clock: table.by_clock,
-        read_twice: table.read_twice,
-        at: table.at,
-    }
+    TableDef { schema, columns, ..table.clone() }
 }
 
 /// `value`, an expression of CREATE TABLE, with the clock's column in place of the function.

@@ -4,7 +4,7 @@
 use super::{aggregate_syntax, json_paths, paths, postgres, set_returning, shift_defaults, synonyms};
 use crate::names::catalog::Catalog;
 use crate::names::values::{array_queries, flink};
-use crate::text::calls::{call, hidden, named, string, unnamed};
+use crate::text::calls::{call, cast, hidden, named, string, unnamed};
 use crate::text::nesting::joined;
 use crate::text::settings::Dialect;
 use crate::text::types::{arrow_type, length_of};
@@ -13,9 +13,9 @@ use highwater_functions::reader;
 use highwater_functions::templates::is_template;
 use highwater_plan::Old;
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Fetch,
-    Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, LimitClause, Query, Select, SetExpr,
-    Spanned, UnaryOperator, Value, ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
+    AccessExpr, BinaryOperator, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Fetch, Function,
+    FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, LimitClause, Query, Select, SetExpr, Spanned,
+    UnaryOperator, Value, ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
 };
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
@@ -163,13 +163,10 @@ impl Syntax<'_> {
             }
             // a number with an exponent is a DOUBLE, one with only a point is a DECIMAL
             Expr::Value(ValueWithSpan { value: Value::Number(number, _), span }) if number.contains(['e', 'E']) => {
-                Expr::Cast {
-                    kind: CastKind::Cast,
-                    expr: Box::new(Expr::Value(Value::SingleQuotedString(number).with_span(span))),
-                    data_type: DataType::Double(ExactNumberInfo::None),
-                    array: false,
-                    format: None,
-                }
+                cast(
+                    Expr::Value(Value::SingleQuotedString(number).with_span(span)),
+                    DataType::Double(ExactNumberInfo::None),
+                )
             }
             // DataFusion would put the sign before the text, which negates only its first part
             Expr::UnaryOp { op: op @ UnaryOperator::Minus, expr }
