@@ -100,25 +100,8 @@ fn committer(delay: usize) -> (Local, Rc<Coordinator>, Committer) {
 
 /// The reports of an epoch that ends with a checkpoint, in which the source has read `rows` up to `position`.
 fn checkpoint(position: u64, rows: u64) -> Vec<Report> {
-    vec![Report {
-        source: 0,
-        worker: 0,
-        splits: vec![SplitReport { split: 0, position, rows, watermark: Watermark::NONE, idle: false }],
-        cursors: Vec::new(),
-        reached: Watermark::NONE,
-        floor: None,
-        ceiling: None,
-        grows: false,
-        waits: false,
-        waking: false,
-        loading: false,
-        when_all_idle: Watermark::NONE,
-        wall: 0,
-        checkpoint: true,
-        ended: false,
-        last: false,
-        reset: None,
-    }]
+    let splits = vec![SplitReport { split: 0, position, rows, watermark: Watermark::NONE, idle: false }];
+    vec![Report { splits, checkpoint: true, ..Report::default() }]
 }
 
 fn log(local: &Local) -> Log {

@@ -73,10 +73,6 @@ impl MultiInputOperator for Staging {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        0
-    }
-
     fn track(&mut self) {}
 
     fn waiting_bytes(&self) -> usize {
@@ -89,10 +85,6 @@ impl MultiInputOperator for Staging {
     }
 
     fn restore(&mut self, _: Delta) -> Result<()> {
-        Ok(())
-    }
-
-    fn restored(&mut self, _: Watermark) -> Result<()> {
         Ok(())
     }
 
