@@ -112,7 +112,7 @@ impl Definition {
             false => text,
         };
         let (single, records_max) = (rng.random_bool(0.2), rng.random_range(1..60));
-        let mut plan = plan_for(&text, &table, target);
+        let mut plan = plan_for(&text, &table, target, single);
         plan.settings.state_memory = pipeline::random_state_memory(rng);
         let upkeep = Maintenance {
             deltas_min: rng.random_range(0..5),
@@ -156,12 +156,12 @@ impl Definition {
 }
 
 /// Plans `text`, and writes the rows of its sink to each table of `target`.
-fn plan_for(text: &str, table: &Table, target: &Arc<dyn Target>) -> Plan {
+fn plan_for(text: &str, table: &Table, target: &Arc<dyn Target>, single: bool) -> Plan {
     let nobody = Life::new(target.world(), 0, 0);
     let connectors = Builtin::default()
         .with_source("t", table.source())
         .with_source("newest", table.newest())
-        .with_sink("out", target::sink(Arc::clone(target).client(&nobody, 1), false));
+        .with_sink("out", target::sink(Arc::clone(target).client(&nobody, 1), single));
     let mut plan = plan(text, &connectors);
 
     let (first, _) = plan.sinks().next().expect("the query has a sink");
@@ -503,7 +503,7 @@ fn who_starts_while_another_comes_to_the_end_adds_nothing() {
             let table = Table::random(rng);
             let of_query = text(&table, query);
             let sql = format!("SET 'checkpoint_store' = 'memory'; SET 'checkpoint_interval' = '2 epochs'; {of_query}");
-            (definition.plan, definition.single) = (plan_for(&sql, &table, &target), false);
+            (definition.plan, definition.single) = (plan_for(&sql, &table, &target, false), false);
             let mut late = definition.start(&target, 1, 1, rng);
             let mut to_the_end = |mut life: Generation, steps: u64| {
                 for _ in 0..steps {
@@ -544,7 +544,7 @@ fn who_was_replaced_ends_before_its_next_checkpoint() {
     let sql =
         format!("SET 'checkpoint_store' = 'memory'; SET 'checkpoint_interval' = '1000000 epochs'; {}", text(&table, 0));
     let sql = sql.replace(&format!("SET 'tick' = '{} rows'", table.tick), "SET 'tick' = '1 rows'");
-    definition.plan = plan_for(&sql, &table, &target);
+    definition.plan = plan_for(&sql, &table, &target, false);
     let mut generations: Vec<Generation> = (1..=2).map(|life| definition.start(&target, life, 1, rng)).collect();
     let begun = |life: &Generation| life.sim.control().generation() > 0;
     for life in &mut generations {

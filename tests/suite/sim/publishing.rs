@@ -22,7 +22,7 @@ fn copying(target: &Arc<dyn Target>, rng: &mut StdRng) -> Definition {
         std::iter::repeat_with(|| Table::random(rng)).find(|table| table.splits.iter().any(|rows| rows.len() > 100));
     let table = Table { tick: 1, ..table.expect("the search has no end") };
     let sql = format!("SET 'checkpoint_store' = 'memory'; SET 'checkpoint_interval' = '1 epochs'; {}", text(&table, 0));
-    definition.plan = super::plan_for(&sql, &table, target);
+    definition.plan = super::plan_for(&sql, &table, target, false);
     definition.plan.settings.inflight_epochs = 1;
     definition.single = false;
     definition.records_max = HUGE_FILES;
