@@ -272,7 +272,7 @@ pub(crate) mod tests {
     use std::rc::Rc;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
-    /// The site of a view of one column, whose source is step 0, in a run from epoch `first` on. Each background job takes two polls.
+    /// The site of a view of one column, whose source is step 0, in a run from epoch `first` on. Two polls without a result precede each background job.
     pub fn site(first: Epoch) -> Site {
         let plan = plan_of(
             "SET 'unbounded_state' = 'true';
@@ -282,7 +282,7 @@ pub(crate) mod tests {
         let (id, _) = plan.views().next().unwrap();
         let checkpoints =
             Checkpoints::for_reading(Store::in_memory("test"), Beginning { first, ..Beginning::default() });
-        let mode = Mode::Durable(Arc::new(Checkpoints { offload: Offload::Inline(Arc::new(|| 1)), ..checkpoints }));
+        let mode = Mode::Durable(Arc::new(Checkpoints { offload: Offload::Inline(Arc::new(|| 2)), ..checkpoints }));
         let local = Local { mode, ..Local::for_tests(plan) };
         Site { id, input: Arc::clone(&local.plan.steps[id].schema), counters: local.counters(id), local }
     }

@@ -470,8 +470,8 @@ mod tests {
         writer.on_deltas(0, &mut deltas(&site, 0, "sink", PART_BYTES_MIN / 8, Some(outbox)));
         writer.on_reports(0, &mut reports(0, true));
         writer.on_reports(1, &mut reports(0, true));
-        let turns = [(); 5].map(|()| writer.on_frontier(Some(2), &mut |_, _| panic!("too early")));
-        assert_eq!(turns[4], Some(NextTurn::Later));
+        let turns = [(); 7].map(|()| writer.on_frontier(Some(2), &mut |_, _| panic!("too early")));
+        assert_eq!(turns[6], Some(NextTurn::Later));
 
         let acks = settle(&mut writer, 2);
         assert_eq!(Vec::from_iter(acks.iter().map(|(epoch, _)| *epoch)), [0, 1]);
