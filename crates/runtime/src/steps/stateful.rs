@@ -67,7 +67,7 @@ pub fn stateful<'scope>(
                 step.on_reports(output.hold(&message), reports);
             });
 
-            let is_drained = [0, 1].map(|port| frontiers[port].is_empty());
+            let is_drained = [0, 1].map(|port| frontiers.get(port).is_none_or(|frontier| frontier.is_empty()));
             poller.schedule(step.on_frontier(least(frontiers), is_drained, &mut |epoch, emitted| match emitted {
                 Emitted::Rows(out) => output.send_rows(&output.at(epoch), out, &site.counters),
                 Emitted::Delta(delta) => deltas.send(&deltas.at(epoch), [vec![delta]]),
