@@ -70,6 +70,7 @@ const MOVED_SINCE_0_4: Moves = &[
     ("_runtime::epochs::processing_time", "_runtime::coordinator::processing_time"),
     ("_runtime::handover::recorder", "_runtime::context::recorder"),
     ("_runtime::mesh", "_mesh"),
+    ("_runtime::sink::jobs", "_runtime::sink::publisher::driver"),
     ("_runtime::spill::operator_state", "_runtime::state::operator_state"),
     ("_runtime::views::view_writer", "_runtime::materialized::view_writer"),
     ("_server::attempt::admin_socket", "_server::admin_socket"),
