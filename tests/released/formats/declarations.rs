@@ -11,7 +11,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("cluster", "server/src/cluster/contacts.rs"),
     ("cluster", "server/src/problem.rs"),
     ("cluster", "server/src/restarts.rs"),
-    ("cluster", "runtime/src/source/suspect.rs"),
+    ("cluster", "start/src/suspect.rs"),
     ("project", "server/src/definition/project.rs"),
     ("log", "checkpoint/src/journal.rs"),
     ("log", "checkpoint/src/log.rs"),
