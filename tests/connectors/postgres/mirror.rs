@@ -83,7 +83,10 @@ fn rows_that_were_staged_before_a_reprocess_do_not_outlive_a_new_key() {
     let folder = folder_with(&documented(&from, &into));
     Program::run(folder.path(), "", Some("publish.begun@1:kill")).dies();
     sql(&from, "DELETE FROM t WHERE id = 1; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)");
-    let mut run = Program::run(folder.path(), "--reprocess beginning", None);
+    // If the copy were altered first, it would take the staged row that has been deleted since.
+    let said = refusal(folder.path(), "run pipeline.sql --no-restart --reprocess beginning");
+    assert!(said.contains("has no unique constraint on (\"v\")"), "{said}");
+    let mut run = Program::run(folder.path(), "", None);
     run.until(|_| is_mirrored(&from, &into));
     run.stop();
 }
