@@ -295,6 +295,7 @@ impl Preparation<'_> {
         let resumes = self.start.beginning.manifest.is_some();
         let questions = [
             (is_dry_run, "whether the sources still have their unread input"),
+            (is_dry_run && self.plan.sinks().next().is_some(), "whether the sinks' targets exist and take their rows"),
             ((is_dry_run || is_diff) && !self.plan.mirrors.is_empty(), "whether mirrored tables have been altered"),
             (is_diff && self.start.decision.fills_targets(), "whether the targets that get earlier rows are empty"),
         ];

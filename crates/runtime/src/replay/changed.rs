@@ -63,7 +63,7 @@ impl ChangedReplay {
             Some(refusal) => notes.push(format!("a submission would be refused: {refusal}")),
             None => {}
         }
-        notes.extend(unchecked.iter().map(|question| format!("a submission also checks {question}")));
+        notes.extend(unchecked.iter().map(|question| format!("not checked: {question}")));
         let manifest = beginning.manifest.as_ref().ok_or_else(|| Error::internal("a diff has no checkpoint"))?;
         remove_former_splits(&mut recorded, &checkpoint.sources, manifest);
 
