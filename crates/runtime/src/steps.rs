@@ -15,6 +15,7 @@ mod input_ends;
 pub(crate) mod kept_rows;
 mod merged_epochs;
 pub(crate) mod poller;
+pub(crate) mod setup;
 mod stale_keys;
 pub(crate) mod stateful;
 

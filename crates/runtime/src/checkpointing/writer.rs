@@ -20,6 +20,7 @@ use crate::state::step_checkpoint::{Parts, SharedOutbox, StepDelta};
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::least;
 use crate::steps::poller::{NextTurn, Poller};
+use crate::steps::setup::with_state;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
@@ -90,7 +91,8 @@ pub fn writer<'scope>(
     let mut done = builder.new_input(inputs.done, Pipeline);
     let (mut output, acks) = OutputPort::new(&mut builder);
     let mut poller = Poller::new(scope, builder.operator_info().address);
-    let mut writer = Writer::new(outboxes, inputs.log_parts, local, checkpoints, poller.waker())?;
+    let writer = Writer::new(outboxes, inputs.log_parts, local, checkpoints, poller.waker());
+    let (builder, mut writer) = with_state(builder, writer)?;
 
     builder.build(move |_| {
         move |frontiers| {

@@ -25,6 +25,7 @@ use crate::source::follow::{Followers, Positions};
 use crate::source::snapshots::limit_bindings;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::poller::Poller;
+use crate::steps::setup::with_state;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Report};
@@ -62,7 +63,7 @@ pub fn committer<'scope>(
     let activator = scope.activator_for(builder.operator_info().address);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let new = |coordinator| Committer::new(local, coordinator, checkpoints, outputs, poller.waker());
-    let mut committer = coordinator.map(new).transpose()?;
+    let (builder, mut committer) = with_state(builder, coordinator.map(new).transpose())?;
     let (control, workers) = (Arc::clone(&local.control), scope.peers() as u64);
 
     builder.build(move |_| {

@@ -15,6 +15,7 @@ use crate::handover::feeder::Admissions;
 use crate::handover::pacemaker::{Beat, Pacemaker};
 use crate::source::logs::Cut;
 use crate::steps::poller::Poller;
+use crate::steps::setup::with_state;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::Tick;
@@ -56,7 +57,8 @@ pub fn metronome<'scope>(
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let coordinator = coordinator.filter(|_| local.mode.recorded().is_none());
     coordinator.inspect(|own| own.sources.wakes(scope.activator_for(builder.operator_info().address)));
-    let metronome = coordinator.map(|coordinator| Metronome::new(local, coordinator, poller.waker())).transpose()?;
+    let metronome = coordinator.map(|coordinator| Metronome::new(local, coordinator, poller.waker()));
+    let (builder, metronome) = with_state(builder, metronome.transpose())?;
 
     builder.build(move |mut capabilities| {
         let mut running = metronome.zip(capabilities.pop());

@@ -13,6 +13,7 @@ mod cache;
 mod joiner;
 pub(crate) mod pacing;
 
+use super::setup::with_state;
 use super::{Rows, Site, epoch_of};
 use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
@@ -66,7 +67,7 @@ pub fn async_lookup<'scope>(
     let (mut rows, stream) = OutputPort::new(&mut builder);
     let wake = scope.worker().sync_activator_for(builder.operator_info().address.to_vec());
     let activator = scope.activator_for(builder.operator_info().address);
-    let mut lookup = AsyncLookup::new(step, room, &site, wake)?;
+    let (builder, mut lookup) = with_state(builder, AsyncLookup::new(step, room, &site, wake))?;
     lookup.publish_room();
 
     builder.build(move |_| {
