@@ -119,6 +119,8 @@ fn either_side_may_die_or_freeze_in_each_phase() {
                 (PrimarysNodeDies | PrimarysNodeFreezes, Starting) => 2 * BACKFILL,
                 (PrimarysNodeDies | PrimarysNodeFreezes, _) => BACKFILL,
                 // The primary is stopping already.
+                // A frozen node keeps its port open, so it is found lost later. A second backfill would still exceed the limit.
+                (FollowersNodeFreezes, Ready) => 2 * (BACKFILL + RESTORE),
                 (_, Ready) => 2 * BACKFILL,
                 _ => RESTORE,
             };
