@@ -34,7 +34,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What the metronome and the committer know together.
+/// The state on worker 0 that the metronome and the committer share.
 #[derive(Default)]
 pub struct Coordinator {
     /// The sources of worker 0, which has the splits that read the logs of databases.

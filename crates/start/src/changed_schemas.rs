@@ -73,7 +73,7 @@ pub struct ChangedSchemas {
     accepts_gap: bool,
     /// The copies as earlier generations have stored them.
     pub before: StoredCopies,
-    /// The copies with their present schemas and their pending changes.
+    /// The mirrors' target tables, with their current schemas and the schema changes that are not yet applied.
     pub now: StoredCopies,
     /// The sinks whose targets may have rows that no state knows of.
     pub with_unknown_rows: Vec<String>,

@@ -17,7 +17,7 @@ pub enum Access {
     Changelog { ttl: Option<Ttl> },
     /// A row is added to the table of its input, and reads that of the other input.
     Join,
-    /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
+    /// A join whose input `table` is bounded. Both inputs are buffered until it ends. Then all rows are read, and later rows probe the table.
     TableJoin { table: usize },
 }
 

@@ -126,8 +126,9 @@ pub(super) struct Committer {
     pending: VecDeque<Pending>,
     /// The run's last checkpoint, from its commit until its positions are reported.
     reporting: Option<Epoch>,
-    /// When the log was last seen to have no newer generation, and whether rows were read since.
+    /// The time of the last fencing check, which found no newer generation in the log.
     checked_at: Duration,
+    /// True if rows were read since that check.
     has_read: bool,
     /// When the timer for the next such check fires.
     wake_at: Duration,

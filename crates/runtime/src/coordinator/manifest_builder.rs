@@ -323,7 +323,7 @@ impl ManifestBuilder {
     }
 }
 
-/// The names of splits, by source and number. Reports have only the number.
+/// Maps a source and a split's number to the split's name. The sources' progress reports carry only the number.
 #[derive(Clone, Default)]
 pub struct SplitNames(Rc<RefCell<BTreeMap<(u32, u32), String>>>);
 

@@ -1,7 +1,7 @@
 //! The metronome: it ends epochs, and assigns splits to workers, new splits included.
 //!
-//! Its orders travel inside the dataflow, so workers need not compare their clocks. While too many epochs are open, or a source is behind,
-//! it delays the next tick: under load epochs grow, and the cost of a row falls. It ticks early when sources would otherwise use up
+//! Its control messages travel inside the dataflow, so workers need no shared clock. Under backpressure, or while a source lags,
+//! it delays the next tick, so that epochs become larger batches. It ticks early when sources would otherwise use up
 //! their budget and wait for the end of the epoch. A tick waits for the next commit in the [logs](crate::source::logs) of databases.
 
 use super::Coordinator;

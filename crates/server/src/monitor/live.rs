@@ -12,7 +12,7 @@ use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use std::time::Duration;
 
-/// Time for which `why` waits for the search for open transactions.
+/// Timeout of the search for open transactions in `why`.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Time for a follower to tell its progress. A silent one must not delay the verdict on the running attempt.

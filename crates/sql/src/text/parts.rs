@@ -19,7 +19,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The error with its place in `text`. The parser's tokens have ended at `end`.
+    /// The error with its location in `text`. `end` is the location of the end of the parser's input.
     pub fn into_error(self, text: Text, end: Location) -> Error {
         match self {
             Failure::Parser(error) => text.parser_error(error, end),

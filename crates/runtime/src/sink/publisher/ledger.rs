@@ -1,4 +1,4 @@
-//! A publisher's side of the pipeline's store: how far its shards are published, and which records they leave out.
+//! A publisher's bookkeeping: the last published checkpoint of each shard, and the refused records that are skipped.
 
 use super::machine::{Failure, Progress, Refusal, check_history, check_not_ahead, count_records, within_table};
 use crate::context::local::Local;
@@ -167,7 +167,7 @@ impl Ledger {
         failure
     }
 
-    /// Lists refused records in the pipeline's log, for auditing. A later run does not read that list, but tries the records again.
+    /// Skips refused records, and appends an audit record to the pipeline's log. A later run ignores it, and retries the records.
     pub(super) fn leave_out(&mut self, Refusal { error, records, .. }: Refusal) -> Result<()> {
         for (index, refused) in records {
             let ShardName { table, shard, .. } = &self.names[index];
