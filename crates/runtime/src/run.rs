@@ -213,8 +213,9 @@ impl RemoteProcesses {
             }
         };
         let watcher = std::thread::Builder::new().name("peers".into()).spawn(watch);
-        let watcher = watcher
-            .map_err(|error| Error::unavailable("no thread is left to watch the other processes").caused_by(error))?;
+        let watcher = watcher.map_err(|error| {
+            Error::unavailable("cannot start the thread that watches the other processes").caused_by(error)
+        })?;
         Ok(RemoteProcesses { process, peers, guard, watching, watcher })
     }
 }

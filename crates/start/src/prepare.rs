@@ -139,7 +139,7 @@ impl Preparation<'_> {
     fn expect_planned_for(&self, checkpoint: Option<&Manifest>) -> Result<()> {
         if self.plan.choices.is_guess && checkpoint.is_some_and(|manifest| !manifest.is_of_plan(self.plan)) {
             return Err(Error::unavailable("it could not be read while the pipeline was planned")
-                .help("plan and start the pipeline again")
+                .help("start the pipeline again once the checkpoint store is reachable")
                 .within(format!("checkpoint store {}", self.stored.location)));
         }
         Ok(())

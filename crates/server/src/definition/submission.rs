@@ -282,6 +282,6 @@ fn absolute(what: &str, folder: Option<String>, preset: &Path) -> Result<PathBuf
     match folder.is_absolute() && folder.is_dir() {
         true => Ok(folder),
         false => Err(Error::invalid(format!("'{what}' is {}, which is not a folder on the server", folder.display()))
-            .help("give its whole path on the server's machine")),
+            .help("give the folder's absolute path on the server's machine")),
     }
 }

@@ -85,7 +85,10 @@ impl Ledger {
     }
 
     pub fn staging(&self, shard: usize) -> Result<&dyn Staging> {
-        self.sink(shard).sink.staging().ok_or_else(|| Error::internal("a sink without staging is to publish"))
+        self.sink(shard)
+            .sink
+            .staging()
+            .ok_or_else(|| Error::internal("the sink cannot stage records, which exactly-once publishing needs"))
     }
 
     /// The table of all shards, unless they have several.
