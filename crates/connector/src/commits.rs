@@ -59,6 +59,10 @@ pub trait Committer: Send {
     /// [`ErrorKind::Fenced`](highwater_core::error::ErrorKind::Fenced) if they can never be committed, as after a takeover by another
     /// committer. The next generation writes their records again.
     fn commit(&mut self, committables: &[Committable]) -> Result<()>;
+    /// See [`Publisher::other_markers`](crate::Publisher::other_markers). Called after opening, after each commit, and after maintenance.
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        Vec::new()
+    }
     /// Does the maintenance that is due: compaction, and deleting what has expired. Called after each commit, and in each
     /// [interval](SharedCommits::interval) without one. Errors are logged.
     fn maintain(&mut self) -> Result<()>;

@@ -72,6 +72,10 @@ pub trait GroupPublisher: Send {
     fn publish(&mut self, backlog: &dyn Backlog) -> Result<()>;
     /// True if a marker has moved backwards.
     fn has_lost_marker(&mut self) -> bool;
+    /// See [`Publisher::other_markers`].
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        Vec::new()
+    }
     /// The records for which [`GroupPublisher::publish`] failed, with their shards.
     fn refused(&self) -> Vec<(usize, RefusedRecords)>;
     /// Skips these `records` of `shard` from now on.
@@ -130,6 +134,10 @@ impl Publisher for SingleShard {
 
     fn has_lost_marker(&mut self) -> bool {
         self.publisher.has_lost_marker()
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        self.publisher.other_markers()
     }
 
     fn finish(&mut self, _ended: bool) -> Result<()> {

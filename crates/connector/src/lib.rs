@@ -23,6 +23,7 @@ pub mod own_topics;
 pub mod passwords;
 pub mod pins;
 pub mod refusals;
+pub mod request_size;
 pub mod retry;
 pub mod schema_change;
 pub mod table_status;
@@ -717,7 +718,7 @@ pub trait Staging: Send + Sync {
     fn needs_generation_check(&self) -> bool {
         self.repeats()
     }
-    /// True if its publishers implement [`Publisher::has_lost_marker`], which is then called periodically while they have no records.
+    /// True if its publishers implement [`Publisher::has_lost_marker`] or [`Publisher::other_markers`], which are then called periodically.
     fn watches_marker(&self) -> bool {
         false
     }
@@ -787,6 +788,11 @@ pub trait Publisher: Send {
     /// is opened and finds out what is missing. False if the system does not answer.
     fn has_lost_marker(&mut self) -> bool {
         false
+    }
+    /// The markers that other incarnations of the pipeline have for the same table in the same target. One that moves belongs to a second
+    /// copy of the pipeline. Called after the publisher is opened, and then about every ten seconds. Empty if the system does not answer.
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        Vec::new()
     }
     /// True while [`Publisher::publish`] holds records back, because their file is not complete.
     fn has_open_file(&self) -> bool {

@@ -205,6 +205,42 @@ pub struct WorkerFacts {
     pub retry: Option<Retry>,
     /// State of the publisher, of a sink that is written exactly once.
     pub publishing: Publishing,
+    /// Of a sink: the rows that its target has, and those that wait for it.
+    #[serde(default)]
+    pub delivery: DeliveryFacts,
+}
+
+/// The account of a sink's rows. Each row that reaches the sink is waiting at first, and then delivered or skipped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryFacts {
+    /// Rows that readers of the target cannot see yet, those that earlier runs have left included.
+    pub waiting_rows: u64,
+    /// Time at which the oldest of them reached the sink.
+    pub waiting_since: Option<Micros>,
+    /// Rows that have become visible in the target during this run.
+    pub delivered_rows: u64,
+    /// Rows that the target has refused, and that were left out during this run.
+    pub skipped_rows: u64,
+    /// Time at which another pipeline of the same name was last seen writing the target, if that was recent.
+    pub other_copy_seen: Option<Micros>,
+}
+
+impl DeliveryFacts {
+    /// The account of two parts of a sink together.
+    pub fn merged(self, other: DeliveryFacts) -> DeliveryFacts {
+        DeliveryFacts {
+            waiting_rows: self.waiting_rows + other.waiting_rows,
+            waiting_since: self.waiting_since.into_iter().chain(other.waiting_since).min(),
+            delivered_rows: self.delivered_rows + other.delivered_rows,
+            skipped_rows: self.skipped_rows + other.skipped_rows,
+            other_copy_seen: self.other_copy_seen.max(other.other_copy_seen),
+        }
+    }
+
+    /// The age of the oldest waiting row at the time `now`, in seconds; 0 if none waits.
+    pub fn waiting_seconds(&self, now: Micros) -> f64 {
+        self.waiting_since.map_or(0.0, |since| now.saturating_sub(since).max(0) as f64 / 1e6)
+    }
 }
 
 /// The rows that came to a step in some time.
@@ -379,6 +415,11 @@ impl StepCounters {
         self.publishing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The account of a sink's rows.
+    pub(crate) fn delivery(&self) -> DeliveryFacts {
+        DeliveryFacts::default()
+    }
+
     /// Nanoseconds spent in the step, including the turn that is in progress: that of a heavy function may take minutes.
     fn busy_until(&self, now: Duration) -> u64 {
         self.busy_nanos.load(Relaxed) + (now.as_nanos() as u64).saturating_sub(self.turn_since.load(Relaxed))
@@ -465,6 +506,7 @@ impl StepCounters {
             watermark_age: self.watermark_age(now),
             retry: self.retry.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             publishing: *self.publishing(),
+            delivery: self.delivery(),
         }
     }
 }
@@ -553,6 +595,11 @@ impl StepFacts {
     /// Number of epochs finished by all workers that track epochs; none if no worker does.
     pub fn epochs(&self) -> Option<u64> {
         self.workers.iter().filter_map(|worker| worker.epochs).min()
+    }
+
+    /// Of a sink: the account of its rows on all workers.
+    pub fn delivery(&self) -> DeliveryFacts {
+        self.workers.iter().map(|worker| worker.delivery).fold(DeliveryFacts::default(), DeliveryFacts::merged)
     }
 
     /// The least watermark of the workers.
