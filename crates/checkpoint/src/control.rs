@@ -1,11 +1,13 @@
 //! Requests to a running generation, via its checkpoint store: they need no open port.
 //!
-//! A request is an object that the generation polls for. The response is the `Stop` record in the log.
+//! A request is an object that the generation polls for. The response is the `Stop` record in the log, or else a [`LeftBacklog`].
 
+use crate::seal::{seal, unseal};
 use crate::store::Store;
 use bytes::Bytes;
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A request to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,5 +32,29 @@ impl StopRequest {
         // an object that cannot be parsed is still a stop request
         let read = |bytes: Bytes| serde_json::from_slice(&bytes).unwrap_or(StopRequest { drain: false });
         Ok(store.get(&path(generation))?.map(read))
+    }
+}
+
+/// Says that a generation has stopped with everything published, except the backlog of some sinks. It stands in for the `Stop` record, after
+/// which earlier releases would drop that backlog. Without either, the next run resumes as after a crash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftBacklog {
+    /// The steps of these sinks.
+    pub sinks: BTreeSet<String>,
+}
+
+impl LeftBacklog {
+    fn path(generation: u64) -> String {
+        format!("control/left-g{generation}.json")
+    }
+
+    /// Records it as the end of `generation`.
+    pub fn record(&self, store: &Store, generation: u64) -> Result<()> {
+        store.create(&Self::path(generation), seal(self)?).map(drop)
+    }
+
+    /// Reads the end of `generation`, if it has left a backlog.
+    pub fn find(store: &Store, generation: u64) -> Result<Option<Self>> {
+        Ok(store.get(&Self::path(generation))?.and_then(|bytes| unseal(&bytes).ok()))
     }
 }

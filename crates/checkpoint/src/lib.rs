@@ -30,6 +30,7 @@ pub mod journal;
 pub mod legacy;
 pub mod log;
 pub mod manifest;
+pub mod markers;
 pub mod object;
 mod pack;
 pub mod pins;

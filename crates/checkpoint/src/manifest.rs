@@ -44,7 +44,7 @@ pub struct Manifest {
     pub generation: u64,
     /// The last epoch whose rows are in the checkpoint.
     pub epoch: Epoch,
-    /// Number of workers of that generation.
+    /// Number of workers of that generation. It is larger while further shards of an earlier one have unpublished records.
     pub workers: u32,
     /// The plan's fingerprint, in hex digits.
     pub fingerprint: String,
@@ -64,6 +64,9 @@ pub struct Manifest {
     pub spilled: Vec<SpilledState>,
     /// Objects whose records are not all published; some may be in `state`, too.
     pub outputs: Vec<ObjectRef>,
+    /// The rows from which the unpublished records were made, in the order of their checkpoints. Empty before 0.5.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<WaitingRows>,
     /// What became of the changing rows for which an expression failed.
     #[serde(default, skip_serializing_if = "FailingRows::is_empty")]
     pub failing_rows: FailingRows,
@@ -170,11 +173,6 @@ impl Targets {
     /// True if there are none.
     pub fn is_empty(&self) -> bool {
         self.present.is_empty() && self.former.is_empty()
-    }
-
-    /// Marks the staged records of all sinks as published, as they are after a clean stop. A single file is published only at the end of the input.
-    pub fn mark_published(&mut self) {
-        self.present.values_mut().for_each(|target| target.is_published = !target.waits_for_end);
     }
 }
 
@@ -321,7 +319,7 @@ pub struct SplitState {
 }
 
 /// Progress of a sink that publishes after the commit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SinkState {
     /// Step of the sink.
     pub step: String,
@@ -329,6 +327,24 @@ pub struct SinkState {
     pub table: String,
     /// By shard: the last checkpoint whose records were all published.
     pub shards: Vec<Option<Epoch>>,
+    /// The shards whose markers had not been [compared](crate::markers) yet, each with the first epoch that they cannot have published.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unchecked: BTreeMap<u32, Epoch>,
+}
+
+/// The rows that one shard has staged for one checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingRows {
+    /// Step of the sink.
+    pub step: String,
+    /// The shard.
+    pub shard: u32,
+    /// The checkpoint.
+    pub epoch: Epoch,
+    /// Their number. A record may hold several.
+    pub rows: u64,
+    /// The time at which the first of them has reached the sink.
+    pub since: Micros,
 }
 
 /// Reference to a manifest.
@@ -346,6 +362,16 @@ impl Manifest {
     /// True if a run of `plan` has written it.
     pub fn is_of_plan(&self, plan: &Plan) -> bool {
         self.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().as_str()
+    }
+
+    /// Marks the staged records as published, as they are after a stop, except those of the sinks whose backlog it has `left`. A single file
+    /// is published only at the end of the input.
+    pub fn mark_published(&mut self, left: &BTreeSet<String>) {
+        let targets = &mut self.targets.present;
+        targets
+            .iter_mut()
+            .for_each(|(step, target)| target.is_published = !target.waits_for_end && !left.contains(step));
+        self.waiting.retain(|rows| !targets.get(&rows.step).is_some_and(|target| target.is_published));
     }
 
     /// The distinct objects with state: deltas, bases and SSTables.

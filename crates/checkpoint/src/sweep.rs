@@ -15,6 +15,7 @@ use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
+use crate::markers;
 use crate::savepoint::pinned_objects;
 use crate::starts;
 use crate::store::{Entry, Store, map_concurrently};
@@ -151,6 +152,7 @@ fn unneeded_among(
             let is_kept = ["log/", "gaps/", "gc/", "pins/", "repairs/", "reservations/", "schemas/", "worked/"]
                 .iter()
                 .any(|folder| entry.path.starts_with(folder));
+            let is_kept = is_kept || (needed.has_unchecked_markers && entry.path.starts_with(markers::FOLDER));
             !is_kept && !needed.paths.contains(&entry.path) && !starts::is_current(&entry.path, log)
         }
     };
@@ -184,6 +186,7 @@ pub fn is_state(path: &str) -> bool {
             "gaps",
             "gc",
             "log",
+            markers::FOLDER,
             "pins",
             "repairs",
             "reservations",
@@ -263,6 +266,8 @@ struct Needed {
     savepoints: BTreeSet<String>,
     /// The follower that may take over at the latest checkpoint.
     follower: Option<FollowerId>,
+    /// True if that checkpoint may need a record of a passed comparison.
+    has_unchecked_markers: bool,
 }
 
 fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
@@ -274,6 +279,7 @@ fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
             let manifest = Manifest::read(store, &committed.manifest_ref())?;
             if log.latest_checkpoint().is_some_and(|latest| latest.number == committed.number) {
                 needed.follower = FollowerId::of(&manifest);
+                needed.has_unchecked_markers = manifest.sinks.iter().any(|sink| !sink.unchecked.is_empty());
             }
             needed.paths.extend(manifest.objects().map(|object| object.path.clone()));
         }

@@ -211,7 +211,13 @@ fn some_manifest(object: &[u8]) -> Manifest {
                 idle: false,
             }],
         }],
-        sinks: vec![SinkState { step: "out".into(), table: "out".into(), shards: vec![Some(3), None] }],
+        sinks: vec![SinkState {
+            step: "out".into(),
+            table: "out".into(),
+            shards: vec![Some(3), None],
+            ..Default::default()
+        }],
+        waiting: Vec::new(),
         lineages: Default::default(),
         sink_keys: Default::default(),
         targets: Default::default(),

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MAGIC: [u8; 6] = *b"HWMESH";
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 const FRAME_MAX: usize = 1024;
 
 /// Purpose of a connection.

@@ -180,6 +180,8 @@ pub struct Settings {
     pub inference_sample: Option<usize>,
     /// The file with the packages that Python must have, relative to the definition.
     pub python_requirements: Option<String>,
+    /// Sources pause while the target of a sink would need longer than this for the rows that wait. None: only their size limits them.
+    pub sink_backlog: Option<Duration>,
 }
 
 /// Handling of a row for which an expression fails, as a cast or a division may.
@@ -240,6 +242,7 @@ impl Default for Settings {
             legacy_inference: false,
             inference_sample: None,
             python_requirements: None,
+            sink_backlog: Some(Duration::from_secs(5 * 60)),
         }
     }
 }

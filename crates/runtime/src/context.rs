@@ -1,6 +1,7 @@
 //! What the operators of a worker know about their run.
 
 pub(crate) mod checkpoints;
+pub(crate) mod deliveries;
 pub(crate) mod file_scans;
 pub(crate) mod left_out;
 pub(crate) mod local;

@@ -3,6 +3,7 @@
 //! Only the worker itself writes its counters of a step, so writers never wait for each other. `exposition` serves them
 //! all to Prometheus, [`Snapshot`] sums them up for display.
 
+pub(crate) mod account;
 mod drops;
 mod exposition;
 pub mod facts;
@@ -137,6 +138,7 @@ pub struct StepCounters {
     /// For sinks: the error after which writing is retried, until it succeeds.
     retry: Mutex<Option<Retry>>,
     publishing: Mutex<Publishing>,
+    account: Mutex<account::Account>,
     /// For sources and sinks: why the table is behind the others.
     table_status: Mutex<Option<TableStatus>>,
     /// For sinks only.

@@ -96,6 +96,7 @@ pub fn sink<'scope>(
                     refuse_null(&rows, &schema).map_err(explain)?;
                     site.counters.count_input(rows.num_rows());
                     site.counters.newest_rows.add(&rows, site.local.context.clock.wall());
+                    site.counters.account().add(rows.num_rows(), site.local.context.clock.wall());
                     shard.write(rows.clone()).map_err(explain)?;
                     site.counters.wrote(shard.take_bytes());
                     Ok(())
@@ -126,6 +127,7 @@ pub fn sink<'scope>(
             });
             match flushed {
                 Ok(true) => {
+                    site.counters.account().on_flush();
                     site.counters.set_retry(None, 0);
                     stop_timer.reset();
                     poller.found();

@@ -32,6 +32,7 @@ pub(crate) mod resumption;
 pub(crate) mod row_builder;
 mod sampler;
 pub(crate) mod shared;
+mod sink_backlogs;
 pub(crate) mod snapshots;
 mod spool;
 pub(crate) mod start_positions;
@@ -67,6 +68,7 @@ use restarts::{restart_after_gap, restart_without_table};
 use row_builder::{BadRecordCounter, RowBuilder};
 use sampler::Sampler;
 use shared::Sources;
+use sink_backlogs::SinkBacklogs;
 use spool::Spool;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -247,6 +249,8 @@ struct Reader {
     /// The lookup steps downstream of this source.
     lookups: Vec<StepId>,
     pacer: Option<Pacer>,
+    /// `None` until the splits are opened, and if their system would not keep the rows that are not read.
+    sink_backlogs: Option<SinkBacklogs>,
     footprint: Option<Footprint>,
     sources: Rc<Sources>,
     local: Local,
@@ -406,6 +410,7 @@ impl Reader {
             emitted: Vec::new(),
             lookups: lookups_of(&local.plan, id),
             pacer: Pacer::new(id, &sources.async_busy_times, &local),
+            sink_backlogs: None,
             footprint: Footprint::new(id, &local),
             bad_counter: BadRecordCounter::default(),
             sampler: Sampler::new(id, &step, &local),
@@ -487,7 +492,7 @@ impl Reader {
                         return Ok(Turn::Done);
                     }
                 }
-                Order::Stop { drain } => {
+                Order::Stop { drain, .. } => {
                     if drain {
                         self.splits.iter_mut().flatten().for_each(|open| open.end(&mut self.reached));
                     }
@@ -592,6 +597,11 @@ impl Reader {
         } else {
             self.step.source.open(&starts, &self.local.context)?
         };
+        let keeps_rows =
+            |start: &SplitStart| self.step.source.log().is_some() || self.step.source.can_reread(start.id());
+        if self.sink_backlogs.is_none() && starts.iter().any(keeps_rows) {
+            self.sink_backlogs = Some(SinkBacklogs::new(self.id, &self.local));
+        }
         if let Some(previews) = &mut self.previews {
             let unread = assigned.iter().filter(|split| split.watermark.is_none());
             unread.for_each(|split| previews.push(split.number, split.start.clone()));

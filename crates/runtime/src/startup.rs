@@ -1,7 +1,7 @@
 //! Executes the [`Start`] of a run on worker 0, and sends its [`Beginning`] to all workers before they build their dataflow.
 //!
 //! ```text
-//! dry run ─ append Start ─ prepare ─ alter copies ─ publish leftover records ─ resume the sources ─▶ Beginning, to every worker
+//! dry run ─ append Start ─ prepare ─ alter copies ─ publish what cannot be inherited ─ resume the sources ─▶ Beginning, to every worker
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it, and a dry
 //! run before it refuses a plan that does not fit while the older generation is still undisturbed.
@@ -20,6 +20,7 @@ use crate::source::reservations::record_reservations;
 use crate::source::resumption::{Resumption, resume_sources};
 use crate::source::start_positions::StartPositions;
 use copies::alter_copies;
+use highwater_checkpoint::control::LeftBacklog;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::savepoint;
@@ -30,6 +31,7 @@ use highwater_start::beginning::Beginning;
 use highwater_start::unpublished::{Reason, Unpublished};
 use highwater_start::{Purpose, Start, StartFrom, StartOptions, Stored, prepare};
 use sinks::{expect_targets, pin_sinks};
+use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
 use tracing::info;
 
@@ -89,7 +91,6 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
     unpublished.map_or(Ok(()), publish)?;
 
-    // What is committed has been published by now, even if a source then refuses to resume.
     let resumption = match &mut beginning.manifest {
         Some(manifest) => resume_sources(local, store, manifest, options.accept_gap, &decision.snapshots)?,
         None => Resumption::default(),
@@ -151,11 +152,15 @@ fn finish(local: &Local, store: &Store, log: &mut Log, start: &Start) -> Result<
     log.append(generation, Record::Stop { generation, how: FINISHED.into() }).map(drop)
 }
 
-/// Appends to the log that the run has stopped, with everything that it committed published. `ended` is true if its input has
-/// ended.
-pub fn record_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
+/// Records that the run has ended, and has published everything that it has not left to its successor.
+pub fn record_end(local: &Local, checkpoints: &Checkpoints) -> Result<()> {
     let generation = checkpoints.beginning.generation;
-    let how = if ended { FINISHED } else { "stopped" };
+    let sinks = BTreeSet::from_iter(local.deliveries.left().iter().map(|id| local.plan.steps[*id].name.clone()));
+    if !sinks.is_empty() {
+        info!(?sinks, "the next run publishes the rows that still wait for these sinks");
+        return LeftBacklog { sinks }.record(&checkpoints.store, generation);
+    }
+    let how = if local.ended.get() { FINISHED } else { "stopped" };
     Log::read(&checkpoints.store)?.append(generation, Record::Stop { generation, how: how.into() }).map(drop)
 }
 

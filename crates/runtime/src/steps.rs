@@ -327,7 +327,13 @@ pub(crate) mod tests {
     pub fn outbox(site: &Site, polls: usize) -> SharedOutbox {
         let write = |_| Ok(ObjectRef { path: "part".into(), ..ObjectRef::default() });
         let parts = IoThread::start("parts", &Offload::Inline(Arc::new(move || polls)), write).unwrap();
-        Rc::new(RefCell::new(Outbox::new(0, Vec::new(), parts, usize::MAX, site.local.budget.staged.reserve())))
+        Rc::new(RefCell::new(Outbox::new(
+            0,
+            Arc::clone(&site.counters),
+            parts,
+            usize::MAX,
+            site.local.budget.staged.reserve(),
+        )))
     }
 
     /// An operator that emits each batch of a complete epoch as one portion, and keeps all batches. It refuses one of 13 rows.

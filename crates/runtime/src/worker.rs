@@ -120,6 +120,7 @@ impl ProcessContext {
             budget: Arc::clone(&self.budget),
             file_scans: Arc::clone(&self.file_scans),
             probe: Default::default(),
+            deliveries: Rc::default(),
             origins: Rc::default(),
             left_out: Rc::default(),
             recorder: Rc::default(),
@@ -217,7 +218,7 @@ fn run(
 
     match local.mode.checkpoints_to() {
         _ if local.control.failed() => {}
-        Some(checkpoints) if local.worker == 0 => record_end(checkpoints, local.ended.get())?,
+        Some(checkpoints) if local.worker == 0 => record_end(&local, checkpoints)?,
         Some(_) => {}
         None => sources.acknowledgements.run(|_| true),
     }

@@ -233,6 +233,7 @@ impl Server {
             project: draft.project.clone(),
             keeps_python_results: draft.project.is_some() && found.keeps_python_results,
             store,
+            sinks: found.sinks,
             tolerant: found.tolerant,
             embedded_broker: found.embedded_broker,
             node: found.embedded_broker.then(|| self.me().node.name),

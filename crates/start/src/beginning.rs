@@ -119,11 +119,6 @@ impl Beginning {
         self.manifest.as_ref().map_or(&[], |manifest| &manifest.spilled)
     }
 
-    /// The objects with staged records, not all of which are published.
-    pub fn outputs(&self) -> Vec<ObjectRef> {
-        self.manifest.as_ref().map(|manifest| manifest.outputs.clone()).unwrap_or_default()
-    }
-
     /// The checkpoint's entry for the state that `step` restores.
     pub fn state_of(&self, step: &str) -> Option<&StepState> {
         let name = self.states.get(step)?;

@@ -16,6 +16,7 @@ mod changed_sinks;
 pub mod comparison;
 pub mod custom_state;
 pub mod fit;
+pub mod inheritance;
 pub mod obstacles;
 mod options;
 mod prepare;

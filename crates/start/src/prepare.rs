@@ -164,7 +164,7 @@ impl Preparation<'_> {
     fn resume(&mut self, mut manifest: Manifest) -> Result<()> {
         let plan = self.plan;
         if let Purpose::Follow(..) = self.purpose {
-            // The primary publishes these, or else the takeover.
+            // The primary publishes these, or leaves them at the takeover.
             manifest.outputs.clear();
             if !self.start.schemas.are_none() {
                 self.start.obstacle = Some("the copies of its mirror have to be altered".to_owned());
@@ -246,28 +246,23 @@ impl Preparation<'_> {
         if self.options.from == StartFrom::Latest {
             self.drop_published_records(&mut manifest);
         }
-        // Earlier releases chose the shard of a row by its exact key.
-        let workers = self.context.workers;
-        let has_equivalent_keys = plan.sinks().any(|(_, step)| step.sink.equivalent_keys().is_some());
-        let moves_keys = workers > 1 && manifest.predates_lineages() && has_equivalent_keys;
-        if matches!(self.purpose, Purpose::Run(..)) && (manifest.workers as usize != workers || moves_keys) {
-            self.start.unpublished = Some(Unpublished::take(&mut manifest, plan, Reason::Rescaled));
+        if matches!(self.purpose, Purpose::Run(..)) {
+            self.start.unpublished = Unpublished::take_rescaled(&mut manifest, plan, self.context.workers);
         }
         self.start.beginning.manifest = Some(manifest);
     }
 
-    /// Removes the records that a sink would [repeat](highwater_connector::Staging::repeats), although a clean stop has published them.
+    /// Removes the records that a sink would [repeat](highwater_connector::Staging::repeats), although a stop has published them.
     fn drop_published_records(&self, manifest: &mut Manifest) {
         let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
-        let sinks = self.plan.sinks().filter(|(_, sink)| self.stored.has_stopped_cleanly && repeats(sink));
-        drop_outputs(manifest, &sinks.map(|(id, _)| self.plan.steps[id].name.clone()).collect());
+        let Some(left) = &self.stored.left_at_stop else { return };
+        let steps = self.plan.sinks().filter(|(_, sink)| repeats(sink)).map(|(id, _)| self.plan.steps[id].name.clone());
+        drop_outputs(manifest, &steps.filter(|step| !left.contains(step)).collect());
     }
 
     /// Only the sinks are left to decide, because the follower has its state.
     fn take_over(&mut self, mut last: Manifest) {
-        if self.stored.has_stopped_cleanly {
-            last.targets.mark_published();
-        }
+        self.stored.left_at_stop.iter().for_each(|left| last.mark_published(left));
         let sinks = SinkChanges::new(&last, self.plan);
         if let Some(step) = sinks.unpublished(&last, self.plan).first() {
             let former = describe_output(step);
@@ -278,7 +273,7 @@ impl Preparation<'_> {
 
         sinks.apply(&mut last, self.plan);
         self.drop_published_records(&mut last);
-        self.start.unpublished = Some(Unpublished::take(&mut last, self.plan, Reason::Followed));
+        self.start.unpublished = Unpublished::take_rescaled(&mut last, self.plan, self.context.workers);
         self.start.beginning.manifest = Some(last);
     }
 

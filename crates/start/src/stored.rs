@@ -6,12 +6,15 @@
 use crate::beginning::skips;
 use crate::options::StartFrom;
 use crate::suspect::Skip;
+use highwater_checkpoint::control::LeftBacklog;
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::markers;
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros};
+use std::collections::BTreeSet;
 
 /// What earlier runs have left for a start.
 #[derive(Default)]
@@ -24,8 +27,8 @@ pub struct Stored {
     pub(crate) has_ended: bool,
     /// The newest checkpoint of a pipeline that reads its input again. Its records are still to be published.
     pub(crate) abandoned: Option<Manifest>,
-    /// True if a run has stopped since the newest checkpoint, and so has published it.
-    pub(crate) has_stopped_cleanly: bool,
+    /// Set if a run has stopped since the newest checkpoint, and so has published it: the sinks whose backlog it has left nevertheless.
+    pub(crate) left_at_stop: Option<BTreeSet<String>>,
     /// The fingerprint of the newest run's plan, if that run has taken no checkpoint.
     pub(crate) plan_without_checkpoint: Option<String>,
     /// The first epoch after all that were ever committed.
@@ -57,28 +60,44 @@ impl Stored {
         {
             stored.plan_without_checkpoint = Some(fingerprint.clone());
         }
+        if *from != StartFrom::Latest {
+            stored.pass_markers(markers::find_ahead(store)?);
+        }
         Ok(stored)
     }
 
+    /// Lets a deliberate start from an earlier point begin after all markers, even one that was found `ahead` of the store's log. Only a
+    /// checkpoint that was taken in the shadow of that marker stays in doubt.
+    fn pass_markers(&mut self, ahead: Option<Epoch>) {
+        self.next_epoch = self.next_epoch.max(ahead.map_or(0, |marker| marker + 1));
+        for sink in self.checkpoint.iter_mut().flat_map(|manifest| &mut manifest.sinks) {
+            sink.unchecked.retain(|_, first| ahead >= Some(*first));
+        }
+    }
+
     /// For a caller that has its `checkpoint` already, as a follower has from its primary.
-    pub fn with_checkpoint(store: &Store, log: &Log, checkpoint: Option<Manifest>) -> Stored {
+    pub fn with_checkpoint(store: &Store, log: &Log, checkpoint: Option<Manifest>) -> Result<Stored> {
         let is_later_stop = |latest: &Committed<'_>, (number, record): &(u64, Record)| {
             *number > latest.number && matches!(record, Record::Stop { .. })
         };
-        let latest = log.latest_checkpoint();
-        Stored {
+        let left_at_stop = match log.latest_checkpoint() {
+            Some(latest) if log.records().iter().any(|it| is_later_stop(&latest, it)) => Some(BTreeSet::new()),
+            Some(latest) if latest.stopped => LeftBacklog::find(store, latest.generation)?.map(|left| left.sinks),
+            _ => None,
+        };
+        Ok(Stored {
             checkpoint,
-            has_stopped_cleanly: latest.is_some_and(|latest| log.records().iter().any(|it| is_later_stop(&latest, it))),
+            left_at_stop,
             location: store.location().to_owned(),
             incarnation: log.incarnation().unwrap_or_default().to_owned(),
             skips: skips(log),
             ..Stored::default()
-        }
+        })
     }
 
     /// Reads only the checkpoint that `from` names.
     pub fn choose(store: &Store, log: &Log, from: &StartFrom) -> Result<Stored> {
-        let mut stored = Stored::with_checkpoint(store, log, None);
+        let mut stored = Stored::with_checkpoint(store, log, None)?;
         let committed = match from {
             StartFrom::Input(_) => None,
             StartFrom::Latest => log.latest_checkpoint(),
@@ -96,15 +115,15 @@ impl Stored {
             stored.checkpoint = Some(Manifest::read(store, &committed.manifest_ref())?);
             stored.has_ended = committed.ended;
         }
-        if *from == StartFrom::Latest && stored.has_stopped_cleanly {
-            stored.assume_published();
+        if let (StartFrom::Latest, Some(manifest), Some(left)) = (from, &mut stored.checkpoint, &stored.left_at_stop) {
+            manifest.mark_published(left);
         }
         Ok(stored)
     }
 
     /// Counts the records of the checkpoint as published, as they are once its run has stopped.
     pub fn assume_published(&mut self) {
-        self.checkpoint.iter_mut().for_each(|manifest| manifest.targets.mark_published());
+        self.checkpoint.iter_mut().for_each(|manifest| manifest.mark_published(&BTreeSet::new()));
     }
 }
 

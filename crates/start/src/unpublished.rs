@@ -1,43 +1,47 @@
-//! The committed records that an earlier generation has left, and that the next one has to publish before it begins (ADR 6).
+//! The committed records that a run cannot [inherit](crate::inheritance), and has to publish before it begins (ADR 74).
 
 use crate::changed_sinks::drop_outputs;
+use crate::inheritance::is_resharded;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Delivery;
 use highwater_plan::{Plan, SinkStep, StepId};
 
-/// A checkpoint with records that the run does not take into its own outboxes.
+/// A checkpoint with records that the run's own publishers do not get.
 pub struct Unpublished {
     /// The checkpoint, with those records.
     pub manifest: Manifest,
-    /// Why the run does not take them.
+    /// Why they do not get them.
     pub reason: Reason,
 }
 
-/// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
+/// The reason why a generation cannot inherit the unpublished records of an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// Rows go to other shards, as when the number of workers has changed.
+    /// The number of workers has changed. One commit of a lake table cannot have the rows of a key from two shards.
     Rescaled,
     /// The checkpoint is not restored.
     Rewound,
-    /// A follower has made its outboxes before the checkpoint was taken.
-    Followed,
     /// The input had ended.
     Ended,
 }
 
 impl Unpublished {
-    /// Takes the records out of `manifest`.
-    pub(crate) fn take(manifest: &mut Manifest, plan: &Plan, reason: Reason) -> Self {
-        let unpublished = Unpublished { manifest: manifest.clone(), reason };
+    /// Takes the records of lake tables out of `manifest`, if they were staged by another number of `workers`.
+    pub(crate) fn take_rescaled(manifest: &mut Manifest, plan: &Plan, workers: usize) -> Option<Self> {
+        if !is_resharded(manifest, workers) {
+            return None;
+        }
+        let unpublished = Unpublished { manifest: manifest.clone(), reason: Reason::Rescaled };
         drop_outputs(manifest, &unpublished.sinks(plan).map(|(id, _)| plan.steps[id].name.clone()).collect());
-        unpublished
+        Some(unpublished)
     }
 
     /// The sinks of `plan` whose records have to be published.
     pub fn sinks<'a>(&self, plan: &'a Plan) -> impl Iterator<Item = (StepId, &'a SinkStep)> {
-        // A sink with a single shard has the same one with any number of workers.
-        let keeps_shards = |sink: &SinkStep| self.reason == Reason::Rescaled && sink.sink.single();
-        plan.sinks().filter(move |(_, sink)| sink.delivery == Delivery::ExactlyOnce && !keeps_shards(sink))
+        let shares_commits = |sink: &SinkStep| {
+            !sink.sink.single() && sink.sink.staging().is_some_and(|staging| staging.shared_commits().is_some())
+        };
+        let is_due = move |sink: &SinkStep| self.reason != Reason::Rescaled || shares_commits(sink);
+        plan.sinks().filter(move |(_, sink)| sink.delivery == Delivery::ExactlyOnce && is_due(sink))
     }
 }

@@ -19,6 +19,7 @@ use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
 use highwater_server::definition::project::calls_python;
 use highwater_server::definition::upgrade::DryRun;
+use highwater_start::inheritance::sink_digests;
 use highwater_start::{StartFrom, StartOptions, Stored, prepare};
 use serde::Serialize;
 use std::sync::Arc;
@@ -117,6 +118,7 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
         files: encoded(&read.found),
         uses_python: preload::has_code() || plan.settings.python_requirements.is_some(),
         keeps_python_results: keeps_python_results(&plan),
+        sinks: sink_digests(&plan).map(|(_, digest)| digest).collect(),
     })
 }
 

@@ -14,6 +14,7 @@ use highwater::connector::{Context, Polled, Source, Split, SplitStart};
 use highwater::error::{Error, ErrorKind};
 use highwater::plan::Action;
 use highwater::runtime::handover::Progress;
+use highwater_start::inheritance::Successor;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -162,6 +163,7 @@ impl Driver<'_> {
         if progress(follower) == Some(Progress::Ready) && self.rng.random_ratio(1, 40) {
             // A stop ends an epoch early.
             let may_stop = WHATEVER_EPOCHS.contains(&self.definition.query);
+            self.primary.sim.control().handover().announce(Successor::Same);
             return if may_stop { self.primary.sim.control().stop() } else { self.replace_primary() };
         }
         if self.rng.random_range(0..self.world.swarm.deaths_every) == 0 {

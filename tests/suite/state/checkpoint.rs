@@ -80,7 +80,13 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
                 idle: false,
             }],
         }],
-        sinks: vec![SinkState { step: "out".into(), table: "counts".into(), shards: vec![None, Some(epoch)] }],
+        sinks: vec![SinkState {
+            step: "out".into(),
+            table: "counts".into(),
+            shards: vec![None, Some(epoch)],
+            ..Default::default()
+        }],
+        waiting: Vec::new(),
         lineages: Default::default(),
         sink_keys: Default::default(),
         targets: Default::default(),

@@ -39,6 +39,7 @@ const ORDERS: &[(&str, &[&str])] = &[
             "beginning",
             "changed_schemas",
             "obstacles",
+            "inheritance",
             "unpublished",
             "stored",
             "prepare",

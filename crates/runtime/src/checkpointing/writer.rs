@@ -21,6 +21,8 @@ use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::least;
 use crate::steps::poller::{NextTurn, Poller};
 use crate::steps::setup::with_state;
+use highwater_checkpoint::manifest::WaitingRows;
+use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
@@ -56,6 +58,10 @@ pub struct Ack {
     pub marks: Vec<(StepId, Watermark)>,
     /// For each shard that it publishes, with the sink's step: the last checkpoint whose records are all published.
     pub published: Vec<(StepId, u32, Option<Epoch>)>,
+    /// The comparisons of markers that its publishers still have to make.
+    pub unchecked: Vec<MarkerCheck>,
+    /// The rows that its sinks have staged for this checkpoint.
+    pub staged: Vec<WaitingRows>,
     /// The summed weights of the changes that its steps have left out since the last checkpoint.
     pub left_out: Vec<(StepId, i64)>,
     /// What it has recorded for a handover.
@@ -285,6 +291,11 @@ impl Writer {
     /// Ends the earliest pending checkpoint, if its object and all parts of its staged records are written.
     fn next_ack(&mut self) -> Option<(Epoch, Ack)> {
         let epoch = self.pending.front().filter(|checkpoint| checkpoint.written.is_some())?.epoch;
+        // The first checkpoint after a takeover must have the progress that the publishers inherit.
+        let lacks_publishers = self.outboxes.iter().any(|(_, outbox)| outbox.borrow().unopened_publishers > 0);
+        if lacks_publishers && !self.local.mode.is_before_takeover(epoch) {
+            return None;
+        }
         let parts = self.outboxes.iter().map(|(_, outbox)| outbox.borrow().parts_of(epoch));
         let parts: Vec<Vec<ObjectRef>> = parts.collect::<Option<_>>()?;
         let Pending { marks, written, .. } = self.pending.pop_front()?;
@@ -298,8 +309,13 @@ impl Writer {
         self.compact(epoch, &marks);
 
         let mut published = Vec::new();
-        for (step, outbox) in &self.outboxes {
-            published.extend(outbox.borrow().published.iter().map(|(shard, epoch)| (*step, *shard, *epoch)));
+        let mut unchecked = Vec::new();
+        let mut staged = Vec::new();
+        for (id, outbox) in &self.outboxes {
+            let outbox = outbox.borrow();
+            published.extend(outbox.published.iter().map(|(shard, epoch)| (*id, *shard, *epoch)));
+            unchecked.extend(outbox.unchecked.iter().flat_map(|report| report()));
+            staged.extend(outbox.rows_of(&self.local.plan.steps[*id].name, epoch));
         }
         let ack = Ack {
             worker: self.local.worker as u32,
@@ -309,6 +325,8 @@ impl Writer {
             spilled,
             marks,
             published,
+            unchecked,
+            staged,
             left_out: self.local.left_out.take_until(epoch),
             recorded,
         };

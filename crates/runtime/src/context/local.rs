@@ -3,6 +3,7 @@
 //! What only sources share is in [`Sources`](crate::source::shared::Sources), and what only worker 0 has is in the
 //! [`Coordinator`](crate::coordinator::Coordinator).
 
+use super::deliveries::Deliveries;
 use super::file_scans::FileScans;
 use super::left_out::LeftOutChanges;
 use super::mode::Mode;
@@ -48,6 +49,8 @@ pub struct Local {
     pub file_scans: Arc<FileScans>,
     /// Passes an epoch when every sink on every worker has finished it.
     pub probe: Handle<Epoch>,
+    /// How far the targets of exactly-once sinks are behind.
+    pub deliveries: Rc<Deliveries>,
     /// What the sources of this worker can do about the failure of a later step.
     pub origins: Rc<Origins>,
     /// The changes that steps of this worker have left out since its last checkpoint.
@@ -134,13 +137,18 @@ impl Local {
                 self.recorder.begin(*follower, compared_states(&self.plan, self.beginning()));
             }
             (Order::Record { .. }, _) => self.recorder.end(),
-            (Order::GoLive { first, former, .. }, Mode::Follower(own, takeover)) => {
+            (Order::Stop { left, .. }, _) => self.deliveries.leave(left),
+            (Order::GoLive { first, former, inheritance, .. }, Mode::Follower(own, takeover)) => {
                 takeover.live_from.set(Some(*first));
                 self.recorder.end();
                 match former.as_deref().map(serde_json::from_str) {
                     Some(Ok(manifest)) => _ = takeover.former.set(manifest),
                     Some(Err(error)) => self.control.fail(Error::internal(error.to_string())),
                     None => {}
+                }
+                match serde_json::from_str(inheritance) {
+                    Ok(inheritance) => _ = takeover.inheritance.set(Rc::new(inheritance)),
+                    Err(error) => self.control.fail(Error::internal(error.to_string())),
                 }
                 self.control.set_generation(own.beginning.generation);
                 self.control.handover().set_progress(Progress::Live);

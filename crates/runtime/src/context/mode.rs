@@ -5,6 +5,7 @@ use super::replay::Replay;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::time::Epoch;
 use highwater_start::beginning::Beginning;
+use highwater_start::inheritance::Inheritance;
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -31,6 +32,8 @@ pub struct Takeover {
     pub live_from: Cell<Option<Epoch>>,
     /// The primary's last checkpoint, if sinks are corrected from its keys.
     pub former: OnceCell<Manifest>,
+    /// The records that the primary has left.
+    pub inheritance: OnceCell<Rc<Inheritance>>,
 }
 
 impl Mode {
@@ -64,6 +67,15 @@ impl Mode {
     /// True if `epoch` is one of a primary's, so that nothing may be written or acknowledged for it.
     pub fn is_before_takeover(&self, epoch: Epoch) -> bool {
         matches!(self, Mode::Follower(_, takeover) if takeover.live_from.get().is_none_or(|live| epoch < live))
+    }
+
+    /// What the publishers of a run with so many `workers` begin with. `None` in a follower, until it takes over.
+    pub fn inheritance(&self, workers: usize) -> Option<Rc<Inheritance>> {
+        if let Mode::Follower(_, takeover) = self {
+            return takeover.inheritance.get().cloned();
+        }
+        let Beginning { manifest, first, .. } = self.beginning();
+        Some(Rc::new(Inheritance::new(manifest.as_ref(), *first, workers)))
     }
 
     /// The time at which a follower corrects sinks. It has no other rows.

@@ -56,6 +56,7 @@ impl Local {
             budget: Budget::of(&plan.settings, 1, &Offload::default()).unwrap(),
             file_scans: Arc::new(FileScans::new(&plan)),
             probe: Default::default(),
+            deliveries: Default::default(),
             origins: Default::default(),
             left_out: Default::default(),
             recorder: Default::default(),

@@ -213,7 +213,8 @@ impl Committer {
         let epoch = job.manifest.epoch;
         job.manifest.follower = common_follower(&recorded, self.local.context.workers).filter(|_| !job.ended);
         // An earlier checkpoint that is still being committed may fail.
-        if self.pending.is_empty() && self.manifest_builder.is_unchanged(&job) && !has_rows(&recorded) {
+        let slow = self.local.deliveries.slow_sinks(self.now(), |_| true);
+        if self.pending.is_empty() && self.manifest_builder.is_unchanged(&job, &slow) && !has_rows(&recorded) {
             self.coordinator.committed.set(Some(epoch));
             return self.local.metrics.checkpoint_unchanged(epoch);
         }

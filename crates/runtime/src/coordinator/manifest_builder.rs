@@ -9,8 +9,10 @@ use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::legacy::add_digests;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_checkpoint::manifest::{
-    FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, lowest_version,
+    FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, WaitingRows,
+    lowest_version,
 };
+use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_checkpoint::spilled::SpilledState;
@@ -19,6 +21,7 @@ use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::{LeavingOut, Plan, Step, StepId};
 use highwater_start::beginning::{Beginning, describe_sink_keys};
 use highwater_start::captions::describe_steps;
+use highwater_start::inheritance::Inheritance;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -48,9 +51,13 @@ pub(super) struct ManifestBuilder {
     names: SplitNames,
     sinks: BTreeMap<(StepId, u32), Option<Epoch>>,
     sink_names: BTreeMap<StepId, (String, String)>,
+    sink_ids: BTreeMap<String, StepId>,
     state: Vec<ObjectRef>,
     spilled: Vec<SpilledState>,
     outputs: Vec<ObjectRef>,
+    waiting: Vec<WaitingRows>,
+    /// The comparisons of markers that the workers have reported as due for the next checkpoint.
+    unchecked: Vec<MarkerCheck>,
     failing_rows: FailingRows,
     lineages: BTreeMap<String, StoredLineage>,
     targets: Targets,
@@ -98,9 +105,12 @@ impl ManifestBuilder {
                 .sinks()
                 .map(|(id, sink)| (id, (plan.steps[id].name.clone(), sink.table.clone())))
                 .collect(),
+            sink_ids: plan.sinks().map(|(id, _)| (plan.steps[id].name.clone(), id)).collect(),
             state: beginning.state(),
             spilled: beginning.spilled().to_vec(),
-            outputs: beginning.outputs(),
+            outputs: Vec::new(),
+            waiting: Vec::new(),
+            unchecked: Vec::new(),
             failing_rows: failing_rows.continued_by(plan),
             lineages,
             targets: beginning.targets.clone(),
@@ -120,8 +130,11 @@ impl ManifestBuilder {
         builder
     }
 
-    /// Goes on from the positions of `beginning`.
+    /// Goes on from the positions and the unpublished records of `beginning`.
     pub fn resume(&mut self, beginning: &Beginning) {
+        let inheritance = Inheritance::new(beginning.manifest.as_ref(), beginning.first, self.workers as usize);
+        self.outputs = inheritance.outputs;
+        self.waiting = inheritance.waiting;
         self.bindings.clear();
         for (table, splits) in self.sources.values_mut() {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
@@ -158,6 +171,8 @@ impl ManifestBuilder {
                     self.failing_rows.add(leaving_out, name, weight);
                 }
             }
+            self.unchecked.extend(ack.unchecked);
+            self.waiting.extend(ack.staged);
             self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
         }
         if !self.watermarks.checkpoint() {
@@ -167,6 +182,7 @@ impl ManifestBuilder {
         self.forget_splits();
         self.prune();
         let manifest = self.manifest(epoch, wall);
+        self.unchecked.clear();
         // the result of a compaction belongs to an earlier epoch
         let written = manifest.objects().filter(|object| object.epoch == epoch);
         let bytes = written.map(|object| object.bytes).sum();
@@ -183,8 +199,9 @@ impl ManifestBuilder {
         })
     }
 
-    /// True if a restore of the last checkpoint gives the same as one of `job`, and no record waits to be published.
-    pub fn is_unchanged(&self, job: &Job) -> bool {
+    /// True if a restore of the last checkpoint gives the same as one of `job`, and no publisher needs a commit. One that holds records back
+    /// does, but not those of the `slow` sinks, which are at work.
+    pub fn is_unchanged(&self, job: &Job, slow: &BTreeSet<StepId>) -> bool {
         let Some(last) = &self.last else { return false };
         let now = &job.manifest;
         let read = job.bindings.iter().flat_map(|binding| &binding.sources).any(|source| !source.splits.is_empty());
@@ -193,7 +210,15 @@ impl ManifestBuilder {
             && now.state == last.state
             && now.spilled == last.spilled
             && now.follower == last.follower;
-        !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
+        let slow = BTreeSet::from_iter(slow.iter().map(|id| &self.sink_names[id].0));
+        let only_slow_sinks_wait = !now.waiting.is_empty() && now.waiting.iter().all(|rows| slow.contains(&rows.step));
+        let same_records = now.outputs == last.outputs && now.waiting == last.waiting;
+        !job.ended
+            && !job.stopped
+            && !read
+            && same_state
+            && same_records
+            && (now.outputs.is_empty() || only_slow_sinks_wait)
     }
 
     /// Records the position of every split at the end of `epoch`. `reports` are sorted by their sources.
@@ -267,16 +292,27 @@ impl ManifestBuilder {
         let mark_of = |name: &str| marks.get(name).copied();
         self.state.retain(|object| !expired(object, mark_of));
         self.spilled.retain(|spilled| !spilled.is_obsolete(&self.state));
-        let (names, sinks) = (&self.sink_names, &self.sinks);
-        let step_of = |name: &str| names.iter().find(|(_, (step, _))| step == name).map(|(id, _)| *id);
-        let wanted = |object: &ObjectRef| {
-            object.sections.iter().filter(|section| section.kind == SectionKind::Output).any(|section| {
-                let shard: Option<u32> = section.table.parse().ok();
-                let published = step_of(&section.step).zip(shard).and_then(|key| sinks.get(&key).copied().flatten());
-                published.is_none_or(|published| object.epoch > published)
+
+        let mut outputs = std::mem::take(&mut self.outputs);
+        outputs.retain(|object| self.unpublished_shards(std::slice::from_ref(object)).next().is_some());
+        self.outputs = outputs;
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|rows| !self.is_published(&rows.step, rows.shard, rows.epoch));
+        self.waiting = waiting;
+    }
+
+    fn is_published(&self, step: &str, shard: u32, epoch: Epoch) -> bool {
+        self.sink_ids.get(step).and_then(|id| *self.sinks.get(&(*id, shard))?) >= Some(epoch)
+    }
+
+    /// The numbers of the shards for which `objects` have unpublished records.
+    fn unpublished_shards(&self, objects: &[ObjectRef]) -> impl Iterator<Item = u32> {
+        objects.iter().flat_map(move |object| {
+            let outputs = object.sections.iter().filter(|section| section.kind == SectionKind::Output);
+            outputs.filter_map(move |section| {
+                section.table.parse().ok().filter(|shard| !self.is_published(&section.step, *shard, object.epoch))
             })
-        };
-        self.outputs.retain(wanted);
+        })
     }
 
     fn manifest(&self, epoch: Epoch, wall: i64) -> Manifest {
@@ -286,10 +322,14 @@ impl ManifestBuilder {
             let state = sinks.entry(step).or_insert_with(|| SinkState {
                 step: name.clone(),
                 table: table.clone(),
-                shards: Vec::new(),
+                ..SinkState::default()
             });
             state.shards.resize(state.shards.len().max(shard as usize + 1), None);
             state.shards[shard as usize] = *published;
+        }
+        let mut by_step = BTreeMap::from_iter(sinks.values_mut().map(|state| (state.step.clone(), state)));
+        for MarkerCheck { step, shard, first } in &self.unchecked {
+            by_step.get_mut(step).into_iter().for_each(|state| _ = state.unchecked.insert(*shard, *first));
         }
         let sources = self.sources.iter().map(|(id, (table, splits))| SourceState {
             table: table.clone(),
@@ -302,7 +342,7 @@ impl ManifestBuilder {
             version: lowest_version(&steps, &self.spilled),
             generation: self.generation,
             epoch,
-            workers: self.workers,
+            workers: self.unpublished_shards(&self.outputs).map(|shard| shard + 1).fold(self.workers, u32::max),
             fingerprint: self.fingerprint.clone(),
             has_descriptors: true,
             steps,
@@ -311,6 +351,7 @@ impl ManifestBuilder {
             state: self.state.clone(),
             spilled: self.spilled.clone(),
             outputs: self.outputs.clone(),
+            waiting: self.waiting.clone(),
             failing_rows: self.failing_rows.clone(),
             lineages: self.lineages.clone(),
             targets: self.targets.clone(),

@@ -17,10 +17,11 @@ use crate::source::logs::Cut;
 use crate::steps::poller::Poller;
 use crate::steps::setup::with_state;
 use highwater_core::error::Result;
+use highwater_core::error::poison::lock;
 use highwater_core::time::Epoch;
-use highwater_plan::Tick;
+use highwater_plan::{StepId, Tick};
 use highwater_start::tables::is_lookup_table;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
@@ -171,7 +172,7 @@ impl Metronome {
         self.assign_splits()?;
         self.on_finished(unfinished);
         if self.local.control.stopping() && self.stop_condition.is_met(self.epoch, &self.local, &self.coordinator) {
-            self.broadcast(Order::Stop { drain: self.local.control.draining() });
+            self.broadcast(Order::Stop { drain: self.local.control.draining(), left: self.sinks_to_leave() });
             return Ok(Next::Never);
         }
         if unfinished.is_none() {
@@ -188,6 +189,14 @@ impl Metronome {
         let in_flight = &self.local.budget.in_flight;
         let is_filling = in_flight.used() > in_flight.limit() / 16;
         Ok(if is_filling { Next::Poll(until_tick) } else { Next::Rest(until_tick) })
+    }
+
+    /// The slow sinks whose backlog the successor of this run can publish, if one is announced.
+    fn sinks_to_leave(&self) -> BTreeSet<StepId> {
+        let Local { control, deliveries, plan, .. } = &self.local;
+        let successor = lock(&control.handover().successor).take().filter(|_| !control.draining());
+        let inherited = successor.map(|successor| successor.inherited_sinks(plan)).unwrap_or_default();
+        deliveries.slow_sinks(self.now(), |id| inherited.contains(&id))
     }
 
     /// Orders the primary's epochs as far as they are known, and then the takeover.

@@ -140,7 +140,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let reports = inputs.reports.clone();
         let outboxes = self.ends.exactly_once.outboxes.clone().into_iter();
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;
-        let outputs = Rc::new(RefCell::new(Arc::new(checkpoints.beginning.outputs())));
+        let outputs = Rc::default();
         let commits = committer(acks, reports, Rc::clone(&outputs), shared.coordinator.as_ref(), local, checkpoints)?;
 
         let sources = Rc::clone(&shared.sources);

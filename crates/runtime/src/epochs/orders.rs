@@ -2,7 +2,9 @@
 
 use highwater_connector::SplitStart;
 use highwater_core::time::{Ceiling, Epoch, Micros, Report, Watermark};
+use highwater_plan::StepId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// An order of the metronome to one worker.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,6 +46,8 @@ pub enum Order {
     Stop {
         /// True if all sources count as ended, so that every window closes.
         drain: bool,
+        /// The sinks whose backlog is left to the next run.
+        left: BTreeSet<StepId>,
     },
     /// The splits that a search has found are assigned, so the watermarks from before it are released. For worker 0 only.
     Release {
@@ -79,6 +83,8 @@ pub enum Order {
         wall: Micros,
         /// The manifest of the primary's last checkpoint, as JSON, if sinks are corrected from it.
         former: Option<String>,
+        /// The [records](highwater_start::inheritance::Inheritance) that the primary has left, as JSON.
+        inheritance: String,
     },
 }
 

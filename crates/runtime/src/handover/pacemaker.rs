@@ -20,6 +20,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros};
 use highwater_plan::Interval;
 use highwater_start::StartOptions;
+use highwater_start::inheritance::Inheritance;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -245,12 +246,15 @@ impl Pacemaker {
         let log = &mut lock(&self.reader).log;
         // One time stays free for the corrections of sinks.
         let first = log.last_epoch().unwrap_or(0).max(epoch) + 2;
+        let unprintable = |error: serde_json::Error| Error::internal(error.to_string());
         let former = (!local.backfill().corrected.is_empty()).then(|| serde_json::to_string(&last));
-        let former = former.transpose().map_err(|error| Error::internal(error.to_string()))?;
+        let former = former.transpose().map_err(unprintable)?;
         let (resumed, prepared) = takeover::resume(local, &self.checkpoints, &self.options, log, last, first)?;
         let resumed = Arc::new(resumed);
         self.stage = Stage::Resumed(Arc::clone(&resumed));
-        let order = Order::GoLive { first, wall: self.wall, former };
+        let inheritance = Inheritance::new(resumed.beginning.manifest.as_ref(), first, local.context.workers);
+        let inheritance = serde_json::to_string(&inheritance).map_err(unprintable)?;
+        let order = Order::GoLive { first, wall: self.wall, former, inheritance };
         let orders = (0..local.context.workers as u64).map(|worker| (worker, order.clone())).collect();
         Ok(Beat::TakeOver(orders, resumed, Box::new(prepared)))
     }

@@ -54,7 +54,7 @@ fn follow(
     options: &StartOptions,
 ) -> Result<Beginning> {
     let plan = local.plan.as_ref();
-    let stored = Stored::with_checkpoint(store, log, Some(base.manifest.clone()));
+    let stored = Stored::with_checkpoint(store, log, Some(base.manifest.clone()))?;
     let mut start = prepare(plan, stored, options, Purpose::Follow(store, follower, &base), &local.context)?;
     start.accept(plan)?;
     if let Some(reason) = &start.obstacle {

@@ -37,7 +37,7 @@ pub(super) fn start(local: &Local, options: &StartOptions, reader: &mut FeedRead
     reader.latest_manifest()
 }
 
-/// Publishes what the primary's `last` checkpoint has left, and checks that the sources can go on from it in epoch `first`.
+/// Checks that the sinks and the sources can go on from the primary's `last` checkpoint in epoch `first`.
 pub(super) fn resume(
     local: &Local,
     own: &Checkpoints,
@@ -48,7 +48,7 @@ pub(super) fn resume(
 ) -> Result<(Checkpoints, PreparedSources)> {
     let store = &own.store;
     let (generation, epoch) = (own.beginning.generation, last.epoch);
-    let stored = Stored::with_checkpoint(store, log, Some(last));
+    let stored = Stored::with_checkpoint(store, log, Some(last))?;
     let start = prepare(&local.plan, stored, options, Purpose::TakeOver, &local.context)?;
     if let Some(reason) = &start.obstacle {
         return Err(give_up(reason));
@@ -58,10 +58,11 @@ pub(super) fn resume(
         savepoint::save_before_change(store, log, generation, None)?;
     }
     store_pins(local, own, log, start.checkpoint.as_ref())?;
-    start.unpublished.iter().try_for_each(|records| publish_all(local, store, &own.beginning, records))?;
+    let (manifest, backfill) = (start.beginning.manifest, Backfill::default());
+    let mut beginning = Beginning { first, manifest, backfill, ..own.beginning.clone() };
+    start.unpublished.iter().try_for_each(|records| publish_all(local, store, &beginning, records))?;
 
-    let mut manifest = start.beginning.manifest;
-    if let Some(manifest) = &mut manifest
+    if let Some(manifest) = &mut beginning.manifest
         && let Some(table) =
             resume_sources(local, store, manifest, options.accept_gap, &BTreeSet::new())?.new_snapshots.first()
     {
@@ -69,7 +70,6 @@ pub(super) fn resume(
     }
     info!(generation, epoch, "taking over at a checkpoint");
 
-    let beginning = Beginning { first, manifest, backfill: Backfill::default(), ..own.beginning.clone() };
     let resumed = Checkpoints {
         offload: own.offload.clone(),
         maintenance: own.maintenance,

@@ -3,6 +3,7 @@
 //!
 //! Each process collects the facts of its own workers. [`Facts::merged`] combines those of all processes.
 
+use super::account::Account;
 use super::drops::DropSeries;
 use super::lag_trend::LagTrend;
 use super::startup::Startup;
@@ -217,6 +218,9 @@ pub struct DeliveryFacts {
     pub waiting_rows: u64,
     /// Time at which the oldest of them reached the sink.
     pub waiting_since: Option<Micros>,
+    /// The same for the rows that wait only for the target, and not for a checkpoint or for their file to be completed.
+    #[serde(default)]
+    pub untaken_since: Option<Micros>,
     /// Rows that have become visible in the target during this run.
     pub delivered_rows: u64,
     /// Rows that the target has refused, and that were left out during this run.
@@ -231,6 +235,7 @@ impl DeliveryFacts {
         DeliveryFacts {
             waiting_rows: self.waiting_rows + other.waiting_rows,
             waiting_since: self.waiting_since.into_iter().chain(other.waiting_since).min(),
+            untaken_since: self.untaken_since.into_iter().chain(other.untaken_since).min(),
             delivered_rows: self.delivered_rows + other.delivered_rows,
             skipped_rows: self.skipped_rows + other.skipped_rows,
             other_copy_seen: self.other_copy_seen.max(other.other_copy_seen),
@@ -417,7 +422,11 @@ impl StepCounters {
 
     /// The account of a sink's rows.
     pub(crate) fn delivery(&self) -> DeliveryFacts {
-        DeliveryFacts::default()
+        self.account().facts()
+    }
+
+    pub(crate) fn account(&self) -> MutexGuard<'_, Account> {
+        lock(&self.account)
     }
 
     /// Nanoseconds spent in the step, including the turn that is in progress: that of a heavy function may take minutes.

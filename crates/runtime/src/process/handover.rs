@@ -3,6 +3,7 @@
 use highwater_checkpoint::log::Order;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind};
+use highwater_start::inheritance::Successor;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::{Mutex, OnceLock};
@@ -58,12 +59,18 @@ pub struct Handover {
     pub(crate) number: OnceLock<u64>,
     pub(crate) promotion: OnceLock<Order>,
     progress: Mutex<Option<Progress>>,
+    pub(crate) successor: Mutex<Option<Successor>>,
 }
 
 impl Handover {
     /// Lets this run feed the follower with this number, and dismisses any other. A dismissed follower is never admitted again.
     pub fn admit(&self, follower: Option<u64>) {
         *lock(&self.admitted) = follower;
+    }
+
+    /// Announces the run that follows the next stop. That stop does not wait for slow sinks whose backlog the `successor` can publish.
+    pub fn announce(&self, successor: Successor) {
+        *lock(&self.successor) = Some(successor);
     }
 
     /// Lets this follower fence its primary and take over, on behalf of `order`.

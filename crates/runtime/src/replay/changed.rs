@@ -142,7 +142,7 @@ fn prepare_change(
 ) -> Result<Start> {
     let log = Log::read(store)?;
     let prepare_with = |options: BackfillOptions, purpose| {
-        let mut stored = Stored::with_checkpoint(store, &log, Some(checkpoint.clone()));
+        let mut stored = Stored::with_checkpoint(store, &log, Some(checkpoint.clone()))?;
         // The stop before a change publishes them.
         stored.assume_published();
         prepare(plan, stored, &options.into(), purpose, context)

@@ -2,8 +2,8 @@
 
 use super::groups::members::{Member, group_member_of, published_groups};
 use super::groups::operator::publish_group;
-use super::publisher::driver::Setup;
-use super::shard::publish_shard;
+use super::publisher::operator::Setup;
+use super::shard::publish_shards;
 use super::shared_commits::{publish_together, shared_commits_of};
 use super::staging::Staging;
 use super::takes_insertions_only;
@@ -11,7 +11,7 @@ use crate::checkpointing::writer::part_writer;
 use crate::checkpointing::{Commits, CommittedOutputs};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
-use crate::state::step_checkpoint::{Outbox, SharedOutbox, Staged};
+use crate::state::step_checkpoint::{Outbox, SharedOutbox};
 use highwater_connector::{Delivery, Stager};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
@@ -75,17 +75,24 @@ impl<'a> ExactlyOnceSinks<'a> {
     fn outbox(&self, id: StepId, sink: &SinkStep, checkpoints: &Checkpoints) -> Outbox {
         let Local { plan, worker, context, budget, .. } = self.local;
         let step = &plan.steps[id].name;
-        // The publisher of a group finds the records of earlier runs itself.
-        let manifest =
-            checkpoints.beginning.manifest.as_ref().filter(|_| group_member_of(sink.sink.as_ref()).is_none());
-        let left = manifest.map(|manifest| Staged::of_shard(&manifest.outputs, step, *worker)).unwrap_or_default();
         let parts = part_writer(id, sink, step.clone(), *worker as u32, *worker, context.workers, checkpoints);
-        Outbox::new(*worker as u32, left, parts, checkpoints.maintenance.part_bytes, budget.staged.reserve())
+        Outbox::new(
+            *worker as u32,
+            self.local.counters(id),
+            parts,
+            checkpoints.maintenance.part_bytes,
+            budget.staged.reserve(),
+        )
     }
 
     /// Builds the publishers, which learn of checkpoints from `commits`.
-    pub fn publish(self, commits: &Stream<'_, Epoch, Commits>, outputs: &CommittedOutputs, checkpoints: &Checkpoints) {
-        let setup = Setup { local: self.local, checkpoints, outboxes: &self.outboxes };
+    pub fn publish(
+        self,
+        commits: &Stream<'_, Epoch, Commits>,
+        outputs: &CommittedOutputs,
+        checkpoints: &Arc<Checkpoints>,
+    ) {
+        let setup = Setup::new(self.local, checkpoints, self.outboxes);
         for members in self.groups {
             publish_group(commits.clone(), outputs, members, &setup);
         }
@@ -95,7 +102,7 @@ impl<'a> ExactlyOnceSinks<'a> {
             }
             match shared_commits_of(sink.as_ref()) {
                 Some(shared) => publish_together(commits.clone(), id, shared.interval(), &setup),
-                None => publish_shard(commits.clone(), id, sink.as_ref(), &setup),
+                None => publish_shards(commits.clone(), id, Arc::clone(sink), &setup),
             }
         }
     }

@@ -2,11 +2,14 @@
 //!
 //! After any failure a new [`Publisher`] is opened, which reads the marker to find out where to continue.
 
-use super::publisher::driver::{Adapter, Driver, Setup, operator};
-use super::publisher::ledger::Ledger;
+use super::publisher::driver::{Adapter, Driver};
+use super::publisher::ledger::{Ledger, ShardId, shards_of};
 use super::publisher::machine::{End, MARKER_CHECK_INTERVAL, Progress, Remainder, Task};
+use super::publisher::operator::{Setup, operator, watch};
 use super::publisher::target::{Outcome, Target};
 use crate::checkpointing::Commits;
+use crate::context::deliveries::DeliveryQueue;
+use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use crate::state::step_checkpoint::{SharedOutbox, Staged};
 use highwater_checkpoint::object::ObjectRef;
@@ -14,58 +17,91 @@ use highwater_connector::{Publisher, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch};
 use highwater_plan::StepId;
+use highwater_start::inheritance::Inheritance;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use timely::dataflow::Stream;
 
-/// Builds the operator that publishes this worker's shard of the `sink` of step `id`.
-pub(super) fn publish_shard(commits: Stream<'_, Epoch, Commits>, id: StepId, sink: &dyn Sink, setup: &Setup) {
-    let driver = setup.outboxes.get(&id).map(|outbox| {
-        let adapter = ShardAdapter {
-            outbox: OutboxReader::new(id, setup),
-            watches_marker: sink.staging().is_some_and(|staging| staging.watches_marker()),
+/// Builds the operators that publish this worker's shard of the `sink` of step `id`. If an earlier run had more workers, it also finishes
+/// its share of their shards.
+pub(super) fn publish_shards(commits: Stream<'_, Epoch, Commits>, id: StepId, sink: Arc<dyn Sink>, setup: &Rc<Setup>) {
+    let queue = setup.local.deliveries.add(vec![id]);
+    let of_all_shards = Rc::clone(&queue);
+    let open = move |setup: &Setup, inheritance: &Inheritance| {
+        let Local { worker, context, plan, .. } = &setup.local;
+        let shards = shards_of(plan, id, inheritance.shards).into_iter().skip(*worker).step_by(context.workers);
+        let driver = |(id, shard): ShardId| {
+            let outbox = OutboxReader::new((id, shard), setup, inheritance);
+            let target = ShardTarget::new(&outbox.inherited);
+            let adapter = ShardAdapter {
+                outbox,
+                in_progress: None,
+                lockstep: inheritance.is_resharded.then(|| (Rc::clone(&of_all_shards), inheritance.first)),
+                watches_marker: sink.staging().is_some_and(|staging| staging.watches_marker()),
+            };
+            Driver::new(adapter, target, &[(id, shard)], setup, inheritance)
         };
-        let shard = outbox.borrow().shard as usize;
-        Driver::new(adapter, ShardTarget::default(), &[(id, shard)], setup)
-    });
-    operator(commits, &setup.local.plan.steps[id].name, driver);
+        shards.map(driver).collect()
+    };
+    let published = operator(commits.clone(), &[id], setup, open);
+    watch(commits, published.receipts, published.waker, queue, setup);
 }
 
-/// Takes committed records from the outbox of a shard. They count against its memory until the target has them.
+/// Takes the committed records of a shard: first the inherited ones, then those in its outbox. These count against its memory until the
+/// target has them.
 pub(super) struct OutboxReader {
-    outbox: SharedOutbox,
+    inherited: VecDeque<Staged>,
+    /// `None` for a shard that only an earlier run had.
+    outbox: Option<SharedOutbox>,
     taken_bytes: usize,
     counters: Arc<StepCounters>,
     clock: Arc<dyn Clock>,
 }
 
 impl OutboxReader {
-    pub fn new(id: StepId, Setup { local, outboxes, .. }: &Setup) -> Self {
-        let clock = Arc::clone(&local.context.clock);
-        OutboxReader { outbox: outboxes[&id].clone(), taken_bytes: 0, counters: local.counters(id), clock }
+    pub fn new((id, shard): ShardId, Setup { local, outboxes, .. }: &Setup, inheritance: &Inheritance) -> Self {
+        OutboxReader {
+            inherited: Staged::of_shard(&inheritance.outputs, &inheritance.sinks, &local.plan.steps[id].name, shard),
+            outbox: outboxes.get(&id).filter(|_| shard == local.worker).cloned(),
+            taken_bytes: 0,
+            counters: local.counters(id),
+            clock: Arc::clone(&local.context.clock),
+        }
     }
 
     pub fn on_commit(&self, epoch: Epoch) {
-        self.outbox.borrow_mut().committed(epoch);
+        self.outbox.iter().for_each(|outbox| outbox.borrow_mut().committed(epoch));
     }
 
-    /// The next committed checkpoint with records, unless it is after `epoch`.
+    /// The next committed checkpoint with records.
+    fn next_epoch(&self) -> Option<Epoch> {
+        self.inherited.front().map(|staged| staged.epoch).or_else(|| self.outbox.as_ref()?.borrow().first_committed())
+    }
+
+    /// Takes the next committed checkpoint with records, unless it is after `epoch`.
     pub fn next_until(&mut self, epoch: Epoch) -> Option<Staged> {
-        let staged = self.outbox.borrow_mut().next_until(epoch)?;
+        let inherited = self.inherited.pop_front_if(|staged| staged.epoch <= epoch);
+        let staged = inherited.or_else(|| self.outbox.as_ref()?.borrow_mut().next_until(epoch))?;
         self.taken_bytes += staged.bytes();
         Some(staged)
     }
 
     /// Records that the target has all records that were taken.
     pub fn on_delivery(&mut self, has_open_file: bool) {
-        self.outbox.borrow_mut().release(std::mem::take(&mut self.taken_bytes));
+        let Some(outbox) = &self.outbox else { return };
+        outbox.borrow_mut().release(std::mem::take(&mut self.taken_bytes));
         self.counters.publishing().set_open_file(has_open_file, self.clock.wall());
     }
 }
 
 struct ShardAdapter {
     outbox: OutboxReader,
+    /// The checkpoint that the target is being given.
+    in_progress: Option<Epoch>,
+    /// After keys have moved between shards: the progress of all shards, and the first epoch of the run. Up to that epoch they go together.
+    lockstep: Option<(Rc<DeliveryQueue>, Epoch)>,
     watches_marker: bool,
 }
 
@@ -73,18 +109,33 @@ impl Adapter for ShardAdapter {
     type Message = (u64, Epoch);
     type Target = ShardTarget;
     const NAME: &str = "publish";
+    const IS_SHARED: bool = false;
 
     fn on_message(&mut self, (_, epoch): (u64, Epoch)) -> Option<Epoch> {
         self.outbox.on_commit(epoch);
-        Some(epoch)
+        (!self.is_retiring()).then_some(epoch)
     }
 
     fn next_piece(&mut self) -> Option<Staged> {
-        self.outbox.next_until(Epoch::MAX)
+        self.outbox.next_until(Epoch::MAX).inspect(|staged| self.in_progress = Some(staged.epoch))
     }
 
     fn on_success(&mut self, progress: &Progress, _: Option<&()>) {
+        self.in_progress = None;
         self.outbox.on_delivery(progress.remainder == Remainder::OpenFile);
+    }
+
+    fn first_untaken(&self) -> Option<Epoch> {
+        self.in_progress.or_else(|| self.outbox.next_epoch())
+    }
+
+    fn must_wait(&self) -> bool {
+        let lockstep = self.lockstep.as_ref().zip(self.outbox.next_epoch());
+        lockstep.is_some_and(|((queue, first), next)| queue.frontier() < next.min(*first))
+    }
+
+    fn is_retiring(&self) -> bool {
+        self.outbox.outbox.is_none()
     }
 
     fn check_interval(&self) -> Option<Duration> {
@@ -92,12 +143,13 @@ impl Adapter for ShardAdapter {
     }
 }
 
-#[derive(Default)]
 pub(super) struct ShardTarget {
     publisher: Option<Box<dyn Publisher>>,
     /// The checkpoints with records that are delivered, but perhaps not published yet.
     kept: VecDeque<Staged>,
     delivered: Option<Epoch>,
+    /// The objects of the inherited checkpoints that are not delivered.
+    inherited: VecDeque<ObjectRef>,
 }
 
 impl Target for ShardTarget {
@@ -113,7 +165,7 @@ impl Target for ShardTarget {
 
         // A new publisher first gets the records that its predecessor may not have published.
         let mut repeated = self.kept.iter().filter(|_| is_new);
-        let outcome = repeated.try_for_each(|kept| publish_staged(publisher.as_mut(), kept, ledger));
+        let outcome = repeated.try_for_each(|kept| self.publish_staged(publisher.as_mut(), kept, ledger));
         if let Err(error) = outcome.and_then(|()| self.deliver(publisher.as_mut(), task, staged.as_deref(), ledger)) {
             return Err(ledger.failure(error, || Vec::from_iter(publisher.refused().map(|records| (0, records)))));
         }
@@ -125,12 +177,20 @@ impl Target for ShardTarget {
         }
 
         let remainder = if publisher.has_open_file() { Remainder::OpenFile } else { Remainder::None };
+        let visible = self.kept.front().map_or(self.delivered, |kept| kept.epoch.checked_sub(1));
+        ledger.watch_other_copies(|| publisher.other_markers());
         self.publisher = Some(publisher);
-        Ok((Progress { remainder, has_checked: staged.is_some(), ..ledger.progress(self.delivered) }, None))
+        Ok((Progress { remainder, visible, has_checked: staged.is_some(), ..ledger.progress(self.delivered) }, None))
     }
 }
 
 impl ShardTarget {
+    /// The target of a shard whose first pieces are the `inherited` ones.
+    pub fn new(inherited: &VecDeque<Staged>) -> Self {
+        let inherited = inherited.iter().flat_map(Staged::objects).cloned().collect();
+        ShardTarget { publisher: None, kept: VecDeque::new(), delivered: None, inherited }
+    }
+
     fn deliver(
         &mut self,
         publisher: &mut dyn Publisher,
@@ -142,7 +202,8 @@ impl ShardTarget {
             if !staged.is_stored() {
                 return Err(Error::internal("records are committed, but were never stored"));
             }
-            publish_staged(publisher, staged, ledger)?;
+            self.publish_staged(publisher, staged, ledger)?;
+            while self.inherited.pop_front_if(|object| object.epoch <= staged.epoch).is_some() {}
             self.kept.push_back(staged.kept());
             self.delivered = Some(staged.epoch);
         } else if let Some(epoch) = task.committed.filter(|_| task.committed > self.delivered) {
@@ -153,6 +214,25 @@ impl ShardTarget {
         }
         task.end.map_or(Ok(()), |end| publisher.finish(end == End::InputEnded))
     }
+
+    /// Gives the publisher the records of `staged`, unless it has published them already. Stored objects are read as it asks for more.
+    fn publish_staged(&self, publisher: &mut dyn Publisher, staged: &Staged, ledger: &Ledger) -> Result<()> {
+        if publisher.published() >= Some(staged.epoch) {
+            return Ok(());
+        }
+        let shard = ledger.names[0].shard;
+        let _span =
+            tracing::debug_span!("publish checkpoint", step = ledger.step(0), shard, epoch = staged.epoch).entered();
+        let read = |(index, object): (usize, &ObjectRef)| {
+            let later = self.inherited.iter().filter(|later| later.epoch > staged.epoch);
+            match ledger.read_records(0, object, staged.objects().skip(index + 1).chain(later)) {
+                Ok(records) => records.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            }
+        };
+        let in_memory = staged.records.iter().flatten().cloned().map(Ok);
+        publisher.publish(staged.epoch, &mut staged.objects().enumerate().flat_map(read).chain(in_memory))
+    }
 }
 
 fn open(ledger: &mut Ledger) -> Result<Box<dyn Publisher>> {
@@ -160,21 +240,4 @@ fn open(ledger: &mut Ledger) -> Result<Box<dyn Publisher>> {
     ledger.check_markers(&[publisher.published()], |_| false)?;
     ledger.left_out.iter().for_each(|(_, records)| publisher.leave_out(records));
     Ok(publisher)
-}
-
-/// Gives the publisher the records of `staged`, unless it has published them already. Stored objects are read one at a time, as the
-/// publisher asks for more.
-fn publish_staged(publisher: &mut dyn Publisher, staged: &Staged, ledger: &Ledger) -> Result<()> {
-    if publisher.published() >= Some(staged.epoch) {
-        return Ok(());
-    }
-    let shard = ledger.names[0].shard;
-    let _span =
-        tracing::debug_span!("publish checkpoint", step = ledger.step(0), shard, epoch = staged.epoch).entered();
-    let read = |object: &ObjectRef| match ledger.read_records(0, object) {
-        Ok(records) => records.into_iter().map(Ok).collect(),
-        Err(error) => vec![Err(error)],
-    };
-    let in_memory = staged.records.iter().flatten().cloned().map(Ok);
-    publisher.publish(staged.epoch, &mut staged.objects().flat_map(read).chain(in_memory))
 }

@@ -11,9 +11,10 @@
 pub(super) mod commit;
 mod write;
 
-use super::publisher::driver::{Driver, Setup, operator};
+use super::publisher::driver::Driver;
 use super::publisher::ledger::{Ledger, shards_of};
 use super::publisher::machine::Failure;
+use super::publisher::operator::{Setup, operator, watch};
 use super::shard::OutboxReader;
 use crate::checkpointing::Commits;
 use crate::steps::poller::Poller;
@@ -23,6 +24,7 @@ use highwater_connector::commits::{Committable, SharedCommits};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
+use highwater_start::inheritance::Inheritance;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -88,6 +90,12 @@ struct Cuts {
 }
 
 impl Cuts {
+    /// Begins a run with this `first` epoch. Records that an earlier run has left are committed at once.
+    fn begin(&mut self, first: Epoch, now: Duration) {
+        self.committed = first.checked_sub(1);
+        self.last_cut = self.committed.is_none().then_some(now);
+    }
+
     /// True if the next order is a cut.
     fn is_due(&self, has_ended: bool, now: Duration) -> bool {
         let is_time = self.last_cut.is_none_or(|last| self.interval.is_some_and(|interval| now - last >= interval));
@@ -129,25 +137,29 @@ pub(super) fn publish_together(
     commits: Stream<'_, Epoch, Commits>,
     id: StepId,
     interval: Option<Duration>,
-    setup: &Setup,
+    setup: &Rc<Setup>,
 ) {
-    let Setup { local, checkpoints, .. } = setup;
-    let step = &local.plan.steps[id].name;
-    let committed = checkpoints.beginning.first.checked_sub(1);
-    // Records that an earlier run has left are committed at once.
-    let last_cut = committed.is_none().then(|| local.context.clock.monotonic());
-    let cuts = Rc::new(RefCell::new(Cuts { interval, committed, last_cut, ..Cuts::default() }));
-    let orders = schedule(commits, Rc::clone(&cuts), id, setup).exchange(|(worker, _)| *worker);
+    let cuts = Rc::new(RefCell::new(Cuts { interval, ..Cuts::default() }));
+    let orders = schedule(commits.clone(), Rc::clone(&cuts), id, setup).exchange(|(worker, _)| *worker);
 
-    let adapter = WriteAdapter::new(OutboxReader::new(id, setup));
-    let writer = Driver::new(adapter, Writer::default(), &[(id, local.worker)], setup);
-    let notices = operator(orders, step, Some(writer)).exchange(|_| 0);
+    let open_writer = move |setup: &Setup, inheritance: &Inheritance| {
+        let shard = (id, setup.local.worker);
+        let adapter = WriteAdapter::new(OutboxReader::new(shard, setup, inheritance));
+        vec![Driver::new(adapter, Writer::default(), &[shard], setup, inheritance)]
+    };
+    let notices = operator(orders, &[id], setup, open_writer).notices.exchange(|_| 0);
 
-    let committer = (local.worker == 0).then(|| {
+    let open_committer = move |setup: &Setup, inheritance: &Inheritance| {
+        let local = &setup.local;
+        if local.worker != 0 {
+            return Vec::new();
+        }
+        cuts.borrow_mut().begin(inheritance.first, local.context.clock.monotonic());
         let shards = shards_of(&local.plan, id, local.context.workers);
-        Driver::new(CommitAdapter::new(cuts, shards.len()), CommitTarget::default(), &shards, setup)
-    });
-    operator(notices, step, committer);
+        vec![Driver::new(CommitAdapter::new(cuts, shards.len()), CommitTarget::default(), &shards, setup, inheritance)]
+    };
+    let published = operator(notices, &[id], setup, open_committer);
+    watch(commits, published.receipts, published.waker, setup.local.deliveries.add(vec![id]), setup);
 }
 
 /// Builds the operator that passes committed checkpoints on to the shards, as orders.
@@ -176,7 +188,7 @@ fn schedule<'scope>(
                     cuts.committed = cuts.committed.max(Some(epoch));
                 }
             });
-            held.take_if(|_| local.control.failed());
+            held.take_if(|_| local.control.failed() || local.deliveries.is_left(id));
             let Some(capability) = &held else { return };
             let mut send = |orders: Vec<Order>| {
                 output.activate().session_with_builder(capability).give_iterator((0..).zip(orders));

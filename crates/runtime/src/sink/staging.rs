@@ -59,6 +59,7 @@ impl MultiInputOperator for Staging {
         self.counters.newest_rows.add(&rows, self.context.clock.wall());
         let records = stager.stage(rows.clone()).map_err(explain)?;
         if records.num_rows() > 0 {
+            self.counters.account().add(rows.num_rows(), self.context.clock.wall());
             let bytes = |column: &ArrayRef| {
                 // for types whose slice has no known size, the whole buffer counts
                 column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size())

@@ -1,4 +1,4 @@
-//! Publishes the records that an earlier generation has left, before a run that cannot take them over begins (ADR 6).
+//! Publishes the records that an earlier generation has left, before a run that cannot inherit them begins (ADR 74).
 
 use super::groups::backlog::Shards;
 use super::groups::members::{group_member_of, published_groups};
@@ -12,12 +12,13 @@ use super::shared_commits::shared_commits_of;
 use crate::context::local::Local;
 use crate::process::io_thread::Offload;
 use crate::state::step_checkpoint::Staged;
+use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use highwater_start::beginning::Beginning;
 use highwater_start::unpublished::{Reason, Unpublished};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tracing::warn;
@@ -45,13 +46,13 @@ pub(crate) fn publish_all(
         local,
         store,
         beginning,
-        committed: Some(manifest.epoch),
+        first: beginning.first.max(manifest.epoch + 1),
         targets: &manifest.targets,
         // Publishing moves the markers, after which a loss would not show any more. Only reprocessing writes the lost rows again.
         sinks: if reason == Reason::Rewound { &[] } else { &manifest.sinks },
     };
     let end = if reason == Reason::Ended { End::InputEnded } else { End::Stopped };
-    let leftovers = Leftovers { origin, end };
+    let leftovers = Leftovers(origin);
 
     let workers = manifest.workers as usize;
     let outputs = Arc::new(manifest.outputs.clone());
@@ -60,37 +61,56 @@ pub(crate) fn publish_all(
         members.retain(|member| sinks.contains_key(&member.id));
         if !members.is_empty() {
             let shards = Arc::new(Shards::new(members, workers));
-            publications.push(leftovers.publication(&shards.ids(), GroupTarget::new(shards), vec![outputs.clone()]));
+            publications.push(leftovers.publication(
+                &shards.ids(),
+                GroupTarget::new(shards),
+                [outputs.clone()].into(),
+                end,
+            ));
         }
     }
     for (&id, sink) in sinks.iter().filter(|(_, sink)| group_member_of(sink.sink.as_ref()).is_none()) {
         let shards = shards_of(plan, id, workers);
         if shared_commits_of(sink.sink.as_ref()).is_some() {
-            publications.push(leftovers.publication(&shards, LeftoverTarget(&outputs), Vec::new()));
+            publications.push(leftovers.publication(&shards, LeftoverTarget(&outputs), VecDeque::new(), end));
             continue;
         }
-        for (id, shard) in shards {
-            let staged = Staged::of_shard(&outputs, &plan.steps[id].name, shard);
-            publications.push(leftovers.publication(&[(id, shard)], ShardTarget::default(), staged));
-        }
+        let publish_shards = |outputs: &[ObjectRef], end| {
+            let publish = |&(id, shard): &ShardId| {
+                let staged = Staged::of_shard(outputs, &manifest.sinks, &plan.steps[id].name, shard);
+                leftovers.publication(&[(id, shard)], ShardTarget::new(&staged), staged, end)
+            };
+            Vec::from_iter(shards.iter().map(publish))
+        };
+        // Keys may have moved between shards from one generation to the next.
+        let mut generations =
+            Vec::from_iter(outputs.chunk_by(|one, next| shards.len() == 1 || one.generation == next.generation));
+        let last = generations.pop().unwrap_or_default();
+        generations
+            .into_iter()
+            .try_for_each(|outputs| run_in_parallel(local, publish_shards(outputs, End::Stopped)))?;
+        publications.extend(publish_shards(last, end));
     }
 
     run_in_parallel(local, publications)
 }
 
 /// The settings of all publications.
-struct Leftovers<'a> {
-    origin: Origin<'a>,
-    end: End,
-}
+struct Leftovers<'a>(Origin<'a>);
 
 impl<'a> Leftovers<'a> {
     /// Runs the machine of `shards` to its end, without a dataflow: all `pieces` are known, and its thread may wait.
-    fn publication<T: Target + 'a>(&self, shards: &[ShardId], target: T, pieces: Vec<T::Piece>) -> Publication<'a> {
-        let end = self.end;
-        let skips_refused = self.origin.beginning.skip_refused;
-        let Local { control, context, .. } = self.origin.local;
-        let ledger = self.origin.ledger(shards);
+    fn publication<T: Target + 'a>(
+        &self,
+        shards: &[ShardId],
+        target: T,
+        pieces: VecDeque<T::Piece>,
+        end: End,
+    ) -> Publication<'a> {
+        let skips_refused = self.0.beginning.skip_refused;
+        let Local { control, context, metrics, .. } = self.0.local;
+        let ledger = self.0.ledger(shards);
+        let shards = shards.to_vec();
         Box::new(move || {
             let clock = &context.clock;
             let name = ledger.names[0].clone();
@@ -104,7 +124,12 @@ impl<'a> Leftovers<'a> {
             loop {
                 match machine.next_action(clock.monotonic(), || pieces.next()) {
                     Action::Attempt(job) => match attempt(job) {
-                        Ok((progress, _)) => machine.on_success(progress, clock.monotonic()),
+                        Ok((progress, _)) => {
+                            for (index, rows) in &progress.skipped {
+                                metrics.counters(shards[*index].0, 0).account().skip(*rows);
+                            }
+                            machine.on_success(progress, clock.monotonic());
+                        }
                         Err(failure) => {
                             if let Some(error) = machine.on_failure(failure, clock.monotonic())? {
                                 warn!(table = name.table, shard = name.shard, %error, "cannot publish the records that the previous run left; trying again");

@@ -104,6 +104,19 @@ impl Reader {
         waits
     }
 
+    /// The number of rows that the backlogs of the sinks allow. The end of an epoch that `is_awaited`, or a stop, may need any number.
+    fn room_in_sinks(&mut self, is_awaited: bool) -> usize {
+        let Some(backlogs) = &mut self.sink_backlogs else { return usize::MAX };
+        let room = backlogs.room(self.local.context.clock.monotonic());
+        if is_awaited || (self.local.control.stopping() && self.delays_stop()) { usize::MAX } else { room }
+    }
+
+    /// True if a stop may wait for the rest of a snapshot, or of a commit of a lake table.
+    fn delays_stop(&self) -> bool {
+        let is_snapshot = |open: &Open| matches!(open.phase, Phase::Snapshot | Phase::ResumableSnapshot) && !open.ended;
+        self.commits.is_some() || self.splits.iter().flatten().any(is_snapshot)
+    }
+
     /// True while an earlier epoch with rows of this source is not finished.
     fn is_finishing(&self) -> bool {
         self.in_flight.front().is_some_and(|(epoch, _)| *epoch < self.epoch)
@@ -144,6 +157,7 @@ impl Reader {
         let room_for_calls = self.pacer.as_ref().filter(|_| is_paced).map_or(usize::MAX, Pacer::room);
         let waits_for_memory = self.waits_for_memory(rows_per_split != u64::MAX, is_awaited);
         let room = if waits_for_memory { 0 } else { self.sources.lookup_room.least(&self.lookups).min(room_for_calls) };
+        let room = room.min(self.room_in_sinks(is_awaited));
         if self.in_flight_bytes >= budget || room == 0 {
             self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
         }
@@ -323,6 +337,9 @@ impl Reader {
         let first = Position::new(self.epoch, open.number, open.rows_in_epoch);
         open.rows_in_epoch += records as u64;
         self.pacer.iter_mut().for_each(|pacer| pacer.record(self.epoch, records));
+        if !self.local.mode.is_before_takeover(self.epoch) {
+            self.sink_backlogs.iter_mut().for_each(|backlogs| backlogs.record(self.epoch, records));
+        }
         open.empty_since = None;
         open.quiet_before = open.quiet_before.and(Some(Duration::ZERO));
         let polled = rows.num_rows();

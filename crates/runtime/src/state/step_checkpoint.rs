@@ -7,8 +7,12 @@
 //! The newest parts also stay in memory while there is room, so that the publisher need not read them back.
 
 use super::operator_state::OperatorState;
+use crate::metrics::StepCounters;
+use crate::metrics::account::Arrivals;
 use crate::process::budget::Reservation;
 use crate::process::io_thread::IoThread;
+use highwater_checkpoint::manifest::{SinkState, WaitingRows};
+use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{ObjectRef, Section, SectionInfo, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
@@ -100,14 +104,14 @@ impl StepCheckpointer {
         Ok(())
     }
 
-    /// True while too many bytes wait to be published, or too many parts to be written. The sink then accepts no further epoch.
-    pub fn is_backpressured(&self) -> Result<bool> {
+    /// True while too many bytes wait to be published, or too many parts to be written. The sink then accepts no further epoch. A run that
+    /// `is_stopping` reads nothing more, and must not need the target for its last checkpoint.
+    pub fn is_backpressured(&self, is_stopping: bool) -> Result<bool> {
         let Some(outbox) = &self.outbox else { return Ok(false) };
         let mut outbox = outbox.borrow_mut();
         outbox.collect()?;
-        Ok(outbox.is_backlog_full
-            || outbox.committed_bytes > outbox.waiting_bytes_max()
-            || outbox.parts.in_flight() > PARTS_MAX)
+        let is_full = outbox.is_backlog_full || outbox.committed_bytes > outbox.waiting_bytes_max();
+        Ok((is_full && !is_stopping) || outbox.parts.in_flight() > PARTS_MAX)
     }
 }
 
@@ -127,6 +131,11 @@ pub struct Outbox {
     memory: Reservation,
     /// For each shard that this worker publishes, the last checkpoint whose records are all published.
     pub published: BTreeMap<u32, Option<Epoch>>,
+    /// For each of these publishers, a function that reports the comparisons of markers that are still due.
+    pub unchecked: Vec<Box<dyn Fn() -> Vec<MarkerCheck>>>,
+    /// The number of publishers that a follower has not made yet.
+    pub unopened_publishers: usize,
+    counters: Arc<StepCounters>,
     /// True while too many records of the sink's group wait in the store.
     pub is_backlog_full: bool,
     parts: Parts,
@@ -159,18 +168,23 @@ pub struct Staged {
     due: usize,
     committed: bool,
     bytes: usize,
+    /// The rows from which the records were made.
+    arrivals: Option<Arrivals>,
 }
 
 impl Outbox {
-    /// The outbox of `shard`. It begins with the records that earlier runs have `left` unpublished.
-    pub fn new(shard: u32, left: Vec<Staged>, parts: Parts, part_bytes: usize, memory: Reservation) -> Self {
+    /// The outbox of `shard`, whose sink has these `counters`.
+    pub fn new(shard: u32, counters: Arc<StepCounters>, parts: Parts, part_bytes: usize, memory: Reservation) -> Self {
         Outbox {
             shard,
-            waiting: left.into(),
+            waiting: VecDeque::new(),
             committed_bytes: 0,
             open_bytes: 0,
             memory,
             published: BTreeMap::new(),
+            unchecked: Vec::new(),
+            unopened_publishers: 0,
+            counters,
             is_backlog_full: false,
             parts,
             part_bytes,
@@ -230,6 +244,7 @@ impl Outbox {
             cached_parts,
             has_rest: !rest.is_empty(),
             due,
+            arrivals: self.counters.account().seal(epoch),
             ..Staged::default()
         });
         self.assign_parts();
@@ -268,6 +283,12 @@ impl Outbox {
         }
     }
 
+    /// The rows that the sink called `step` has staged for checkpoint `epoch`, if there are any.
+    pub fn rows_of(&self, step: &str, epoch: Epoch) -> Option<WaitingRows> {
+        let Arrivals { rows, since } = self.waiting.iter().rfind(|staged| staged.epoch == epoch)?.arrivals?;
+        Some(WaitingRows { step: step.to_owned(), shard: self.shard, epoch, rows, since })
+    }
+
     /// Records that the records of a checkpoint that were in memory are now stored in `object`.
     pub fn stored(&mut self, object: &ObjectRef) {
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch && staged.has_rest) {
@@ -288,6 +309,11 @@ impl Outbox {
         self.waiting.retain(|staged| staged.epoch > epoch);
     }
 
+    /// The first committed checkpoint with records.
+    pub fn first_committed(&self) -> Option<Epoch> {
+        self.waiting.front().filter(|staged| staged.committed).map(|staged| staged.epoch)
+    }
+
     /// The next committed checkpoint to publish, unless it is after `epoch`.
     pub fn next_until(&mut self, epoch: Epoch) -> Option<Staged> {
         self.waiting.pop_front_if(|staged| staged.committed && staged.epoch <= epoch)
@@ -300,9 +326,12 @@ impl Outbox {
 }
 
 impl Staged {
-    /// The records of committed checkpoints that `outputs` have for `shard` of sink step `step`, in order.
-    pub fn of_shard(outputs: &[ObjectRef], step: &str, shard: usize) -> Vec<Staged> {
-        let stored = outputs.iter().filter(|object| holds_output(object, step, shard));
+    /// The records that `outputs` have for `shard` of sink step `step`, in order, unless `sinks` list them as published. An object stays for
+    /// as long as any sink needs it.
+    pub fn of_shard(outputs: &[ObjectRef], sinks: &[SinkState], step: &str, shard: usize) -> VecDeque<Staged> {
+        let published = sinks.iter().find(|sink| sink.step == step).and_then(|sink| *sink.shards.get(shard)?);
+        let stored =
+            outputs.iter().filter(|object| Some(object.epoch) > published && holds_output(object, step, shard));
         let stored = Vec::from_iter(stored.map(without_sections));
         let of_epoch = |objects: &[ObjectRef]| Staged {
             epoch: objects[0].epoch,

@@ -201,7 +201,8 @@ impl StatefulStep {
 
         let mut retry = NextTurn::Later;
         while let Some(epoch) = self.stash.first_epoch() {
-            if site.attempt(|| self.checkpointer.as_ref().map_or(Ok(false), StepCheckpointer::is_backpressured))? {
+            let is_stopping = site.local.control.stopping() && !site.local.control.draining();
+            if site.attempt(|| self.checkpointer.as_ref().map_or(Ok(false), |own| own.is_backpressured(is_stopping)))? {
                 return Some(retry);
             }
             retry = NextTurn::Soon;

@@ -5,7 +5,7 @@ use crate::cluster::record::{Definition, Ended, Name, Outcome};
 use crate::cluster::state::Pipeline;
 use crate::problem::Problem;
 use crate::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
-use highwater_checkpoint::control::StopRequest;
+use highwater_checkpoint::control::{LeftBacklog, StopRequest};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
@@ -137,7 +137,12 @@ impl EndedAttempt {
     }
 
     /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was requested.
-    pub fn saved(&self, store: Option<&Store>, ended: Ended) -> Ended {
+    pub fn saved(&self, store: Option<&Store>, mut ended: Ended) -> Ended {
+        // A stop may overtake a restart, for which the process has not waited.
+        if !ended.restart && store.is_some_and(|store| has_left_backlog(store).unwrap_or(false)) {
+            let error = Error::unavailable("it has stopped with rows that a slow target has not taken");
+            ended.error = Some(Problem::of(&error.help("`highwater start` writes them; stop it again afterwards")));
+        }
         let wanted = self.pipeline.spec.as_ref().and_then(|recorded| recorded.spec.savepoint.as_deref());
         let (Some(savepoint), Some(store), false) = (wanted, store, ended.restart) else { return ended };
         let save = || {
@@ -162,6 +167,10 @@ impl EndedAttempt {
 /// Summarizes the log in `store`; none if it cannot be read.
 fn log_summary(store: Option<&Store>) -> LogSummary {
     store.and_then(|store| read_left(store).ok()).unwrap_or_default()
+}
+
+fn has_left_backlog(store: &Store) -> Result<bool> {
+    Ok(LeftBacklog::find(store, Log::read(store)?.generation())?.is_some())
 }
 
 fn read_left(store: &Store) -> Result<LogSummary> {

@@ -15,10 +15,13 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use highwater_checkpoint::log::Order;
 use highwater_core::error::Result;
+use highwater_core::tasks::local_runtime;
 use highwater_runtime::handover::Progress;
 use highwater_runtime::process::control::RunControl;
+use highwater_start::inheritance::Successor;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -35,6 +38,7 @@ const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 enum Command {
     Admit(Option<u64>),
     Promote(u64),
+    Announce(Successor),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,12 +54,19 @@ pub fn routes(control: Arc<RunControl>, follower: Option<u64>, order: Order) -> 
     let obey = move |request: JsonRequest<Command>| async move {
         match request.body {
             Command::Admit(number) => control.handover().admit(number),
+            Command::Announce(successor) => control.handover().announce(successor),
             Command::Promote(number) if Some(number) == follower => control.handover().promote(order),
             Command::Promote(_) => return StatusCode::CONFLICT,
         }
         StatusCode::OK
     };
     Router::new().route(ROUTE, get(report).post(obey))
+}
+
+/// Tells the process at `socket` of its `successor`. If it does not answer, its stop waits for all sinks.
+pub(super) fn announce(socket: &Path, successor: Successor) -> Result<()> {
+    local_runtime()?.block_on(admin_socket::write(socket, ROUTE, &Command::Announce(successor)));
+    Ok(())
 }
 
 /// Starts a task for each follower and each primary whose process 0 is on this node. Never returns.

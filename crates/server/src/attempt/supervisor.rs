@@ -4,6 +4,7 @@ mod followers;
 
 use super::ending::EndedAttempt;
 use super::errand::{Errand, Errands};
+use super::handover::announce;
 use super::launch::definition_of;
 use super::process::{FROZEN_TIMEOUT, Process};
 use crate::admin_socket;
@@ -56,6 +57,7 @@ pub fn run(server: Arc<Server>, notifications: &Receiver<Notification>) -> Resul
         ended: BTreeMap::new(),
         last_checkpoints: Errands::default(),
         drain_requests: Errands::default(),
+        announcements: Errands::default(),
         project_copies: Errands::default(),
         handing_over: None,
         stopping: None,
@@ -80,6 +82,8 @@ struct Supervisor {
     last_checkpoints: Errands<Option<Epoch>>,
     /// Requests to drain; false if the process had not started yet.
     drain_requests: Errands<bool>,
+    /// Announcements of a successor, before a stop.
+    announcements: Errands<()>,
     /// Fetches of Python projects, before an attempt is started.
     project_copies: Errands<PathBuf>,
     /// If the server is to end, the time at which it stops the pipelines that it has not handed over.
@@ -180,6 +184,7 @@ impl Supervisor {
             if decision.steps.is_empty() && decision.actions.is_empty() {
                 self.last_checkpoints.retain(|name| failed.contains(name));
                 self.drain_requests.retain(|name| failed.contains(name));
+                self.announcements.retain(|name| failed.contains(name));
                 self.project_copies.retain(|name| failed.contains(name));
                 let read_due = self.server.contacts().read_due(&state, now).map(|due| due.max(now + DRAIN_PAUSE));
                 return Ok(decision.due.into_iter().chain(read_due).chain(retry).min());
@@ -407,7 +412,17 @@ impl Supervisor {
         let Some(LocalState::Running { attempt, .. }) = self.local.get(name) else { return Ok(Done::Yes) };
         match mode {
             StopMode::Kill => running.process.signal(Signal::SIGKILL),
-            StopMode::Stop => running.process.signal(Signal::SIGTERM),
+            StopMode::Stop => {
+                // It may be long before a server that shuts down is started again.
+                if let Some(successor) = pipeline.successor().filter(|_| self.stopping.is_none()) {
+                    let socket = self.server.admin_socket(name, *attempt);
+                    let announce = move || announce(&socket, successor);
+                    if self.announcements.poll(&self.server, name, *attempt, announce)?.is_none() {
+                        return Ok(Done::Pending);
+                    }
+                }
+                running.process.signal(Signal::SIGTERM);
+            }
             StopMode::Drain => {
                 let definition = definition_of(pipeline, pipeline.last().map_or(0, |last| last.version))?;
                 let request = {

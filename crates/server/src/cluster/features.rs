@@ -83,6 +83,7 @@ fn features_of_definition(definition: &Definition) -> Vec<Feature> {
         files: _,
         project,
         keeps_python_results: _,
+        sinks: _,
         tolerant: _,
         embedded_broker: _,
         node: _,

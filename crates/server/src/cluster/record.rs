@@ -6,7 +6,7 @@ use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Micros, Rewind};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use utoipa::ToSchema;
 
@@ -426,6 +426,9 @@ pub struct Definition {
     /// True if it has a project, and keeps results of Python functions in state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_python_results: bool,
+    /// The [digests](highwater_start::inheritance::sink_digests) of its exactly-once sinks. Empty before 0.5.0.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sinks: BTreeSet<String>,
     /// Tables whose bad rows may be left out.
     #[serde(default)]
     pub tolerant: Vec<String>,
@@ -467,8 +470,8 @@ impl Definition {
 
     /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.
     pub fn is_same(&self, other: &Definition) -> bool {
-        let Definition { node, portable, memory_limit, keeps_python_results, .. } = other.clone();
-        Definition { node, portable, memory_limit, keeps_python_results, ..self.clone() } == *other
+        let Definition { node, portable, memory_limit, keeps_python_results, sinks, .. } = other.clone();
+        Definition { node, portable, memory_limit, keeps_python_results, sinks, ..self.clone() } == *other
     }
 }
 

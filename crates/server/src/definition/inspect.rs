@@ -14,7 +14,7 @@ use highwater_core::bundle::Bundle;
 use highwater_core::error::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -95,6 +95,9 @@ pub struct Inspection {
     /// True if the state of a step depends on a function in Python.
     #[serde(default)]
     pub keeps_python_results: bool,
+    /// See [`Definition::sinks`].
+    #[serde(default)]
+    pub sinks: BTreeSet<String>,
 }
 
 /// Refuses a text that cannot be an argument of a process.

@@ -111,6 +111,12 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
             return vec![with_start_time(cause)];
         }
         (_, Err(NoFacts::Unresponsive { process, pid })) => return vec![unresponsive_process(summary, process, pid)],
+        // A stop waits for the sinks.
+        (Some(cause), Ok(facts)) if cause.cause == Reason::NoAnswer => {
+            let analyzer = Analyzer(facts, 0.0);
+            let causes = [blockers(), analyzer.unwritten(), analyzer.backlogs(), vec![cause]];
+            return causes.into_iter().flatten().map(with_start_time).collect();
+        }
         (Some(cause), _) => cause,
         (None, Ok(facts)) if facts.steps.iter().any(|step| !step.workers.is_empty()) => {
             return Analyzer(facts, summary.since_ms as f64 / 1e3).causes(name);
@@ -183,7 +189,9 @@ impl Analyzer<'_> {
             causes.push(self.opening(name));
             return causes;
         }
-        let slow: Vec<Cause> = self.memory_pressure().into_iter().chain(self.slow()).collect();
+        let mut slow = self.backlogs();
+        let slow_steps = self.slow().into_iter().filter(|cause| slow.iter().all(|known| known.step != cause.step));
+        slow.extend(Vec::from_iter(self.memory_pressure().into_iter().chain(slow_steps)));
         let is_backpressured = !slow.is_empty();
         causes.extend(slow);
         causes.extend(self.saturated().filter(|_| !is_backpressured));
@@ -202,6 +210,8 @@ impl Analyzer<'_> {
         causes.extend(self.dropped());
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.falls_behind().filter(|_| !causes.iter().any(is_harmful)));
+        causes.extend(self.other_copies());
+        causes.extend(self.skipped());
         causes.extend(self.overdue_checkpoint());
         causes.extend(self.unswept());
         causes.extend(self.passes_nothing().into_iter().filter(|_| !is_backpressured));

@@ -58,6 +58,12 @@ pub enum Detail {
     Standby,
     /// Processing time stands still, because the clock is behind it
     ClockBehind,
+    /// The target of a sink takes rows more slowly than they come
+    Backlog,
+    /// Another pipeline of the same name writes the target of a sink
+    OtherCopy,
+    /// Rows that the target of a sink refuses are left out
+    SkippedRows,
     /// A kind that a later version has added
     #[serde(other)]
     Other,

@@ -71,6 +71,12 @@ const CHECKPOINT_RETAIN: OptionSpec = OptionSpec::both(
     Preset::Is("3"),
     "the number of checkpoints to keep, not counting savepoints",
 );
+const SINK_BACKLOG: OptionSpec = OptionSpec::both(
+    "sink_backlog",
+    Takes::DurationOrOff,
+    Preset::Is("5 min"),
+    "how long the target of an exactly-once sink may need for the rows that wait for it, or take none, before the sources pause",
+);
 
 const STATE_TTL: OptionSpec = OptionSpec::both(
     "state_ttl",
@@ -183,6 +189,7 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &CHECKPOINT_STORE,
     &CHECKPOINT_INTERVAL,
     &CHECKPOINT_RETAIN,
+    &SINK_BACKLOG,
     &STATE_TTL,
     &UNBOUNDED_STATE,
     &MEMORY_LIMIT,
@@ -336,6 +343,9 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(checkpoints) = given.if_given(&CHECKPOINT_RETAIN, Options::whole)? {
         settings.checkpoint_retain = checkpoints;
     }
+    if let Some(limit) = given.if_given(&SINK_BACKLOG, Options::duration_or_off)? {
+        settings.sink_backlog = limit;
+    }
     if let Some(ttl) = given.if_given(&STATE_TTL, Options::duration_or_off)? {
         settings.state_ttl = ttl;
     }
@@ -452,6 +462,7 @@ mod tests {
             legacy_inference: true,
             inference_sample: None,
             python_requirements: None,
+            sink_backlog: None,
         };
         for spec in SETTINGS {
             let Preset::Is(text) = spec.preset else { continue };

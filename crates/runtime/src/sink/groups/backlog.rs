@@ -2,7 +2,8 @@
 
 use super::members::Member;
 use crate::sink::publisher::ledger::ShardId;
-use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use crate::sink::publisher::read_ahead::ReadAhead;
+use highwater_checkpoint::object::{ObjectRef, Section, SectionKind};
 use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::store::Store;
 use highwater_connector::groups::Backlog;
@@ -67,6 +68,7 @@ pub(super) struct StoredBacklog<'a> {
     bytes: BTreeMap<Epoch, u64>,
     /// By path, the objects that were read and have records of several shards. These are small: many records get a part of their own.
     cache: RefCell<HashMap<String, RecordsByShard>>,
+    read_ahead: RefCell<ReadAhead>,
 }
 
 impl<'a> StoredBacklog<'a> {
@@ -77,6 +79,7 @@ impl<'a> StoredBacklog<'a> {
             objects: BTreeMap::new(),
             bytes: BTreeMap::new(),
             cache: RefCell::default(),
+            read_ahead: RefCell::default(),
         };
         for object in outputs {
             for (shard, bytes) in shards.in_object(object).filter(|(shard, _)| published[*shard] < Some(object.epoch)) {
@@ -94,12 +97,19 @@ impl<'a> StoredBacklog<'a> {
         let mut total = 0;
         for (epoch, bytes) in self.bytes.iter().filter(|(epoch, _)| Some(**epoch) > delivered) {
             if total >= bytes_max {
-                self.objects.retain(|(kept, _), _| kept < epoch);
+                let end = *epoch;
+                self.objects.retain(|(kept, _), _| *kept < end);
+                self.bytes.split_off(&end);
                 return true;
             }
             total += bytes;
         }
         false
+    }
+
+    /// The stored size of the records.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.values().sum()
     }
 
     fn read(&self, object: &ObjectRef, shard: usize) -> Result<Vec<Batch>> {
@@ -108,8 +118,15 @@ impl<'a> StoredBacklog<'a> {
         if let Some(all) = self.cache.borrow().get(&object.path) {
             return Ok(of_shard(all));
         }
+        // A publisher reads table by table.
+        let is_of_table = |other: usize| self.shards.places[other].0 == self.shards.places[shard].0;
+        let of_table = self.objects.range((object.epoch, shard)..).filter(|((_, other), _)| is_of_table(*other));
+        let later = of_table.flat_map(|(_, objects)| objects).copied().skip_while(|other| other.path != object.path);
+        let upcoming = later.filter(|other| !self.cache.borrow().contains_key(&other.path));
+        let sections = self.read_ahead.borrow_mut().read(self.store, object, upcoming)?;
+
         let mut all = RecordsByShard::new();
-        for section in object::read_outputs(self.store, object)? {
+        for section in sections {
             if let Section::Output { step, shard, records } = section
                 && let Some(shard) = self.shards.find(&step, shard as usize)
             {

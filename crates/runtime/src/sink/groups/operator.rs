@@ -4,11 +4,14 @@ use super::backlog::Shards;
 use super::members::Member;
 use super::publisher::{GroupTarget, Outputs};
 use crate::checkpointing::{Commits, CommittedOutputs};
-use crate::sink::publisher::driver::{Adapter, Driver, Setup, operator};
+use crate::sink::publisher::driver::{Adapter, Driver};
 use crate::sink::publisher::machine::{MARKER_CHECK_INTERVAL, Progress};
+use crate::sink::publisher::operator::{Setup, operator, watch};
 use crate::state::step_checkpoint::SharedOutbox;
 use highwater_core::time::Epoch;
+use highwater_start::inheritance::Inheritance;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,25 +26,34 @@ pub fn publish_group(
     commits: Stream<'_, Epoch, Commits>,
     outputs: &CommittedOutputs,
     members: Vec<Member>,
-    setup: &Setup,
+    setup: &Rc<Setup>,
 ) {
-    let step = members[0].step.clone();
-    let outboxes = Vec::from_iter(members.iter().filter_map(|member| setup.outboxes.get(&member.id).cloned()));
-    let driver = (setup.local.worker == 0).then(|| {
-        let shards = Arc::new(Shards::new(members, setup.local.context.workers));
-        let adapter = GroupAdapter {
+    let sinks = Vec::from_iter(members.iter().map(|member| member.id));
+    let outboxes = Vec::from_iter(sinks.iter().filter_map(|id| setup.outboxes.get(id).cloned()));
+    let (outputs, emptied) = (outputs.clone(), outboxes.clone());
+    let open = move |setup: &Setup, inheritance: &Inheritance| {
+        if setup.local.worker != 0 {
+            return Vec::new();
+        }
+        outputs.replace(Arc::new(inheritance.outputs.clone()));
+        let shards = Arc::new(Shards::new(members, inheritance.shards));
+        let mut adapter = GroupAdapter {
             shards: Arc::clone(&shards),
-            outputs: outputs.clone(),
-            outboxes: outboxes.clone(),
+            outputs,
+            outboxes,
             has_new_outputs: true,
             delivered: None,
+            first_untaken: None,
         };
-        Driver::new(adapter, GroupTarget::new(Arc::clone(&shards)), &shards.ids(), setup)
-    });
+        adapter.measure_backlog();
+        vec![Driver::new(adapter, GroupTarget::new(Arc::clone(&shards)), &shards.ids(), setup, inheritance)]
+    };
+
     let commits = Inspect::<Epoch, Commits>::inspect(commits, move |(_, epoch)| {
-        outboxes.iter().for_each(|outbox| outbox.borrow_mut().forget_until(*epoch));
+        emptied.iter().for_each(|outbox| outbox.borrow_mut().forget_until(*epoch));
     });
-    operator(commits, &step, driver);
+    let published = operator(commits.clone(), &sinks, setup, open);
+    watch(commits, published.receipts, published.waker, setup.local.deliveries.add(sinks), setup);
 }
 
 /// Gives each task all records that are committed by then.
@@ -51,16 +63,18 @@ struct GroupAdapter {
     outboxes: Vec<SharedOutbox>,
     has_new_outputs: bool,
     delivered: Option<Epoch>,
+    first_untaken: Option<Epoch>,
 }
 
 impl Adapter for GroupAdapter {
     type Message = (u64, Epoch);
     type Target = GroupTarget;
     const NAME: &str = "publish group";
+    const IS_SHARED: bool = true;
 
     fn on_message(&mut self, (_, epoch): (u64, Epoch)) -> Option<Epoch> {
         self.has_new_outputs = true;
-        self.limit_backlog();
+        self.measure_backlog();
         Some(epoch)
     }
 
@@ -70,7 +84,11 @@ impl Adapter for GroupAdapter {
 
     fn on_success(&mut self, progress: &Progress, _: Option<&()>) {
         self.delivered = progress.delivered;
-        self.limit_backlog();
+        self.measure_backlog();
+    }
+
+    fn first_untaken(&self) -> Option<Epoch> {
+        self.first_untaken
     }
 
     fn check_interval(&self) -> Option<Duration> {
@@ -83,11 +101,12 @@ impl Adapter for GroupAdapter {
 }
 
 impl GroupAdapter {
-    fn limit_backlog(&self) {
+    fn measure_backlog(&mut self) {
         let mut waiting = BTreeMap::<Epoch, u64>::new();
         for object in self.outputs.borrow().iter().filter(|object| Some(object.epoch) > self.delivered) {
             self.shards.in_object(object).for_each(|(_, bytes)| *waiting.entry(object.epoch).or_default() += bytes);
         }
+        self.first_untaken = waiting.keys().next().copied();
         let is_full = waiting.values().skip(1).sum::<u64>() > BACKLOG_BYTES_MAX;
         self.outboxes.iter().for_each(|outbox| outbox.borrow_mut().is_backlog_full = is_full);
     }

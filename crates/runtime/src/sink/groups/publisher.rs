@@ -11,10 +11,14 @@ use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::time::Epoch;
 use std::sync::Arc;
+use std::time::Duration;
 use tracing::warn;
 
 /// A publisher that is behind catches up by putting several checkpoints into a transaction, until they have this stored size.
 const MERGED_BYTES_MAX: u64 = 16 << 20;
+
+/// It merges no more than a slow target writes in this time, since readers see nothing of a transaction before its end.
+const MERGED_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The objects with staged records that a committed checkpoint names.
 pub type Outputs = Arc<Vec<ObjectRef>>;
@@ -25,6 +29,8 @@ pub struct GroupTarget {
     /// Those of the last checkpoint that the target was given.
     outputs: Outputs,
     delivered: Option<Epoch>,
+    /// The stored size from which no further checkpoint is added to a transaction.
+    merged_bytes: u64,
     publisher: Option<Box<dyn GroupPublisher>>,
 }
 
@@ -44,24 +50,33 @@ impl Target for GroupTarget {
         let mut publisher = self.publisher.take().map_or_else(|| self.open(ledger), Ok)?;
         let offered = self.offer(publisher.as_mut(), ledger);
         let remainder = offered.map_err(|error| ledger.failure(error, || publisher.refused()))?;
+        ledger.watch_other_copies(|| publisher.other_markers());
         self.publisher = Some(publisher);
 
         if remainder != Remainder::Ready {
             self.delivered = self.delivered.max(task.committed);
         }
-        Ok((Progress { remainder, ..ledger.progress(self.delivered) }, None))
+        let unpublished = StoredBacklog::new(&ledger.store, &self.shards, &self.outputs, &ledger.published).pending();
+        let visible = unpublished.first().map_or(self.delivered, |(epoch, _)| epoch.checked_sub(1));
+        Ok((Progress { remainder, visible, ..ledger.progress(self.delivered) }, None))
     }
 }
 
 impl GroupTarget {
     pub fn new(shards: Arc<Shards>) -> Self {
-        GroupTarget { shards, outputs: Outputs::default(), delivered: None, publisher: None }
+        GroupTarget {
+            shards,
+            outputs: Outputs::default(),
+            delivered: None,
+            merged_bytes: MERGED_BYTES_MAX,
+            publisher: None,
+        }
     }
 
     /// Gives the publisher the next checkpoints that have records.
     fn offer(&mut self, publisher: &mut dyn GroupPublisher, ledger: &mut Ledger) -> Result<Remainder> {
         let mut backlog = StoredBacklog::new(&ledger.store, &self.shards, &self.outputs, &ledger.published);
-        let has_more = backlog.truncate(self.delivered, MERGED_BYTES_MAX);
+        let has_more = backlog.truncate(self.delivered, self.merged_bytes);
         let pending = backlog.pending();
         let Some(&(epoch, _)) = pending.last() else {
             // Restored records that turn out to be published must not count as a backlog.
@@ -70,7 +85,11 @@ impl GroupTarget {
         };
 
         let _span = tracing::debug_span!("publish checkpoint", step = ledger.step(0), epoch).entered();
+        let start = ledger.context.clock.monotonic();
         publisher.publish(&backlog)?;
+        let elapsed = ledger.context.clock.monotonic().saturating_sub(start);
+        let affordable = backlog.bytes() as f64 * MERGED_TIME_MAX.div_duration_f64(elapsed);
+        self.merged_bytes = (affordable as u64).clamp(1, MERGED_BYTES_MAX);
         self.delivered = self.delivered.max(Some(epoch));
         for (_, shard) in &pending {
             ledger.published[*shard] = publisher.published(*shard);

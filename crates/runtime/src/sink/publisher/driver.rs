@@ -1,25 +1,22 @@
-//! Runs a publisher in a dataflow. It tells the machine the events and the time, hands its jobs to a thread, and shows its state.
+//! Drives one publisher on its worker. It tells the machine the events and the time, hands its jobs to a thread, and shows its state.
 
 use super::ledger::{Origin, ShardId};
 use super::machine::{Action, End, Job, Machine, Progress, Rules};
+use super::operator::{Receipt, Receipts, Setup};
 use super::target::{Outcome, Target, attempts};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::metrics::StepCounters;
 use crate::process::io_thread::IoThread;
 use crate::state::step_checkpoint::SharedOutbox;
-use crate::steps::poller::Poller;
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros};
 use highwater_plan::StepId;
-use std::collections::BTreeMap;
+use highwater_start::inheritance::Inheritance;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
-use timely::container::CapacityContainerBuilder;
-use timely::dataflow::Stream;
-use timely::dataflow::channels::pact::Pipeline;
-use timely::dataflow::operators::generic::OutputBuilder;
-use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use tracing::warn;
 
 pub type Piece<A> = <<A as Adapter>::Target as Target>::Piece;
@@ -34,11 +31,23 @@ pub trait Adapter: 'static {
     const NAME: &str;
     /// False if the publisher only prepares files for another one, which moves the markers and shows whether the sink has worked.
     const OWNS_MARKERS: bool = true;
+    /// True if it publishes the rows of all workers.
+    const IS_SHARED: bool;
 
     /// Returns the checkpoint up to which the target can be given all records, if the message has changed that.
     fn on_message(&mut self, message: Self::Message) -> Option<Epoch>;
     fn next_piece(&mut self) -> Option<Piece<Self>>;
     fn on_success(&mut self, progress: &Progress, notice: Option<&Notice<Self>>);
+    /// The first checkpoint that may have records which the target has not taken. None if it has all committed ones.
+    fn first_untaken(&self) -> Option<Epoch>;
+    /// True if the next piece has to wait for other publishers.
+    fn must_wait(&self) -> bool {
+        false
+    }
+    /// True if only an earlier run had its shard, so that it ends with the records that it has inherited.
+    fn is_retiring(&self) -> bool {
+        false
+    }
     /// See [`Rules::check_interval`].
     fn check_interval(&self) -> Option<Duration> {
         None
@@ -49,53 +58,24 @@ pub trait Adapter: 'static {
     }
 }
 
-/// The things from which the publishers of a worker are built.
-pub struct Setup<'a> {
-    pub local: &'a Local,
-    pub checkpoints: &'a Checkpoints,
-    /// The outbox of each exactly-once sink of which the worker has a shard.
-    pub outboxes: &'a BTreeMap<StepId, SharedOutbox>,
+/// When a driver needs its next turn, the earliest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Turn {
+    After(Duration),
+    WhenWoken,
+    Never,
 }
 
-/// Builds the operator of a publisher. On a worker without the `driver` it does nothing, but all workers need the same dataflow.
-pub fn operator<'scope, A: Adapter>(
-    input: Stream<'scope, Epoch, Vec<A::Message>>,
-    step: &str,
-    mut driver: Option<Driver<A>>,
-) -> Stream<'scope, Epoch, Vec<Notice<A>>> {
-    let scope = input.scope();
-    let mut builder = OperatorBuilder::new(format!("{} {step}", A::NAME), scope);
-    let mut input = builder.new_input(input, Pipeline);
-    let (output, notices) = builder.new_output();
-    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<Notice<A>>>> = OutputBuilder::from(output);
-    let mut poller = Poller::new(scope, builder.operator_info().address);
-    driver.iter().for_each(|driver| driver.thread.wake_with(poller.waker()));
+/// The messages of a turn.
+pub struct Outputs<N> {
+    pub notices: Vec<N>,
+    pub receipts: Receipts,
+}
 
-    builder.build(move |mut capabilities| {
-        // The capability keeps the run from ending before everything is published.
-        let mut held = capabilities.pop().filter(|_| driver.is_some());
-        move |frontiers| {
-            let Some((driver, capability)) = driver.as_mut().zip(held.as_ref()) else {
-                return input.for_each(|_, _| {});
-            };
-            input.for_each(|_, messages| messages.drain(..).for_each(|message| driver.on_message(message)));
-            let send = |notice| output.activate().session_with_builder(capability).give(notice);
-            match driver.advance(frontiers[0].frontier().is_empty(), send) {
-                Ok(Action::Attempt(job)) => {
-                    driver.thread.submit(job);
-                    poller.sleep();
-                }
-                Ok(Action::Wait) => poller.sleep(),
-                Ok(Action::Pause(pause)) => poller.rest(pause),
-                Ok(Action::Finish) => held = None,
-                Err(error) => {
-                    driver.local.control.fail(error);
-                    held = None;
-                }
-            }
-        }
-    });
-    notices
+impl<N> Default for Outputs<N> {
+    fn default() -> Self {
+        Outputs { notices: Vec::new(), receipts: Vec::new() }
+    }
 }
 
 /// A publisher on its worker.
@@ -103,6 +83,7 @@ pub struct Driver<A: Adapter> {
     machine: Machine,
     adapter: A,
     thread: IoThread<Job<Piece<A>>, Outcome<Notice<A>>>,
+    shards: Vec<ShardId>,
     /// For each shard whose marker the publisher owns, its outbox and its number.
     outboxes: Vec<(SharedOutbox, u32)>,
     local: Local,
@@ -112,42 +93,48 @@ pub struct Driver<A: Adapter> {
     /// True while the run waits for this publisher before it counts as having worked.
     is_untried: bool,
     busy_since: Option<Micros>,
+    /// The sinks that another copy of the pipeline was seen writing.
+    shared_sinks: BTreeSet<StepId>,
 }
 
 impl<A: Adapter> Driver<A> {
     /// The publisher of `shards`.
-    pub fn new(adapter: A, target: A::Target, shards: &[ShardId], setup: &Setup) -> Self {
-        let Setup { local, checkpoints, outboxes } = *setup;
-        let Checkpoints { store, beginning, .. } = checkpoints;
-        let origin = Origin {
-            local,
-            store,
-            beginning,
-            committed: beginning.first.checked_sub(1),
-            targets: &beginning.targets,
-            sinks: beginning.manifest.as_ref().map_or(&[], |manifest| &manifest.sinks),
-        };
-        let ledger = origin.ledger(shards);
+    pub fn new(adapter: A, target: A::Target, shards: &[ShardId], setup: &Setup, inheritance: &Inheritance) -> Self {
+        let Setup { local, checkpoints, outboxes, .. } = setup;
+        let Checkpoints { store, beginning, .. } = checkpoints.as_ref();
+        let (first, sinks) = (inheritance.first, &inheritance.sinks);
+        let ledger = Origin { local, store, beginning, first, targets: &beginning.targets, sinks }.ledger(shards);
         let rules = Rules {
             table: ledger.only_table(),
-            first_epoch: beginning.first,
+            first_epoch: first,
             check_interval: adapter.check_interval(),
             skips_refused: beginning.skip_refused,
             deadline: None,
         };
+        let mut machine = Machine::new(rules, ledger.published.clone());
+        if adapter.is_retiring() {
+            machine.on_end(End::Stopped);
+        }
 
-        let thread = checkpoints.threads.assign(A::NAME, ledger.sink(0));
         let owned = shards.iter().filter(|_| A::OWNS_MARKERS);
+        let owned = Vec::from_iter(owned.filter_map(|(id, shard)| Some((outboxes.get(id)?.clone(), *shard as u32))));
+        if let Some((outbox, _)) = owned.first() {
+            let lineage = Arc::clone(&ledger.lineage);
+            outbox.borrow_mut().unchecked.push(Box::new(move || lineage.report().to_vec()));
+        }
+        let thread = checkpoints.threads.assign(A::NAME, ledger.sink(0));
         let driver = Driver {
-            machine: Machine::new(rules, ledger.published.clone()),
+            machine,
+            is_untried: A::OWNS_MARKERS && !adapter.is_retiring(),
             adapter,
             table: ledger.sink(0).table.clone(),
             thread: IoThread::on_thread(thread, &checkpoints.offload, attempts(target, ledger)),
-            outboxes: owned.map(|(id, shard)| (outboxes[id].clone(), *shard as u32)).collect(),
+            shards: shards.to_vec(),
+            outboxes: owned,
             local: local.clone(),
             counters: local.counters(shards[0].0),
-            is_untried: A::OWNS_MARKERS,
             busy_since: None,
+            shared_sinks: BTreeSet::new(),
         };
 
         // A checkpoint may be taken before the target answers, and must not forget the restored progress.
@@ -159,29 +146,43 @@ impl<A: Adapter> Driver<A> {
         driver
     }
 
-    fn on_message(&mut self, message: A::Message) {
+    pub(super) fn wake_with(&self, waker: Waker) {
+        self.thread.wake_with(waker);
+    }
+
+    pub(super) fn on_message(&mut self, message: A::Message) {
         if let Some(epoch) = self.adapter.on_message(message) {
             self.machine.on_commit(epoch);
         }
     }
 
-    /// Tells the machine what has happened since the last call, and returns its decision. `is_last` is true if no message will follow.
-    fn advance(&mut self, is_last: bool, send: impl FnMut(Notice<A>)) -> Result<Action<Piece<A>>> {
-        if self.local.control.failed() {
-            return Ok(Action::Finish);
-        }
-        // Opening the target would fence the primary's publisher.
-        if self.local.is_following() {
-            return Ok(Action::Wait);
-        }
+    /// The first epoch whose records the target may lack.
+    pub(super) fn frontier(&self) -> Epoch {
+        self.adapter.first_untaken().unwrap_or(self.machine.next_epoch())
+    }
 
+    /// The last checkpoint that readers of the target are known to see.
+    pub(super) fn visible(&self) -> Option<Epoch> {
+        if self.has_retired() { Some(Epoch::MAX) } else { self.machine.visible() }
+    }
+
+    pub(super) fn has_retired(&self) -> bool {
+        self.adapter.is_retiring() && self.machine.has_finished()
+    }
+
+    /// Tells the machine what has happened since the last call, and does what it decides. `is_last` is true if no message will follow.
+    pub(super) fn advance(&mut self, is_last: bool, outputs: &mut Outputs<Notice<A>>) -> Result<Turn> {
+        if self.local.control.failed() {
+            return Ok(Turn::Never);
+        }
         let outcome = self.thread.poll().map_err(|error| self.machine.locate(error))?;
         let now = self.local.context.clock.monotonic();
         match outcome {
             Some(Ok((progress, notice))) => {
                 self.adapter.on_success(&progress, notice.as_ref());
+                self.show_findings(&progress, &mut outputs.receipts);
                 self.on_success(progress, now);
-                notice.into_iter().for_each(send);
+                outputs.notices.extend(notice);
             }
             Some(Err(failure)) => {
                 if let Some(error) = self.machine.on_failure(failure, now)? {
@@ -193,14 +194,21 @@ impl<A: Adapter> Driver<A> {
             None => {}
         }
 
+        // The last checkpoint has the progress until now, and the successor goes on from there.
+        if self.local.deliveries.is_left(self.shards[0].0) {
+            return Ok(Turn::Never);
+        }
         if self.adapter.take_has_advanced() {
             self.machine.on_advance();
         }
         if leaves_rest_to_next_run(&self.local) {
             self.machine.on_stopping(now)?;
         }
-        if is_last {
+        if is_last && !self.adapter.is_retiring() {
             self.machine.on_end(if self.local.ended.get() { End::InputEnded } else { End::Stopped });
+        }
+        if !self.machine.is_busy() && self.adapter.must_wait() {
+            return Ok(Turn::WhenWoken);
         }
 
         let action = self.machine.next_action(now, || self.adapter.next_piece());
@@ -208,7 +216,15 @@ impl<A: Adapter> Driver<A> {
             let since = *self.busy_since.get_or_insert_with(|| self.local.context.clock.wall());
             self.counters.publishing().busy_since.get_or_insert(since);
         }
-        Ok(action)
+        Ok(match action {
+            Action::Attempt(job) => {
+                self.thread.submit(job);
+                Turn::WhenWoken
+            }
+            Action::Wait => Turn::WhenWoken,
+            Action::Pause(pause) => Turn::After(pause),
+            Action::Finish => Turn::Never,
+        })
     }
 
     fn on_success(&mut self, progress: Progress, now: Duration) {
@@ -216,7 +232,7 @@ impl<A: Adapter> Driver<A> {
         self.machine.on_success(progress, now);
         self.report_published();
 
-        // The two publishers of a lake table on worker 0 share their counters, so each clears only what it has set.
+        // Several publishers on a worker may share their counters, so each clears only what it has set.
         if was_retrying && !self.machine.is_retrying() {
             self.counters.set_retry(None, 0);
         }
@@ -228,6 +244,27 @@ impl<A: Adapter> Driver<A> {
             self.local.control.on_first_publish();
             self.counters.publishing().is_untried = false;
         }
+    }
+
+    /// Counts the rows that an attempt has left out, and shows the sinks that another copy of the pipeline writes.
+    fn show_findings(&mut self, progress: &Progress, receipts: &mut Receipts) {
+        let Local { context, plan, .. } = &self.local;
+        for (index, rows) in &progress.skipped {
+            let (id, shard) = self.shards[*index];
+            receipts.push(((shard % context.workers) as u64, Receipt::Skipped(id, *rows)));
+        }
+
+        let now = context.clock.wall();
+        let seen = BTreeSet::from_iter(progress.other_copies.iter().map(|index| self.shards[*index].0));
+        seen.iter().for_each(|id| self.local.counters(*id).account().on_other_copy(now));
+        if let Some(id) = seen.difference(&self.shared_sinks).next() {
+            warn!(
+                step = plan.steps[*id].name,
+                "another pipeline of this name, with another checkpoint store, writes the same target, so rows may arrive twice"
+            );
+        }
+        self.shared_sinks.extend(seen);
+        self.shared_sinks.retain(|id| self.local.counters(*id).account().has_other_copy(now));
     }
 
     /// Tells the next checkpoint how far each shard is published, so that it drops those records.

@@ -1,10 +1,14 @@
 //! A publisher's bookkeeping: the last published checkpoint of each shard, and the refused records that are skipped.
 
+use super::lineage::Lineage;
 use super::machine::{Failure, Progress, Refusal, check_history, check_not_ahead, count_records, within_table};
+use super::other_copies::OtherCopies;
+use super::read_ahead::ReadAhead;
 use crate::context::local::Local;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{SinkState, StoredTarget, Targets};
-use highwater_checkpoint::object::{self, ObjectRef, Section};
+use highwater_checkpoint::markers::MarkerCheck;
+use highwater_checkpoint::object::{ObjectRef, Section};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, RefusedRecords, ShardName, Staging};
@@ -13,6 +17,8 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Plan, SinkStep, StepId};
 use highwater_start::beginning::Beginning;
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::sync::Arc;
 use tracing::{info, warn};
 
@@ -24,8 +30,8 @@ pub struct Origin<'a> {
     pub local: &'a Local,
     pub store: &'a Store,
     pub beginning: &'a Beginning,
-    /// The last checkpoint that is known to be committed.
-    pub committed: Option<Epoch>,
+    /// The first epoch of the generation.
+    pub first: Epoch,
     pub targets: &'a Targets,
     /// The checkpoints that the markers must have reached.
     pub sinks: &'a [SinkState],
@@ -39,16 +45,26 @@ impl Origin<'_> {
             let target = self.targets.present.get(&plan.steps[id].name);
             shard_name(plan, sink_step(plan, id), target, &self.beginning.incarnation, shard)
         };
-        let published = |&(id, shard): &ShardId| {
-            *self.sinks.iter().find(|sink| sink.step == plan.steps[id].name)?.shards.get(shard)?
+        let states = HashMap::<_, _>::from_iter(self.sinks.iter().map(|sink| (&sink.step, sink)));
+        let published = |&(id, shard): &ShardId| *states.get(&plan.steps[id].name)?.shards.get(shard)?;
+        let check = |&(id, shard): &ShardId| {
+            let (step, shard) = (plan.steps[id].name.clone(), shard as u32);
+            let first = states.get(&step).and_then(|state| state.unchecked.get(&shard)).unwrap_or(&self.first);
+            MarkerCheck { step, shard, first: *first }
         };
+        let has_markers = sink_step(plan, shards[0].0).sink.staging().is_some_and(|staging| !staging.repeats());
+        let is_needless = !has_markers || self.beginning.generation == 1;
         Ledger {
             store: self.store.clone(),
             context: self.local.context.clone(),
             names: shards.iter().map(name).collect(),
             published: shards.iter().map(published).collect(),
             left_out: Vec::new(),
-            committed: self.committed,
+            committed: self.first.checked_sub(1),
+            lineage: Arc::new(Lineage::new(self.first, shards.iter().map(check).collect(), is_needless)),
+            read_ahead: RefCell::default(),
+            other_copies: OtherCopies::default(),
+            findings: Progress::default(),
             steps: shards.iter().map(|(id, _)| *id).collect(),
             plan: Arc::clone(plan),
             generation: self.beginning.generation,
@@ -68,6 +84,11 @@ pub struct Ledger {
     pub left_out: Vec<(usize, RefusedRecords)>,
     /// The last checkpoint that is known to be committed.
     pub(super) committed: Option<Epoch>,
+    pub(super) lineage: Arc<Lineage>,
+    read_ahead: RefCell<ReadAhead>,
+    other_copies: OtherCopies,
+    /// The skipped records and other copies that the next success reports.
+    findings: Progress,
     /// For each shard, the step of its sink.
     steps: Vec<StepId>,
     plan: Arc<Plan>,
@@ -121,7 +142,11 @@ impl Ledger {
             log.expect_newest(self.generation)?;
             self.committed = self.committed.max(log.last_epoch());
         }
-        check_not_ahead(newest, self.committed)?;
+        if self.lineage.has_passed() {
+            check_not_ahead(newest, self.committed)?;
+        } else {
+            self.lineage.compare(markers, &self.store)?;
+        }
 
         for (shard, marker) in markers.iter().enumerate() {
             if let Err(error) = check_history(*marker, self.published[shard])
@@ -139,14 +164,33 @@ impl Ledger {
         Ok(())
     }
 
-    /// The records that `object` has for `shard`.
-    pub fn read_records(&self, shard: usize, object: &ObjectRef) -> Result<Vec<Batch>> {
+    /// Looks for another copy of the pipeline among the markers that `read` returns, unless that was done a moment ago.
+    pub fn watch_other_copies(&mut self, read: impl FnOnce() -> Vec<(ShardName, Epoch)>) {
+        let tables = self.other_copies.look(self.context.clock.monotonic(), read);
+        let shards = self.names.iter().enumerate().filter(|(_, name)| tables.contains(&name.table));
+        self.findings.other_copies.extend(shards.map(|(index, _)| index));
+    }
+
+    /// Adds to `progress` what was found since the last success.
+    pub(super) fn with_findings(&mut self, progress: Progress) -> Progress {
+        let Progress { skipped, other_copies, .. } = std::mem::take(&mut self.findings);
+        Progress { skipped, other_copies, ..progress }
+    }
+
+    /// The records that `object` has for `shard`. The `upcoming` objects are asked for next.
+    pub fn read_records<'a>(
+        &self,
+        shard: usize,
+        object: &'a ObjectRef,
+        upcoming: impl Iterator<Item = &'a ObjectRef>,
+    ) -> Result<Vec<Batch>> {
         let wanted = (self.step(shard), self.names[shard].shard);
         let of_shard = |section| match section {
             Section::Output { step, shard, records } if (step.as_str(), shard as usize) == wanted => records,
             _ => Vec::new(),
         };
-        Ok(object::read_outputs(&self.store, object)?.into_iter().flat_map(of_shard).collect())
+        let sections = self.read_ahead.borrow_mut().read(&self.store, object, upcoming)?;
+        Ok(sections.into_iter().flat_map(of_shard).collect())
     }
 
     /// The failure of a connector's publisher with `error`. `refused` asks the publisher for the records that have caused it.
@@ -183,6 +227,7 @@ impl Ledger {
                 reason: format!("{}: {error}", count_records(&refused)),
             };
             Log::read(&self.store)?.append(self.generation, skipped)?;
+            self.findings.skipped.push((index, numbers.len() as u64));
             self.left_out.push((index, refused));
         }
         Ok(())

@@ -92,7 +92,13 @@ pub struct Progress {
     pub delivered: Option<Epoch>,
     /// For each shard, the last checkpoint that is known to be published.
     pub published: Vec<Option<Epoch>>,
+    /// The last checkpoint up to which readers see all records, if that is known.
+    pub visible: Option<Epoch>,
     pub remainder: Remainder,
+    /// The numbers of the records that were left out since the last success, each with the index of its shard.
+    pub skipped: Vec<(usize, u64)>,
+    /// The indexes of the shards whose tables another copy of the pipeline has just written.
+    pub other_copies: Vec<usize>,
     /// True if the work itself has done all that a check of the target would.
     pub has_checked: bool,
 }
@@ -218,6 +224,20 @@ impl Machine {
         &self.progress.published
     }
 
+    /// See [`Progress::visible`].
+    pub fn visible(&self) -> Option<Epoch> {
+        self.progress.visible
+    }
+
+    /// The first epoch that is not known to be committed.
+    pub fn next_epoch(&self) -> Epoch {
+        self.rules.first_epoch.max(self.committed.map_or(0, |epoch| epoch + 1))
+    }
+
+    pub fn has_finished(&self) -> bool {
+        matches!(self.phase, Phase::Finished)
+    }
+
     pub fn on_commit(&mut self, epoch: Epoch) {
         self.committed = self.committed.max(Some(epoch));
     }
@@ -261,7 +281,7 @@ impl Machine {
             // A file that waits for the end of the input stays open at a stop.
             (Some(_), Remainder::None | Remainder::OpenFile) => Phase::Finished,
         };
-        self.progress = progress;
+        self.progress = Progress { visible: progress.visible.max(self.progress.visible), ..progress };
     }
 
     /// Returns the error if it is that of an outage, after which the task is repeated. Fails if the run has to end.
@@ -361,7 +381,7 @@ pub fn check_not_ahead(marker: Option<Epoch>, committed: Option<Epoch>) -> Resul
     let Some(ahead) = marker.filter(|_| marker > committed) else { return Ok(()) };
     let last = committed.map_or("has none yet".to_owned(), |epoch| format!("ends with {epoch}"));
     Err(Error::invalid(format!("checkpoint {ahead} is already published in the target system, but the store's log {last}"))
-        .help("was the store restored from a backup? the pipeline's new output would not be written: start with a new checkpoint store"))
+        .help("was the store restored from a backup? the pipeline's new output would not be written: go back to a savepoint of the backup with --from-savepoint, which writes the rows since then again; or start with a new checkpoint store"))
 }
 
 /// The number of `refused` records with its unit, for messages.

@@ -29,9 +29,12 @@ pub fn attempts<T: Target>(
         let mut piece = piece.or(unfinished.take());
         let recorded = leave_out.map_or(Ok(()), |refusal| ledger.leave_out(*refusal));
         let outcome = recorded.map_err(Failure::from).and_then(|()| target.attempt(task, piece.as_mut(), &mut ledger));
-        outcome.map_err(|failure| {
-            unfinished = piece;
-            ledger.explain(failure)
-        })
+        match outcome {
+            Ok((progress, notice)) => Ok((ledger.with_findings(progress), notice)),
+            Err(failure) => {
+                unfinished = piece;
+                Err(ledger.explain(failure))
+            }
+        }
     }
 }

@@ -24,11 +24,12 @@ pub(super) struct CommitAdapter {
     prepared: Vec<Option<Committable>>,
     /// True from when the target gets a cut until it has maintained the table after it.
     is_in_cut: bool,
+    delivered: Option<Epoch>,
 }
 
 impl CommitAdapter {
     pub fn new(cuts: Rc<RefCell<Cuts>>, shards: usize) -> Self {
-        CommitAdapter { cuts, written: vec![None; shards], prepared: Vec::new(), is_in_cut: false }
+        CommitAdapter { cuts, written: vec![None; shards], prepared: Vec::new(), is_in_cut: false, delivered: None }
     }
 }
 
@@ -36,6 +37,7 @@ impl Adapter for CommitAdapter {
     type Message = Notice;
     type Target = CommitTarget;
     const NAME: &str = "commit table";
+    const IS_SHARED: bool = true;
 
     fn on_message(&mut self, Notice { shard, epoch, files }: Notice) -> Option<Epoch> {
         let full_shards = &mut self.cuts.borrow_mut().full_shards;
@@ -61,6 +63,7 @@ impl Adapter for CommitAdapter {
     }
 
     fn on_success(&mut self, progress: &Progress, _: Option<&()>) {
+        self.delivered = progress.delivered;
         let mut cuts = self.cuts.borrow_mut();
         if !cuts.has_resumed {
             cuts.markers = Some(progress.published.clone());
@@ -69,6 +72,10 @@ impl Adapter for CommitAdapter {
             self.is_in_cut = false;
             cuts.is_committing = false;
         }
+    }
+
+    fn first_untaken(&self) -> Option<Epoch> {
+        Some(self.delivered.map_or(0, |epoch| epoch + 1))
     }
 
     /// History also expires while nothing is committed.
@@ -106,7 +113,10 @@ impl Target for CommitTarget {
 
         ledger.published = markers(committer.as_ref(), ledger);
         let remainder = if self.is_maintenance_due { Remainder::Ready } else { Remainder::None };
-        Ok((Progress { remainder, has_checked: maintains, ..ledger.progress(task.committed) }, None))
+        // All shards commit up to the same checkpoint, but only those with records move their markers.
+        let visible = ledger.published.iter().copied().max().flatten();
+        ledger.watch_other_copies(|| committer.other_markers());
+        Ok((Progress { remainder, visible, has_checked: maintains, ..ledger.progress(task.committed) }, None))
     }
 }
 
@@ -121,7 +131,7 @@ impl Target for LeftoverTarget<'_> {
         let mut committer = open(ledger)?;
         let mut committables = Vec::new();
         for shard in 0..ledger.names.len() {
-            let staged = Staged::of_shard(self.0, ledger.step(shard), shard);
+            let staged = Staged::of_shard(self.0, &[], ledger.step(shard), shard);
             let mut writer = Writer::default();
             writer.write(&mut Backlog::of(staged, committer.published(shard)), shard, ledger)?;
             committables.extend(writer.prepare(shard)?);

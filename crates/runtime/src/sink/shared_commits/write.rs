@@ -38,6 +38,7 @@ impl Adapter for WriteAdapter {
     type Target = Writer;
     const NAME: &str = "publish";
     const OWNS_MARKERS: bool = false;
+    const IS_SHARED: bool = false;
 
     fn on_message(&mut self, (_, order): (u64, Order)) -> Option<Epoch> {
         match order {
@@ -60,6 +61,11 @@ impl Adapter for WriteAdapter {
             self.outbox.on_delivery(matches!(notice.files, Files::Open | Files::Full));
         }
     }
+
+    /// The committer knows that for all shards.
+    fn first_untaken(&self) -> Option<Epoch> {
+        None
+    }
 }
 
 /// Records that are still to be written, in order, each with its checkpoint.
@@ -80,6 +86,10 @@ impl Backlog {
             backlog.extend(stored.chain(in_memory).map(|records| (staged.epoch, records)));
         }
         Backlog(backlog)
+    }
+
+    fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.0.iter().filter_map(|(_, records)| if let Records::Stored(object) = records { Some(object) } else { None })
     }
 }
 
@@ -110,7 +120,7 @@ impl Target for Writer {
 }
 
 impl Writer {
-    /// Writes and removes the records of `backlog`, which are those of the ledger's `shard`. Stored objects are read one at a time.
+    /// Writes and removes the records of `backlog`, which are those of the ledger's `shard`.
     pub fn write(&mut self, backlog: &mut Backlog, shard: usize, ledger: &Ledger) -> Result<(), Failure> {
         if self.opened.is_none() && !backlog.0.is_empty() {
             self.opened = Some(required(ledger)?.writer(&ledger.context).map_err(restart_if_fenced)?);
@@ -120,7 +130,7 @@ impl Writer {
             writer.upload().map_err(restart_if_fenced)?;
             let Some(&(epoch, ref records)) = backlog.0.front() else { return Ok(()) };
             let read = match records {
-                Records::Stored(object) => ledger.read_records(shard, object)?,
+                Records::Stored(object) => ledger.read_records(shard, object, backlog.objects())?,
                 Records::InMemory(records) => {
                     writer.write(records).map_err(Failure::Final)?;
                     self.epoch = Some(epoch);

@@ -7,6 +7,7 @@ use super::{Attempt, Pipeline, SpecRecord, State};
 use crate::cluster::features::Feature;
 use crate::cluster::record::{FollowerPhase, HandoverStep, Spec};
 use highwater_core::time::Micros;
+use highwater_start::inheritance::Successor;
 
 /// Followers that are remembered for each pipeline.
 const FOLLOWERS_MAX: usize = 8;
@@ -108,6 +109,20 @@ impl Pipeline {
         let next = self.last().map(|last| last.number + 1);
         let newest = self.followers.iter().rev();
         newest.take_while(move |follower| Some(follower.attempt.number) == next && self.is_current(&follower.attempt))
+    }
+
+    /// The run that will follow the newest attempt from its last checkpoint, if there is one.
+    pub fn successor(&self) -> Option<Successor> {
+        let spec = &self.spec.as_ref().filter(|_| self.is_wanted())?.spec;
+        let last = self.last()?;
+        let pending = spec.first_start.as_ref().filter(|options| last.first_start.as_ref() != Some(&options.key));
+        let (running, desired) = (self.definition(last.version)?, self.definition(spec.version)?);
+        let begins_elsewhere =
+            pending.is_some_and(|options| options.from_savepoint.is_some() || options.reprocess.is_some());
+        if begins_elsewhere || (&running.store, &running.stored_as) != (&desired.store, &desired.stored_as) {
+            return None;
+        }
+        Some(if last.version == spec.version { Successor::Same } else { Successor::WithSinks(desired.sinks.clone()) })
     }
 
     /// The follower that has not ended or been given up. Its servers may be gone.

@@ -1,13 +1,19 @@
 //! Diagnoses why rows that have reached a sink are not yet visible in its target.
 
-use super::{Analyzer, Cause, Detail, Reason, STALL_SECONDS};
+use super::{Analyzer, Cause, Detail, Reason, STALL_SECONDS, seconds};
 use highwater_connector::delay::DelayKind;
 use highwater_core::time::Micros;
 use highwater_runtime::metrics::Role;
-use highwater_runtime::metrics::facts::{Publishing, Release, StepFacts};
+use highwater_runtime::metrics::facts::{DeliveryFacts, Publishing, Release, StepFacts};
 
 /// Seconds after which a publisher's unfinished job is reported.
 const PUBLISH_AGE: f64 = 5.0;
+
+/// Seconds beyond the checkpoint interval after which rows that wait for their target are reported.
+const BACKLOG_AGE: f64 = 5.0;
+
+/// The number of sinks that are named for one kind of cause. A mirror may have a thousand.
+const SINKS_MAX: usize = 5;
 
 impl Analyzer<'_> {
     /// Sinks whose target delays or refuses rows, or does not respond.
@@ -27,7 +33,7 @@ impl Analyzer<'_> {
                         .since(retry.since)
                         .help("look at the broker or database that it writes to")
                 }
-                None if self.delay(id).is_some() => return None,
+                None if self.delay(id).is_some() || self.is_behind(step) => return None,
                 None => {
                     let since = self.publishing_since(step, |state| state.busy_since, PUBLISH_AGE)?;
                     let text = format!("{} waits for its target to take the rows of a checkpoint", step.name);
@@ -37,6 +43,56 @@ impl Analyzer<'_> {
             Some(cause.step(id))
         });
         self.steps().filter_map(|(id, _)| self.delay(id)).chain(stuck).collect()
+    }
+
+    /// True if committed rows of sink `step` have waited for its target for much longer than a checkpoint takes to come.
+    fn is_behind(&self, step: &StepFacts) -> bool {
+        let patience = self.0.checkpoint_interval.unwrap_or_default() + BACKLOG_AGE;
+        step.delivery().untaken_since.is_some_and(|since| since <= self.ago(patience))
+    }
+
+    /// The sinks whose targets are furthest behind.
+    pub(super) fn backlogs(&self) -> Vec<Cause> {
+        let behind = self.steps().filter(|(_, step)| self.is_behind(step));
+        let mut behind = Vec::from_iter(behind.map(|(id, step)| (id, step, step.delivery())));
+        behind.sort_by_key(|(_, _, delivery)| delivery.untaken_since);
+        let cause = |(id, step, delivery): (usize, &StepFacts, DeliveryFacts)| {
+            let rows = if delivery.waiting_rows == 1 { "row waits" } else { "rows wait" };
+            let age = seconds(delivery.waiting_seconds(self.0.at));
+            let text = format!("{} is {age} behind: {} {rows} for its target", step.name, delivery.waiting_rows);
+            let help = "speed up the target, or send it more at a time; a new version takes the waiting rows over. \
+                        The sources pause when the backlog reaches 'sink_backlog'";
+            let cause = Cause::new(Reason::SlowSink, text).detail(Detail::Backlog).step(id).help(help);
+            delivery.untaken_since.into_iter().fold(cause, Cause::since)
+        };
+        behind.into_iter().take(SINKS_MAX).map(cause).collect()
+    }
+
+    /// Sinks whose targets another copy of the pipeline writes, too.
+    pub(super) fn other_copies(&self) -> Vec<Cause> {
+        let shared = self.steps().filter(|(_, step)| step.delivery().other_copy_seen.is_some());
+        let cause = |(id, step): (usize, &StepFacts)| {
+            let text = format!(
+                "another pipeline of this name also writes the target of {}, so rows may arrive twice",
+                step.name
+            );
+            let help = "it has another checkpoint store: was the definition submitted to a second server, or started with \
+                        `highwater run`? Stop one of the two, or give them different names if both are meant to write";
+            Cause::new(Reason::CannotPublish, text).detail(Detail::OtherCopy).step(id).help(help)
+        };
+        shared.take(SINKS_MAX).map(cause).collect()
+    }
+
+    /// Sinks that have left out refused rows. The option that allows it lasts as long as the run, and so does this cause.
+    pub(super) fn skipped(&self) -> Vec<Cause> {
+        let skipping = self.steps().map(|(id, step)| (id, step, step.delivery().skipped_rows));
+        let cause = |(id, step, count): (usize, &StepFacts, u64)| {
+            let rows = if count == 1 { "row" } else { "rows" };
+            let text = format!("{} has skipped {count} {rows} that its target refused", step.name);
+            let help = "--skip-refused stays in force until the next restart; the log has the target's reasons";
+            Cause::new(Reason::BadRecords, text).detail(Detail::SkippedRows).step(id).help(help)
+        };
+        skipping.filter(|(.., count)| *count > 0).take(SINKS_MAX).map(cause).collect()
     }
 
     /// The condition for which the target of sink `id` delays its writes.
