@@ -15,6 +15,15 @@ tests:
       - { series: 'highwater_checkpoints_total{pipeline="stuck",process="0"}', values: 7x30 }
       - { series: 'highwater_step_lag_rows{pipeline="slow",step="source"}', values: 0+5000x30 }
       - { series: 'highwater_step_event_time_lag_seconds{pipeline="held",step="count"}', values: 0+60x30 }
+      # a lake's rows wait for an hour by design, and one of its commits is slow
+      - { series: 'highwater_sink_waiting_seconds{pipeline="healthy",step="sink lake"}', values: 1800+60x30 }
+      - { series: 'highwater_sink_overdue_seconds{pipeline="healthy",step="sink lake"}', values: 0x28 70 130 }
+      - { series: 'highwater_sink_overdue_seconds{pipeline="stale",step="sink hook"}', values: 0+40x30 }
+      - { series: 'highwater_sink_skipped_rows_total{pipeline="healthy",step="sink hook"}', values: 0x5 3x24 }
+      - { series: 'highwater_sink_skipped_rows_total{pipeline="skipping",step="sink hook"}', values: 1x25 2x4 }
+      - { series: 'highwater_sink_skipped_rows_total{pipeline="skipped-at-once",step="sink hook"}', values: _x26 1x4 }
+      - { series: 'highwater_sink_other_copy{pipeline="healthy",step="sink lake"}', values: 1x10 0x19 }
+      - { series: 'highwater_sink_other_copy{pipeline="twice",step="sink lake"}', values: 1x28 0 0 }
       - { series: 'highwater_processing_time_ahead_seconds{pipeline="healthy"}', values: 0x30 }
       - { series: 'highwater_processing_time_ahead_seconds{pipeline="ahead"}', values: 86400-60x30 }
       - { series: 'highwater_step_bad_records_total{pipeline="refusing",step="source"}', values: 0+1x30 }
@@ -43,6 +52,10 @@ tests:
           - { labels: '{alertname="HighwaterPipelineRestarts",pipeline="looping"}', value: 1 }
           - { labels: '{alertname="HighwaterNoCheckpoints",pipeline="stuck"}', value: 1 }
           - { labels: '{alertname="HighwaterFallsBehind",pipeline="slow"}', value: 1 }
+          - { labels: '{alertname="HighwaterSinkStale",pipeline="stale"}', value: 1 }
+          - { labels: '{alertname="HighwaterRowsSkipped",pipeline="skipping"}', value: 1 }
+          - { labels: '{alertname="HighwaterRowsSkipped",pipeline="skipped-at-once"}', value: 1 }
+          - { labels: '{alertname="HighwaterSecondCopy",pipeline="twice"}', value: 1 }
           - { labels: '{alertname="HighwaterWatermarkStands",pipeline="held"}', value: 1 }
           - { labels: '{alertname="HighwaterClockBehind",pipeline="ahead"}', value: 1 }
           - { labels: '{alertname="HighwaterRecordsRefused",pipeline="refusing"}', value: 1 }

@@ -85,6 +85,28 @@ groups:
         annotations:
           summary: "{{ $labels.step }} of pipeline {{ $labels.pipeline }} falls behind its input"
           description: "`highwater why {{ $labels.pipeline }}` names the step that is slow."
+      - alert: HighwaterSinkStale
+        # Unlike the age of the oldest row, this metric leaves out the checkpoint interval and the time in an open file.
+        expr: max by (pipeline, step) (highwater_sink_overdue_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Rows for {{ $labels.step }} of pipeline {{ $labels.pipeline }} are overdue by {{ $value | humanizeDuration }}"
+          description: "Its target is slow, or takes no rows. `highwater why {{ $labels.pipeline }}` names the cause, and `highwater describe {{ $labels.pipeline }}` counts the waiting rows."
+      - alert: HighwaterRowsSkipped
+        # A run often skips rows before its first scrape, so a new series counts as well.
+        expr: sum by (pipeline, step) (increase(highwater_sink_skipped_rows_total[10m]) > 0 or (highwater_sink_skipped_rows_total > 0 unless last_over_time(highwater_sink_skipped_rows_total[1h] offset 10m)))
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.step }} of pipeline {{ $labels.pipeline }} has skipped rows in the last 10 minutes"
+          description: "Its target has refused them, and --skip-refused is in force. `highwater logs {{ $labels.pipeline }}` has the reasons."
+      - alert: HighwaterSecondCopy
+        # The range bridges restarts, after which the other copy has to be noticed again.
+        expr: max by (pipeline, step) (max_over_time(highwater_sink_other_copy[5m])) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Another pipeline named {{ $labels.pipeline }} writes the target of {{ $labels.step }}"
+          description: "The target may get each row twice. Look for a server or a `highwater run` with another checkpoint store, and stop one of the two."
       - alert: HighwaterWatermarkStands
         expr: max by (pipeline, step) (highwater_step_event_time_lag_seconds) > 600
         for: 10m

@@ -1,6 +1,7 @@
 //! The counters in Prometheus' format. docs/reference/metrics.md lists them; a test compares it with what is served.
 
-use super::{Metrics, Role, SplitProgress, StepCounters, usage};
+use super::facts::{DeliveryFacts, Release};
+use super::{Metrics, Role, SplitProgress, StepCounters, StepMetrics, usage};
 use highwater_connector::table_status::TableState;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark};
@@ -31,6 +32,10 @@ enum Read {
     /// A gauge, which may have no value. The second argument is the wall clock in microseconds, from which the age of a
     /// watermark follows.
     Gauge(fn(&StepCounters, i64) -> Option<f64>),
+    /// A counter in the account of a sink's rows.
+    Delivery(fn(DeliveryFacts) -> u64),
+    /// See [`Pipeline::overdue_seconds`].
+    Overdue,
 }
 
 const ALL: &[Role] = &[Role::Source, Role::Inner, Role::Lookup, Role::Sink, Role::View];
@@ -39,7 +44,7 @@ const WITH_OUTPUT: &[Role] = &[Role::Source, Role::Inner, Role::Lookup];
 
 const WITH_WATERMARK: &[Role] = &[Role::Source, Role::Inner, Role::Lookup, Role::View];
 
-const STEPS: [Series; 24] = [
+const STEPS: [Series; 30] = [
     Series {
         name: "step_rows_in",
         about: "Rows that the step received",
@@ -184,6 +189,42 @@ const STEPS: [Series; 24] = [
         of: &[Role::View],
         read: Read::Gauge(|cells, _| Some(cells.held_bytes.load(Relaxed) as f64)),
     },
+    Series {
+        name: "sink_delivered_rows",
+        about: "Rows that have become visible in the target",
+        of: &[Role::Sink],
+        read: Read::Delivery(|delivery| delivery.delivered_rows),
+    },
+    Series {
+        name: "sink_skipped_rows",
+        about: "Rows that the target has refused, and that were skipped",
+        of: &[Role::Sink],
+        read: Read::Delivery(|delivery| delivery.skipped_rows),
+    },
+    Series {
+        name: "sink_waiting_rows",
+        about: "Rows that have reached the sink, and are not visible in the target yet",
+        of: &[Role::Sink],
+        read: Read::Gauge(|cells, _| Some(cells.delivery().waiting_rows as f64)),
+    },
+    Series {
+        name: "sink_waiting_seconds",
+        about: "Time since the oldest waiting row reached the sink",
+        of: &[Role::Sink],
+        read: Read::Gauge(|cells, wall| Some(cells.delivery().waiting_seconds(wall))),
+    },
+    Series {
+        name: "sink_overdue_seconds",
+        about: "Age of the oldest row that waits only for the target, less the checkpoint interval",
+        of: &[Role::Sink],
+        read: Read::Overdue,
+    },
+    Series {
+        name: "sink_other_copy",
+        about: "1 if another pipeline of the same name has recently written the target, otherwise 0",
+        of: &[Role::Sink],
+        read: Read::Gauge(|cells, _| Some(cells.delivery().other_copy_seen.map_or(0.0, |_| 1.0))),
+    },
 ];
 
 /// How long a split that has ended keeps its series after its last row. A followed directory has ever more of them.
@@ -234,6 +275,17 @@ impl Metrics {
 /// The metrics of a pipeline's steps and epochs.
 struct Pipeline(Arc<Metrics>);
 
+impl Pipeline {
+    /// The time for which rows of a sink have waited only because of its target.
+    fn overdue_seconds(&self, step: &StepMetrics, delivery: DeliveryFacts, now: Micros) -> f64 {
+        if step.release != Release::AtCheckpoint {
+            return delivery.waiting_seconds(now);
+        }
+        let age = delivery.untaken_since.map_or(0.0, |since| now.saturating_sub(since) as f64 / 1e6);
+        (age - self.0.checkpoint_interval.unwrap_or_default().as_secs_f64()).max(0.0)
+    }
+}
+
 impl fmt::Debug for Pipeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Pipeline").field(&self.0.pipeline).finish()
@@ -245,8 +297,8 @@ impl Collector for Pipeline {
         let wall = self.0.clock.wall();
         for series in &STEPS {
             let metric = match series.read {
-                Read::Count(_) | Read::Time(_) => MetricType::Counter,
-                Read::Gauge(_) => MetricType::Gauge,
+                Read::Count(_) | Read::Time(_) | Read::Delivery(_) => MetricType::Counter,
+                Read::Gauge(_) | Read::Overdue => MetricType::Gauge,
             };
             let mut family = encoder.encode_descriptor(series.name, series.about, None, metric)?;
             for step in self.0.steps.iter().filter(|step| series.of.contains(&step.role)) {
@@ -258,6 +310,8 @@ impl Collector for Pipeline {
                         Read::Count(cell) => count(&mut one, &cell(cells).load(Relaxed))?,
                         Read::Time(cell) => count(&mut one, &(cell(cells).load(Relaxed) as f64 / 1e9))?,
                         Read::Gauge(gauge) => gauge(cells, wall).map_or(Ok(()), |value| one.encode_gauge(&value))?,
+                        Read::Delivery(rows) => count(&mut one, &rows(cells.delivery()))?,
+                        Read::Overdue => one.encode_gauge(&self.overdue_seconds(step, cells.delivery(), wall))?,
                     }
                 }
             }

@@ -85,8 +85,9 @@ fn gauge(name: &str, help: &str, samples: impl IntoIterator<Item = String>) -> S
 fn verdict(live: &Live) -> String {
     let mut causes: BTreeMap<String, Health> = BTreeMap::new();
     for cause in &live.why {
-        // alert rules page on these gauges, which a trickle of dropped rows does not justify; a table that is set aside has its own rule
-        let health = if matches!(cause.detail, Some(Detail::SomeRows | Detail::SetAside)) {
+        // alert rules page on these gauges, which a trickle of dropped rows does not justify;
+        // skipped rows and a table that is set aside have their own rules
+        let health = if matches!(cause.detail, Some(Detail::SomeRows | Detail::SetAside | Detail::SkippedRows)) {
             Health::Healthy
         } else {
             cause.health
