@@ -1,5 +1,6 @@
 //! Commands that use the API of a server.
 
+mod accounts;
 pub(super) mod client;
 pub(super) mod context;
 mod effects;

@@ -28,7 +28,7 @@ fn fit(text: &str, width: Option<u16>) -> String {
 }
 
 /// Breaks `line` between words so that it fits into `width` columns, and indents the lines that follow.
-fn wrap(line: &str, width: usize) -> String {
+pub(super) fn wrap(line: &str, width: usize) -> String {
     let indent = " ".repeat((line.len() - line.trim_start().len()).max(4));
     let mut words = line.split(' ');
     let mut text = words.next().unwrap_or_default().to_owned();

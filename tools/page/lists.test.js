@@ -20,7 +20,7 @@ test("pipelines are found by name and status, and the address keeps the search",
   const lists = (...names) =>
     until(async () => String(await page.getByRole("rowheader").allInnerTexts()) === String(names));
   await lists("left", "orders-eu", "orders-us");
-  await page.getByRole("row", { name: "orders-eu" }).locator("[data-name=Refused]").getByText("2").waitFor();
+  await page.getByRole("row", { name: "orders-eu" }).locator("[data-name=Bad]").getByText("2").waitFor();
 
   await page.keyboard.press("/");
   assert.ok(await hasFocus(page.getByRole("searchbox")));

@@ -28,7 +28,7 @@ const VIEWS = {
     "#/pipelines/shop",
     async (page) => {
       await page.getByRole("button", { name: /GROUP BY region.*rows\/s/ }).click();
-      for (const name of ["History", "Views", "Sinks"]) await page.getByRole("region", { name }).waitFor();
+      for (const name of ["Tables", "History", "Views", "Sinks"]) await page.getByRole("region", { name }).waitFor();
     },
   ],
 };

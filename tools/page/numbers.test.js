@@ -36,6 +36,22 @@ test("a rate is that of one process, and of two samples that follow each other",
   assert.ok(rates.every(([, , lag]) => lag === null));
 });
 
+test("the rate of a sink is that of its deliveries, and unknown if its process does not count them", async () => {
+  const page = await open("#/");
+  const rates = await page.evaluate(async () => {
+    const { Samples } = await import("/page/samples.js");
+    return [(second) => ({ delivered_rows: 10 * second }), () => null].map((delivery) => {
+      const samples = new Samples();
+      for (const second of [1, 2]) {
+        const sink = { id: 0, kind: "sink", rows_in: 30 * second, busy: [0], delivery: delivery(second) };
+        samples.add({ attempt: 1, at: new Date(1e12 + second * 1000).toISOString(), steps: [sink] });
+      }
+      return samples.deliveryRate;
+    });
+  });
+  assert.deepEqual(rates, [10, null]);
+});
+
 test("numbers are short, and unknown ones a dash", async () => {
   const page = await open("#/");
   const shown = await page.evaluate(async () => {

@@ -1,13 +1,18 @@
 // The page of a pipeline: its dataflow, its rows and its history.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { appendFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
 import { ordersIn, SHOP } from "./definitions.js";
 import { api, folder, open, stop, submit, tabTo, until } from "./harness.js";
 
-test("late and refused rows are shown as text", async () => {
+/** Waits until the text of `target`, with single spaces between its cells, matches `pattern`. */
+const shows = (target, pattern) => until(async () => pattern.test((await target.innerText()).replace(/\s+/g, " ").trim()));
+
+test("late rows and bad records are counted for their table, and shown as text", async () => {
   const input = join(folder, "in.jsonl");
   appendFileSync(input, '{"n": 60000}\n<b>no JSON</b>\n');
   const definition = `CREATE TABLE t (n BIGINT, ts AS to_timestamp_millis(n), WATERMARK FOR ts AS ts) WITH (
@@ -15,10 +20,36 @@ test("late and refused rows are shown as text", async () => {
     SELECT sum(n) FROM tumble(t, ts, INTERVAL '1' SECOND) GROUP BY window_start;`;
   await submit("drops", definition);
   const page = await open("#/pipelines/drops");
-  await page.getByRole("region", { name: "Refused rows" }).getByText("<b>no JSON</b>", { exact: true }).waitFor();
+  await page.getByRole("region", { name: "Bad records" }).getByText("<b>no JSON</b>", { exact: true }).waitFor();
   await page.getByText("is over when the watermark reaches").waitFor();
   appendFileSync(input, '{"n": 7}\n');
   await page.getByRole("region", { name: "Late rows" }).getByText("n=7").waitFor();
+  await shows(page.getByRole("region", { name: "Tables" }).getByRole("row", { name: /^t / }), /^t 2 1 1$/);
+});
+
+test("rows that a target has not taken are shown as waiting, and not as delivered", async (context) => {
+  let respond;
+  const responds = new Promise((resolve) => (respond = resolve));
+  const service = createServer((_, response) => responds.then(() => response.end())).listen(0, "127.0.0.1");
+  context.after(() => service.close().closeAllConnections());
+  await once(service, "listening");
+  appendFileSync(join(folder, "held.jsonl"), '{"who":"ann","n":1}\n'.repeat(3));
+  await submit(
+    "held",
+    `${ordersIn("held.jsonl")} CREATE TABLE hook (n BIGINT)
+    WITH ('connector' = 'http', 'url' = 'http://127.0.0.1:${service.address().port}/', 'format' = 'json');
+    INSERT INTO hook SELECT n FROM orders;`,
+  );
+  const list = await open("#/");
+  await shows(list.getByRole("row", { name: "held" }).locator("[data-name=Waiting]"), /^3 \d.*s$/);
+  const page = await open("#/pipelines/held");
+  const account = page.getByRole("region", { name: "Tables" }).getByRole("row", { name: "hook" });
+  await shows(account, /^hook 0 0 3 \d.*s$/);
+  await page.getByRole("button", { name: /INSERT INTO hook.* 3 waiting/ }).waitFor();
+  await page.locator(".figures").getByText("oldest").waitFor();
+  respond();
+  await shows(account, /^hook 3 0 0 –$/);
+  await api("DELETE", "pipelines/held");
 });
 
 test("the dataflow has the definition's words, and its details have the plan's", async () => {
@@ -116,22 +147,22 @@ test("the history is there when the page opens, is read by keyboard and mouse, a
   const page = await open("#/pipelines/shop");
   const chart = page.getByRole("slider", { name: "Rows/s" });
   const { points } = await api("GET", "pipelines/shop/history");
-  const shows = (point) =>
+  const showsPoint = (point) =>
     until(async () => (await chart.getAttribute("aria-valuetext")).includes(point.at.slice(11, 19)));
   await tabTo(page, chart);
   await page.keyboard.press("ArrowLeft");
-  await shows(points.at(-2));
-  assert.match(await chart.getAttribute("aria-valuetext"), /read [\d.]+, written [\d.]+$/);
+  await showsPoint(points.at(-2));
+  assert.match(await chart.getAttribute("aria-valuetext"), /read [\d.]+, delivered [\d.]+$/);
   const shown = (name) => page.getByRole("slider", { name }).getAttribute("aria-valuetext");
   assert.match(await shown("Memory"), /[\d.]+ MB$/);
   assert.match(await shown("CPU"), /\d+ %$/);
   await page.keyboard.press("Home");
-  await shows(points[0]);
+  await showsPoint(points[0]);
   await page.getByRole("slider", { name: "State" }).getByText(points[0].at.slice(11, 19)).waitFor();
 
   await page.getByRole("button", { name: "1 h" }).click();
   await chart.hover();
-  await until(async () => (await chart.getAttribute("aria-valuetext")).endsWith("read –, written –"));
+  await until(async () => (await chart.getAttribute("aria-valuetext")).endsWith("read –, delivered –"));
 });
 
 test("the files of each version are shown as text, with those that have changed", async () => {

@@ -15,7 +15,7 @@ mod tables;
 pub mod usage;
 
 use arrow::datatypes::SchemaRef;
-use facts::{BusyShare, CheckpointFacts, Publishing, RecentWindow, Release, Retry};
+use facts::{BusyShare, CheckpointFacts, DeliveryFacts, Publishing, RecentWindow, Release, Retry};
 use highwater_connector::Sink;
 use highwater_connector::table_status::TableStatus;
 use highwater_core::time::{Clock, Epoch, Micros, Watermark};
@@ -534,14 +534,38 @@ impl Metrics {
         self.epochs_opened.load(Relaxed).saturating_sub(self.epochs_finished.load(Relaxed))
     }
 
-    /// The additive counters of this process, in a fixed order, to be summed with those of others.
+    /// The counters of this process, in a fixed order, to be combined with those of others: the additive ones of all steps, and then
+    /// the deliveries of the sinks.
     pub(crate) fn share(&self) -> Vec<u64> {
-        self.steps.iter().flat_map(StepMetrics::additive).collect()
+        let deliveries = self.steps.iter().filter(|step| step.role == Role::Sink).flat_map(|step| {
+            let DeliveryFacts { waiting_rows, waiting_since, delivered_rows, skipped_rows, .. } = step.delivery();
+            [waiting_rows, waiting_since.map_or(0, Micros::cast_unsigned), delivered_rows, skipped_rows]
+        });
+        self.steps.iter().flat_map(StepMetrics::additive).chain(deliveries).collect()
+    }
+
+    /// The delivery of step `id` in the `share` of another process. `sink` is its number among the sinks.
+    fn shared_delivery(&self, share: &[u64], id: StepId, sink: usize) -> DeliveryFacts {
+        let mut deliveries = share.get(self.steps.len() * ADDITIVE..).unwrap_or_default().chunks_exact(4);
+        let Some(&[waiting_rows, since, delivered_rows, skipped_rows]) = deliveries.nth(sink) else {
+            // The share of a very large plan is cut short. The rows that the sink has received are the best guess.
+            let delivered_rows = share.get(id * ADDITIVE).copied().unwrap_or_default();
+            return DeliveryFacts { delivered_rows, ..DeliveryFacts::default() };
+        };
+        let waiting_since = (since != 0).then_some(since.cast_signed());
+        DeliveryFacts { waiting_rows, waiting_since, delivered_rows, skipped_rows, ..DeliveryFacts::default() }
     }
 
     /// The current counters, with the `shares` of other processes added.
     pub(crate) fn snapshot(&self, shares: &[Vec<u64>]) -> Snapshot {
+        let mut sinks = 0;
         let steps = self.steps.iter().enumerate().map(|(number, step)| {
+            let mut delivery = DeliveryFacts::default();
+            if step.role == Role::Sink {
+                let others = shares.iter().map(|share| self.shared_delivery(share, number, sinks));
+                delivery = others.fold(step.delivery(), DeliveryFacts::merged);
+                sinks += 1;
+            }
             let own = step.additive();
             let sum =
                 |n: usize| own[n] + shares.iter().filter_map(|share| share.get(number * ADDITIVE + n)).sum::<u64>();
@@ -554,6 +578,7 @@ impl Metrics {
                 late_rows: sum(2),
                 lag_rows: sum(3),
                 bad_records: sum(4),
+                delivery,
                 watermark: marks.min().unwrap_or(Watermark::NONE),
             }
         });
@@ -564,6 +589,7 @@ impl Metrics {
             latencies.get((latencies.len() * share / 100).min(latencies.len().saturating_sub(1))).copied()
         };
         Snapshot {
+            at: self.clock.wall(),
             steps: steps.collect(),
             epochs_in_flight: self.epochs_in_flight(),
             epochs: self.epochs_finished.load(Relaxed),
@@ -579,6 +605,10 @@ impl StepMetrics {
     /// The step's counters on each worker that has built it, with the worker's index within the process.
     fn counters(&self) -> impl Iterator<Item = (usize, &StepCounters)> {
         self.workers.iter().enumerate().filter_map(|(place, cells)| Some((place, cells.get()?.as_ref())))
+    }
+
+    fn delivery(&self) -> DeliveryFacts {
+        self.counters().map(|(_, cells)| cells.delivery()).fold(DeliveryFacts::default(), DeliveryFacts::merged)
     }
 
     fn additive(&self) -> [u64; ADDITIVE] {
@@ -609,6 +639,8 @@ pub struct StepCost {
 /// The counters of all processes at one moment.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
+    /// The time of the wall clock.
+    pub at: Micros,
     /// The counters of each step, in the plan's order.
     pub steps: Vec<StepSnapshot>,
     /// Number of epochs that have begun and that some sink has not finished.
@@ -637,6 +669,8 @@ pub struct StepSnapshot {
     pub lag_rows: u64,
     /// Records that a source could not read, if its table tolerates them.
     pub bad_records: u64,
+    /// Of a sink: the rows that its target has, and those that wait for it.
+    pub delivery: DeliveryFacts,
     /// The watermark, as far as this process knows it.
     pub watermark: Watermark,
 }
@@ -645,6 +679,11 @@ impl Snapshot {
     /// Rows of all steps of kind `role`.
     pub fn rows(&self, role: Role) -> u64 {
         self.steps.iter().filter(|step| step.role == role).map(|step| step.rows).sum()
+    }
+
+    /// The account of the rows of all sinks.
+    pub fn delivery(&self) -> DeliveryFacts {
+        self.steps.iter().map(|step| step.delivery).fold(DeliveryFacts::default(), DeliveryFacts::merged)
     }
 
     /// Rows that came after their window had closed.

@@ -1,5 +1,6 @@
 //! The types that the API answers with, and that the command line and the page read.
 
+pub mod accounts;
 pub mod audit;
 pub(crate) mod cause;
 pub mod followers;

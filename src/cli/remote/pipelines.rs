@@ -1,5 +1,6 @@
 //! Commands about pipelines of a server: `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
 
+use super::accounts::tables_text;
 use super::client::{Client, OLDER_SERVER, ServerArguments};
 use super::effects::warn_of_outdated;
 use crate::cli::local::tables::{Table, table};
@@ -10,6 +11,7 @@ use highwater_core::time::{Clock, Rewind, SystemClock};
 use highwater_server::definition::stored_state::Removed;
 use highwater_server::definition::submission::StartOptions;
 use highwater_server::diagnosis::why::{Cause, Detail, Health};
+use highwater_server::model::accounts::TableAccount;
 use highwater_server::model::audit::AuditEntry;
 use highwater_server::model::history::History;
 use highwater_server::model::live::Live;
@@ -17,11 +19,12 @@ use highwater_server::model::view::{Details, Status, Summary};
 use highwater_server::problem::Problem;
 use highwater_server::request::StopOptions;
 use reqwest::Method;
+use serde::Serialize;
 use serde_json::json;
 use std::time::Duration;
 
-/// Time for which `ls` waits for the verdicts.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which `ls` and `describe` wait for the processes of a pipeline.
+const LIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which a stopping pipeline is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -179,9 +182,13 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
         let paths: Vec<_> = all.iter().map(|summary| ["pipelines", &summary.name, "live"]).collect();
         let mut table = table(["pipeline", "status", "for", "version", "workers", "attempt", "node", "health"]);
         let mut notes = Vec::new();
-        for (summary, live) in all.iter().zip(client.get_all::<Live>(&paths, HEALTH_TIMEOUT)) {
+        for (summary, live) in all.iter().zip(client.get_all::<Live>(&paths, LIVE_TIMEOUT)) {
             let causes = live.iter().flat_map(|live| &live.why).filter(|cause| {
-                table_detail(cause).is_some() || matches!(cause.detail, Some(Detail::Handover | Detail::Standby))
+                table_detail(cause).is_some()
+                    || matches!(
+                        cause.detail,
+                        Some(Detail::Handover | Detail::Standby | Detail::Backlog | Detail::OtherCopy)
+                    )
             });
             notes.extend(causes.map(|cause| fit_to_stdout(&format!("{}: {}", summary.name, cause.text))));
             let mut workers = match summary.processes {
@@ -217,7 +224,10 @@ fn health(live: Option<Live>) -> String {
     let Some(live) = live else { return Health::Unknown.text().to_owned() };
     let cause = live.why.iter().find(|cause| cause.health == Health::Unhealthy);
     let cause = cause.or_else(|| live.why.iter().find(|cause| table_detail(cause).is_some()));
-    cause.map_or(live.health.text().to_owned(), |cause| table_detail(cause).map_or(cause.cause.name(), Detail::name))
+    let Some(cause) = cause else { return live.health.text().to_owned() };
+    // The causes of these details have names that would mislead.
+    let detail = cause.detail.filter(|detail| matches!(detail, Detail::OtherCopy | Detail::SkippedRows));
+    detail.or(table_detail(cause)).map_or(cause.cause.name(), Detail::name)
 }
 
 /// The detail of a cause that concerns only some tables.
@@ -230,11 +240,23 @@ fn error_report(problem: &Problem, name: &str) -> String {
     report(&problem.clone().into_error().within(name), crate::cli::colour()).trim_end().to_owned()
 }
 
-/// Shows a pipeline with its history.
+/// The output of `describe`.
+#[derive(Serialize)]
+struct Description<'a> {
+    #[serde(flatten)]
+    details: &'a Details,
+    /// Empty unless a process runs the pipeline.
+    tables: &'a [TableAccount],
+}
+
+/// Shows a pipeline with its rows and its history.
 pub fn describe(arguments: &PipelineArguments) -> Result<()> {
     let client = arguments.server.client()?;
     let details: Details = client.get(&["pipelines", &arguments.name])?;
-    client.show(&details, |details| {
+    // A pipeline must stay inspectable if its process hangs.
+    let live = client.get_all::<Live>(&[["pipelines", &arguments.name, "live"]], LIVE_TIMEOUT).pop().flatten();
+    let (attempt, tables) = live.map(|live| (live.attempt, live.tables)).unwrap_or_default();
+    client.show(&Description { details: &details, tables: &tables }, |&Description { details, tables }| {
         let Details { summary, versions, attempts, checkpoint, savepoints, .. } = details;
         let mut parts = vec![headline(summary)];
         let checkpoint = checkpoint.map_or("no checkpoint yet".to_owned(), |epoch| format!("checkpoint {epoch}"));
@@ -252,6 +274,7 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
                 .map(|reason| fit_to_stdout(&format!("restarted without a handover: {reason}"))),
         );
         parts.extend(scaling_text(&client, summary));
+        parts.extend(attempt.filter(|_| !tables.is_empty()).map(|attempt| tables_text(attempt, tables)));
         let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
         for attempt in attempts.iter().take(10) {
             let run_time =

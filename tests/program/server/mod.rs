@@ -1,5 +1,6 @@
 //! `highwater server`: what is submitted to it runs until somebody stops it, whatever dies meanwhile.
 
+mod accounts;
 mod commands;
 mod container;
 mod diff;

@@ -64,6 +64,9 @@ pub struct Facts {
     /// Their memory, as the memory limit counts it.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
+    /// True if all processes count the [delivery](WorkerFacts::delivery) of their sinks. Those of release 0.4.0 do not.
+    #[serde(default)]
+    pub counts_delivery: bool,
     /// The steps, in the plan's order.
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
@@ -593,6 +596,7 @@ impl Metrics {
             tables: self.table_statuses(),
             cpu_seconds: None,
             memory_bytes: None,
+            counts_delivery: true,
             steps,
             splits,
             open_transactions: Vec::new(),
@@ -639,6 +643,7 @@ impl Facts {
         for other in processes {
             all.cpu_seconds = all.cpu_seconds.zip(other.cpu_seconds).map(|(sum, more)| sum + more);
             all.memory_bytes = all.memory_bytes.zip(other.memory_bytes).map(|(sum, more)| sum + more);
+            all.counts_delivery &= other.counts_delivery;
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);
             all.tables.extend(other.tables);

@@ -57,6 +57,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "sql.js",
     "start.js",
     "suggestions.js",
+    "tables.js",
     "views.js",
     "why.js",
     "zoom.js",

@@ -1,5 +1,6 @@
 //! The last hour of each pipeline: rates, lag, state, checkpoints, memory and CPU. The server that leads keeps it in memory.
 
+use super::accounts::Delivery;
 use super::{time, watermark};
 use crate::cluster::record::Name;
 use highwater_core::time::Micros;
@@ -42,12 +43,20 @@ pub struct Point {
     pub read: Option<f64>,
     /// Rate of the rows that sinks and materialized views were given
     pub written: Option<f64>,
+    /// Rate of the rows that have become visible in targets and materialized views
+    pub delivered: Option<f64>,
+    /// Rate of the rows that targets have refused, and that were skipped
+    pub skipped: Option<f64>,
     /// Rate of late rows
     pub late: Option<f64>,
     /// Rate of bad records
     pub refused: Option<f64>,
     /// Rows that wait to be read, if a source knows it
     pub lag: Option<u64>,
+    /// Rows that have reached a sink, and are not visible in its target yet
+    pub waiting_rows: Option<u64>,
+    /// Seconds since the oldest of them reached its sink
+    pub waiting_seconds: Option<f64>,
     /// Seconds by which the watermark is behind the wall clock
     pub watermark_delay: Option<f64>,
     /// Size of all state, in memory and on local disks
@@ -69,6 +78,8 @@ struct Counts {
     attempt: u64,
     read: u64,
     written: u64,
+    delivered: u64,
+    skipped: u64,
     late: u64,
     refused: u64,
     cpu_micros: u64,
@@ -79,11 +90,14 @@ impl Counts {
         let sum = |has_role: fn(Role) -> bool, count: fn(&WorkerFacts) -> u64| {
             facts.steps.iter().filter(|step| has_role(step.role)).flat_map(|step| &step.workers).map(count).sum()
         };
+        let delivery = Delivery::of_run(facts).unwrap_or_default();
         Counts {
             at: facts.at,
             attempt,
             read: sum(|role| role == Role::Source, |worker| worker.rows_out),
             written: sum(|role| matches!(role, Role::Sink | Role::View), |worker| worker.rows_in),
+            delivered: delivery.delivered_rows,
+            skipped: delivery.skipped_rows,
             late: sum(|_| true, |worker| worker.late_rows),
             refused: sum(|_| true, |worker| worker.refused_rows),
             cpu_micros: (facts.cpu_seconds.unwrap_or_default() * 1e6) as u64,
@@ -110,14 +124,19 @@ impl Histories {
         let workers = || facts.steps.iter().flat_map(|step| &step.workers);
         let since = before.map_or(Micros::MIN, |before| before.at);
         let checkpoints = || facts.checkpoints.iter().filter(|checkpoint| checkpoint.at > since);
+        let delivery = Delivery::of_run(facts);
         let point = Point {
             at: time(facts.at),
             attempt,
             read: rate(|counts| counts.read),
             written: rate(|counts| counts.written),
+            delivered: delivery.and(rate(|counts| counts.delivered)),
+            skipped: delivery.and(rate(|counts| counts.skipped)),
             late: rate(|counts| counts.late),
             refused: rate(|counts| counts.refused),
             lag: workers().filter_map(|worker| worker.lag).reduce(|sum, lag| sum + lag),
+            waiting_rows: delivery.map(|delivery| delivery.waiting_rows),
+            waiting_seconds: delivery.map(|delivery| delivery.waiting_seconds),
             watermark_delay: watermark(facts).map(|mark| seconds(facts.at.saturating_sub(mark))),
             state_bytes: workers().map(|worker| worker.state_bytes).sum(),
             checkpoint_duration: checkpoints().map(|checkpoint| checkpoint.duration).reduce(f64::max),

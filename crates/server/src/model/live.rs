@@ -1,12 +1,13 @@
 //! The current state of a pipeline as the API shows it: the statistics of its run, and the reasons why it waits.
 
+use super::accounts::{Delivery, TableAccount, tables};
 use super::cause::{Cause, Health};
 use super::view::{Status, Summary};
 use super::watermark;
 use highwater_connector::passwords::mask_passwords;
 use highwater_core::time::{Epoch, Micros, format_micros};
 use highwater_runtime::metrics::Role;
-use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, StepFacts, WorkerFacts};
+use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, WorkerFacts};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -31,6 +32,12 @@ pub struct Live {
     pub late_rows: Option<u64>,
     /// Records that could not be read
     pub refused_rows: Option<u64>,
+    /// The rows of all sinks and materialized views together
+    #[serde(default)]
+    pub delivery: Option<Delivery>,
+    /// The account of each table and materialized view, the sources first
+    #[serde(default)]
+    pub tables: Vec<TableAccount>,
     /// The steps, in the plan's order
     pub steps: Vec<Step>,
     /// The splits of all tables that are read
@@ -81,6 +88,9 @@ pub struct Step {
     /// Size of its state, in memory and on local disks
     #[serde(default)]
     pub state_bytes: u64,
+    /// Of a sink or a materialized view: the account of its rows
+    #[serde(default)]
+    pub delivery: Option<Delivery>,
 }
 
 /// Kind of a step
@@ -136,7 +146,8 @@ pub struct Checkpoint {
     pub bytes: u64,
 }
 
-fn step((id, facts): (usize, &StepFacts)) -> Step {
+fn step(run: &Facts, id: usize) -> Step {
+    let facts = &run.steps[id];
     let sum = |of: fn(&WorkerFacts) -> u64| facts.workers.iter().map(of).sum::<u64>();
     let some = |of: fn(&WorkerFacts) -> Option<u64>| facts.workers.iter().filter_map(of).reduce(|sum, more| sum + more);
     Step {
@@ -158,6 +169,7 @@ fn step((id, facts): (usize, &StepFacts)) -> Step {
         lag: some(|worker| worker.lag),
         state_rows: some(|worker| worker.state_rows),
         state_bytes: sum(|worker| worker.state_bytes),
+        delivery: Delivery::of_step(run, facts),
     }
 }
 
@@ -202,7 +214,9 @@ impl Live {
             watermark: facts.and_then(watermark).map(format_micros),
             late_rows: sum(|worker| worker.late_rows),
             refused_rows: sum(|worker| worker.refused_rows),
-            steps: facts.iter().flat_map(|facts| facts.steps.iter().enumerate()).map(step).collect(),
+            delivery: facts.and_then(Delivery::of_run),
+            tables: facts.map(tables).unwrap_or_default(),
+            steps: facts.iter().flat_map(|facts| (0..facts.steps.len()).map(|id| step(facts, id))).collect(),
             splits: facts.iter().flat_map(|facts| facts.splits.iter().map(|of| split(facts, of))).collect(),
             checkpoints: facts.iter().flat_map(|facts| &facts.checkpoints).map(checkpoint).collect(),
             awaits_first_publish: sum(|worker| worker.publishing.is_untried.into()).is_some_and(|count| count > 0),

@@ -4,8 +4,10 @@ use crate::cli::local::tables::terminal_width;
 use highwater_core::error::{Error, Result};
 use highwater_core::terminal::visible;
 use highwater_core::time::Watermark;
+use highwater_runtime::metrics::facts::DeliveryFacts;
 use highwater_runtime::metrics::{Role, Snapshot, StepSnapshot};
 use indicatif::{ProgressBar, ProgressStyle};
+use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, PipeWriter, Write};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -26,6 +28,12 @@ const WIDTH: usize = 80;
 
 /// Interval of the log lines about progress.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Least time over which a rate is taken. An exactly-once sink delivers its rows in bursts, one for each checkpoint.
+const RATE_WINDOW: Duration = Duration::from_secs(5);
+
+/// Seconds for which a row must have waited before its sink is pointed out. Shorter waits come and go with each checkpoint.
+pub const NOTABLE_WAIT_SECONDS: f64 = 3.0;
 
 /// The live line that this process shows now.
 static LIVE: Mutex<Option<ProgressBar>> = Mutex::new(None);
@@ -69,7 +77,8 @@ pub fn relay() -> Result<PipeWriter> {
 /// Shows the progress of a run from snapshots of its metrics.
 pub struct Progress {
     bar: Option<ProgressBar>,
-    before: Option<(Duration, Snapshot)>,
+    /// The snapshots that were shown, back to the last one before the [`RATE_WINDOW`].
+    shown: VecDeque<(Duration, Snapshot)>,
     logged: Duration,
 }
 
@@ -83,25 +92,27 @@ impl Progress {
             *LIVE.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.clone());
             bar
         });
-        Progress { bar, before: None, logged: Duration::ZERO }
+        Progress { bar, shown: VecDeque::new(), logged: Duration::ZERO }
     }
 
     /// Shows the snapshot `now`, taken `elapsed` after the start.
     pub fn show(&mut self, elapsed: Duration, now: Snapshot) {
+        while self.shown.get(1).is_some_and(|(then, _)| elapsed.saturating_sub(*then) >= RATE_WINDOW) {
+            self.shown.pop_front();
+        }
         match &self.bar {
             Some(bar) => {
                 let width = terminal_width().unwrap_or(WIDTH);
                 bar.set_message(wrapped(&self.parts(elapsed, &now, true), width.saturating_sub(MARGIN.len())));
                 bar.tick();
-                self.before = Some((elapsed, now));
             }
             None if elapsed.saturating_sub(self.logged) >= LOG_INTERVAL => {
                 tracing::info!("{}", self.parts(elapsed, &now, false).join(BETWEEN));
                 self.logged = elapsed;
-                self.before = Some((elapsed, now));
             }
-            None => {}
+            None => return,
         }
+        self.shown.push_back((elapsed, now));
     }
 
     /// Removes the live line and logs a summary of the run.
@@ -109,20 +120,16 @@ impl Progress {
         self.clear();
         let read = last.rows(Role::Source);
         let rate = read as f64 / elapsed.as_secs_f64().max(1e-9);
-        let late = match last.late_rows() {
-            0 => String::new(),
-            late => format!(", {} late", count(late)),
-        };
-        let bad = match last.bad_records() {
-            0 => String::new(),
-            bad => format!(", {} bad", count(bad)),
-        };
+        let delivery = last.delivery();
+        let mut parts = vec![format!("{} written", count(delivery.delivered_rows))];
+        parts.extend((delivery.waiting_rows > 0).then(|| format!("{} left waiting", count(delivery.waiting_rows))));
+        parts.extend(dropped(last));
         tracing::info!(
-            "{outcome} after {}: {} rows read ({}/s), {} written{late}{bad}",
+            "{outcome} after {}: {} rows read ({}/s), {}",
             duration(elapsed),
             count(read),
             short(rate),
-            count(last.rows(Role::Sink)),
+            parts.join(", "),
         );
     }
 
@@ -138,20 +145,29 @@ impl Progress {
     fn parts(&self, elapsed: Duration, now: &Snapshot, compact: bool) -> Vec<String> {
         let mut parts = vec![duration(elapsed)];
         let rate_of = |number: usize| {
-            let (since, rows) =
-                self.before.as_ref().map_or((Duration::ZERO, 0), |(then, before)| (*then, before.steps[number].rows));
-            now.steps[number].rows.saturating_sub(rows) as f64 / elapsed.saturating_sub(since).as_secs_f64().max(1e-3)
+            let (since, before) =
+                self.shown.front().map_or((Duration::ZERO, 0), |(then, before)| (*then, rows(&before.steps[number])));
+            rows(&now.steps[number]).saturating_sub(before) as f64
+                / elapsed.saturating_sub(since).as_secs_f64().max(1e-3)
+        };
+        let waiting = |delivery: DeliveryFacts| match delivery.waiting_seconds(now.at) {
+            ..NOTABLE_WAIT_SECONDS => String::new(),
+            seconds => {
+                format!(" ({} waiting, oldest {})", short(delivery.waiting_rows as f64), short_duration(seconds))
+            }
         };
         for (role, arrow) in [(Role::Source, "←"), (Role::Sink, "→")] {
             let numbers = Vec::from_iter((0..now.steps.len()).filter(|number| now.steps[*number].role == role));
             if numbers.len() > NAMED_TABLES_MAX {
                 let rate: f64 = numbers.iter().copied().map(rate_of).sum();
-                parts.push(format!("{arrow} {} tables {} rows/s", numbers.len(), short(rate)));
+                let backlog = if role == Role::Sink { waiting(now.delivery()) } else { String::new() };
+                parts.push(format!("{arrow} {} tables {} rows/s{backlog}", numbers.len(), short(rate)));
                 continue;
             }
             for number in numbers {
                 let step = &now.steps[number];
-                parts.push(format!("{arrow} {} {} rows/s{}", visible(table(step)), short(rate_of(number)), lag(step)));
+                let backlog = if role == Role::Sink { waiting(step.delivery) } else { lag(step) };
+                parts.push(format!("{arrow} {} {} rows/s{backlog}", visible(table(step)), short(rate_of(number))));
             }
         }
         let marks = now.steps.iter().filter(|step| step.role == Role::Source).map(|step| step.watermark);
@@ -161,12 +177,7 @@ impl Progress {
             parts.push(format!("watermark {second}"));
         }
         parts.push(format!("{} epochs in flight", now.epochs_in_flight));
-        if now.late_rows() > 0 {
-            parts.push(format!("{} late", count(now.late_rows())));
-        }
-        if now.bad_records() > 0 {
-            parts.push(format!("{} bad", count(now.bad_records())));
-        }
+        parts.extend(dropped(now));
         parts
     }
 }
@@ -205,6 +216,21 @@ fn table(step: &StepSnapshot) -> &str {
     step.name.split_once(' ').map_or(step.name.as_str(), |(_, table)| table)
 }
 
+/// The rows that a source has read, or that a sink has delivered.
+fn rows(step: &StepSnapshot) -> u64 {
+    if step.role == Role::Sink { step.delivery.delivered_rows } else { step.rows }
+}
+
+/// The numbers of rows that no target gets, for each reason that has occurred.
+fn dropped(snapshot: &Snapshot) -> impl Iterator<Item = String> {
+    let reasons = [
+        (snapshot.late_rows(), "late"),
+        (snapshot.bad_records(), "bad"),
+        (snapshot.delivery().skipped_rows, "skipped"),
+    ];
+    reasons.into_iter().filter(|(rows, _)| *rows > 0).map(|(rows, reason)| format!("{} {reason}", count(rows)))
+}
+
 fn lag(step: &StepSnapshot) -> String {
     if step.lag_rows > 0 { format!(" (lag {})", short(step.lag_rows as f64)) } else { String::new() }
 }
@@ -216,6 +242,16 @@ pub fn duration(elapsed: Duration) -> String {
         format!("{seconds:.1}s")
     } else {
         format!("{}m{:02}s", elapsed.as_secs() / 60, elapsed.as_secs() % 60)
+    }
+}
+
+/// Formats a duration in its largest unit that gives at least two.
+pub fn short_duration(seconds: f64) -> String {
+    match seconds as u64 {
+        seconds @ 0..120 => format!("{seconds}s"),
+        seconds @ 120..7200 => format!("{}m", seconds / 60),
+        seconds @ 7200..172_800 => format!("{}h", seconds / 3600),
+        seconds => format!("{}d", seconds / 86_400),
     }
 }
 
@@ -251,6 +287,32 @@ mod tests {
         check(38, "12.3s · ← in 5 rows/s · → out 5 rows/s");
         check(37, "12.3s · ← in 5 rows/s\n  → out 5 rows/s");
         check(3, "12.3s\n  ← in 5 rows/s\n  → out 5 rows/s");
+    }
+
+    #[test]
+    fn a_sink_shows_the_rate_of_its_deliveries_and_its_backlog() {
+        let sink = StepSnapshot {
+            name: "sink hook".into(),
+            role: Role::Sink,
+            rows: 1800,
+            bytes: 0,
+            late_rows: 0,
+            lag_rows: 0,
+            bad_records: 0,
+            delivery: DeliveryFacts {
+                waiting_rows: 1198,
+                waiting_since: Some(20_000_000),
+                delivered_rows: 600,
+                skipped_rows: 2,
+                ..DeliveryFacts::default()
+            },
+            watermark: Watermark::NONE,
+        };
+        let now = Snapshot { at: 60_000_000, steps: vec![sink], epochs_in_flight: 1, epochs: 9, epoch_micros: None };
+        assert_eq!(
+            Progress::new(false).parts(Duration::from_secs(60), &now, true).join(BETWEEN),
+            "1m00s · → hook 10 rows/s (1.2k waiting, oldest 40s) · 1 epochs in flight · 2 skipped"
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ import { Measured } from "./measured.js";
 import { Table } from "./parts.js";
 import { skew } from "./samples.js";
 import { Coloured } from "./sql.js";
+import { oldest } from "./tables.js";
 import { trouble } from "./why.js";
 import { Zoom } from "./zoom.js";
 
@@ -43,9 +44,12 @@ function Box({ box, rectangle, figures: { rows, busy, epoch, watermark }, now, h
       ? html`<span class="skew">skew ${uneven.toFixed(1)}</span>`
       : html`<span>busy ${share(busy && Math.max(...busy))}</span>`;
   // a source that has ended takes no part in later epochs
-  const progress = hasEnded
+  let progress = hasEnded
     ? ["ended"]
     : [behind !== null && `${duration(behind)} behind`, epoch !== undefined && `epoch ${epoch}`];
+  // a sink has finished an epoch long before a slow target has its rows; a view has no target
+  if (box.delivery && box.state_rows === null)
+    progress = [`${amount(box.delivery.waiting_rows)} waiting`, oldest(box.delivery)];
   const bar = (part) => html`<span><span style=${{ width: `${part * 100}%` }} /></span>`;
   return html`
     <button class=${`box ${box.kind} ${holds ? "holds" : ""}`} style=${rectangle} title=${box.clause} aria-pressed=${chosen} onClick=${choose}>

@@ -1,4 +1,4 @@
-// Samples of the rows that a pipeline has left out: late rows and refused records.
+// Samples of the rows that a pipeline has left out: late rows and bad records.
 
 import { get, pipelinePath, repeat } from "./api.js";
 import { Component, html } from "./dom.js";
@@ -53,7 +53,7 @@ export class DroppedRows extends Component {
   render({ live }, { late, refused }) {
     return html`
       <${SampleTable} title="Late rows" samples=${late} count=${live.late_rows} />
-      <${SampleTable} title="Refused rows" samples=${refused} count=${live.refused_rows} />
+      <${SampleTable} title="Bad records" samples=${refused} count=${live.refused_rows} />
     `;
   }
 }

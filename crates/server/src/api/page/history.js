@@ -16,7 +16,7 @@ const CHARTS = [
     format: amount,
     series: [
       { field: "read", label: "read" },
-      { field: "written", label: "written" },
+      { field: "delivered", label: "delivered" },
     ],
   },
   {
@@ -24,10 +24,19 @@ const CHARTS = [
     format: amount,
     series: [
       { field: "late", label: "late" },
-      { field: "refused", label: "refused" },
+      { field: "refused", label: "bad" },
+      { field: "skipped", label: "skipped" },
     ],
   },
-  { title: "Lag in rows", format: amount, series: [{ field: "lag" }] },
+  {
+    title: "Lag in rows",
+    format: amount,
+    series: [
+      { field: "lag", label: "unread" },
+      { field: "waiting_rows", label: "waiting" },
+    ],
+  },
+  { title: "Oldest waiting row", format: duration, series: [{ field: "waiting_seconds" }] },
   { title: "Event time behind", format: duration, series: [{ field: "watermark_delay" }] },
   { title: "State", format: bytes, series: [{ field: "state_bytes" }] },
   { title: "Checkpoint took", format: duration, series: [{ field: "checkpoint_duration" }] },

@@ -29,16 +29,21 @@ export const Time = ({ at }) =>
 
 /** What the names of figures mean. */
 export const NOTES = {
-  "Rows/s": "Rows that the sources read",
+  "Read/s": "Rows that the sources read",
+  "Delivered/s": "Rows that become visible in the targets and views",
+  "Rows/s": "Rows that a source reads, an operator receives, or a sink delivers",
   Lag: "Rows that have not been read yet",
+  Unread: "The lag of the sources: rows that have not been read yet",
+  Waiting: "Rows that have reached a sink, and are not visible in its target yet",
+  Oldest: "Time since the oldest waiting row reached the sink",
+  Delivered: "Rows that have become visible in the target or view",
   "Event time behind": "How far the watermark is behind the clock",
   Workers: "Worker threads in use, out of the node's slots",
   "Step in the plan": "The name of the step in metrics and messages",
   Epoch: "The last epoch that all workers have completed",
-  "Late rows": "Rows behind the watermark, since the process started",
-  "Refused rows": "Records that could not be read, since the process started",
-  Late: "Rows behind the watermark, since the process started",
-  Refused: "Records that could not be read, since the process started",
+  Late: "Rows that steps have dropped behind the watermark in this attempt. With ≤, some may be those of a joined table",
+  Bad: "Records that could not be decoded or computed in this attempt",
+  Skipped: "Rows that a target has refused, and that --skip-refused has dropped in this attempt",
 };
 
 /** A table with `heads`: their names, and the class of each, such as `number`. It scrolls by itself in a narrow window. */

@@ -18,6 +18,7 @@ import { Samples } from "./samples.js";
 import { Sinks } from "./sinks.js";
 import { Splits } from "./splits.js";
 import { Coloured, kindOf } from "./sql.js";
+import { oldest, Tables } from "./tables.js";
 import { Views } from "./views.js";
 import { explains, Why } from "./why.js";
 
@@ -33,15 +34,19 @@ function Figures({ samples, live }) {
   `;
   const behind = live && secondsBetween(live.watermark, live.at);
   const catchUp = live && samples.catchUp;
+  const age = oldest(live?.delivery);
   const open = live?.epochs_in_flight;
   return html`
     <dl class="figures">
-      ${figure("Rows/s", live ? amount(samples.rate) : UNKNOWN)}
-      ${figure("Lag", live ? samples.lagText : UNKNOWN, catchUp && html`<small>${duration(catchUp)} to catch up</small>`)}
+      ${figure("Read/s", live ? amount(samples.rate) : UNKNOWN)}
+      ${figure("Delivered/s", live ? amount(samples.deliveryRate) : UNKNOWN)}
+      ${figure("Unread", live ? samples.lagText : UNKNOWN, catchUp && html`<small>${duration(catchUp)} to catch up</small>`)}
+      ${figure("Waiting", amount(live?.delivery?.waiting_rows), age && html`<small>oldest ${age}</small>`)}
       ${figure("Event time behind", duration(behind))}
       ${figure("Epoch", live?.epoch ?? UNKNOWN, open > 0 && html`<small>${open} in flight</small>`)}
-      ${figure("Late rows", amount(live?.late_rows))}
-      ${figure("Refused rows", amount(live?.refused_rows))}
+      ${figure("Late", amount(live?.late_rows))}
+      ${figure("Bad", amount(live?.refused_rows))}
+      ${figure("Skipped", amount(live?.delivery?.skipped_rows))}
     </dl>
   `;
 }
@@ -155,7 +160,7 @@ export class PipelinePage extends Component {
       ${explains(live) && html`<${Why} live=${live} />`}
       ${restart_reason && html`<p class="soft">Restarted without a handover: ${restart_reason}.</p>`}
       <${Outdated} outputs=${details.outdated_outputs} />
-      ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
+      ${isActive(status) && [Figures, Dataflow, Tables].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
       <${History} name=${name} isCurrent=${isRunning(details) && !silent} />
       ${isRunning(details) && !silent && [Views, Sinks].map((view) => html`<${view} key=${view.name} name=${name} />`)}
       <div class="columns">

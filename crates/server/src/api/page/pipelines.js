@@ -8,6 +8,7 @@ import { isActive, isRunning, Problem, Status, Table, Waiting } from "./parts.js
 import { address } from "./route.js";
 import { Samples } from "./samples.js";
 import { passes, Search } from "./search.js";
+import { oldest } from "./tables.js";
 import { Health, trouble } from "./why.js";
 
 const PAUSE_MS = 2000;
@@ -16,11 +17,14 @@ const HEADS = {
   Name: "",
   Status: "",
   Health: "",
-  "Rows/s": "number",
-  Lag: "number",
-  "Event time behind": "number",
+  "Read/s": "number",
+  "Delivered/s": "number",
+  Unread: "number",
+  Waiting: "number",
+  "Event time behind": "number wraps",
   Late: "number",
-  Refused: "number",
+  Bad: "number",
+  Skipped: "number",
   Node: "",
   "Last error": "",
   Actions: "unnamed",
@@ -69,15 +73,21 @@ export class PipelineList extends Component {
     const live = silent ? null : samples?.live;
     const cause = isRunning(pipeline) ? trouble(live) : null;
     const behind = live && secondsBetween(live.watermark, live.at);
+    const sinkHolds = live?.steps[cause?.step]?.kind === "sink";
     return html`
       <tr key=${name}>
         <th scope="row"><a href=${address(["pipelines", name])}>${name}</a></th>
         <td><${Status} status=${status} silent=${silent} /> <span class="soft">${silent ? "" : duration(since_ms / 1000)}</span></td>
         <td data-name="Health">${isActive(status) ? html`<${Health} live=${live} />` : UNKNOWN}${outdatedNote(pipeline)}</td>
-        <td class="number" data-name="Rows/s">${live ? amount(samples.rate) : UNKNOWN}</td>
-        <td class="number" data-name="Lag">${live ? samples.lagText : UNKNOWN}</td>
-        <td class=${`number ${cause ? "behind" : ""}`} data-name="Behind" title=${cause?.text}>${duration(behind)}</td>
-        ${leftOut("Late", live?.late_rows)} ${leftOut("Refused", live?.refused_rows)}
+        <td class="number" data-name="Read/s">${live ? amount(samples.rate) : UNKNOWN}</td>
+        <td class="number" data-name="Delivered/s">${live ? amount(samples.deliveryRate) : UNKNOWN}</td>
+        <td class="number" data-name="Unread">${live ? samples.lagText : UNKNOWN}</td>
+        <td class=${`number ${sinkHolds && cause.detail !== "skipped_rows" ? "behind" : ""}`} data-name="Waiting">
+          ${amount(live?.delivery?.waiting_rows)} <small>${oldest(live?.delivery)}</small>
+        </td>
+        <td class=${`number ${cause && !sinkHolds ? "behind" : ""}`} data-name="Behind" title=${cause?.text}>${duration(behind)}</td>
+        ${leftOut("Late", live?.late_rows)} ${leftOut("Bad", live?.refused_rows)}
+        ${leftOut("Skipped", live?.delivery?.skipped_rows)}
         <td data-name="Node">${pipeline.nodes.join(", ") || UNKNOWN}</td>
         <td class="error" title=${error?.detail}>${error?.detail}</td>
         <td class="last"><${Actions} inList pipeline=${pipeline} silent=${silent} done=${() => this.polling.now()} /></td>
@@ -96,7 +106,7 @@ export class PipelineList extends Component {
       ${!pipelines && !refused && html`<${Waiting} silent=${silent} />`}
       ${pipelines?.length === 0 && html`<p>There are none yet. <a href="#/new">Write one</a></p>`}
       ${pipelines?.length > 0 && shown.length === 0 && html`<p>No pipeline matches. <a href="#/">Show all</a></p>`}
-      ${shown?.length > 0 && html`<${Table} kind="list" heads=${HEADS}>${shown.map((pipeline) => this.row(pipeline, silent))}<//>`}
+      ${shown?.length > 0 && html`<${Table} kind="list pipelines" heads=${HEADS}>${shown.map((pipeline) => this.row(pipeline, silent))}<//>`}
     `;
   }
 }

@@ -15,8 +15,9 @@ const LAGS_KEPT = 120;
 
 const difference = (now, before) => (now == null || before == null || now < before ? null : now - before);
 
-/** Rows that enter the pipeline by a source, that reach a sink, or that an operator takes in. */
-const rowsOf = (step) => (step.kind === "source" ? step.rows_out : step.rows_in);
+/** Rows that a source reads, that an operator takes in, or that a sink delivers. */
+const rowsOf = ({ kind, rows_in, rows_out, delivery }) =>
+  ({ source: rows_out, operator: rows_in, sink: delivery?.delivered_rows })[kind];
 
 /** The sum of what is known, and whether that is all. */
 const partialSum = (values) => {
@@ -55,7 +56,16 @@ export class Samples {
 
   /** Rows per second that all sources read. */
   get rate() {
-    const rates = this.live?.steps?.filter((step) => step.kind === "source").map((step) => this.step(step.id).rows);
+    return this.#rateOf("source");
+  }
+
+  /** Rows per second that all sinks and views deliver. */
+  get deliveryRate() {
+    return this.#rateOf("sink");
+  }
+
+  #rateOf(kind) {
+    const rates = this.live?.steps?.filter((step) => step.kind === kind).map((step) => this.step(step.id).rows);
     return rates?.length && !rates.includes(null) ? rates.reduce((a, b) => a + b, 0) : null;
   }
 

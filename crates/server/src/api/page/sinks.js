@@ -35,7 +35,7 @@ export class Sinks extends Component {
     return html`
       <section aria-label="Sinks">
         <h2>
-          Sinks <span class="soft">the newest rows first</span>
+          Sinks <span class="soft">the rows that they have received, the newest first</span>
           <span class="actions"><button aria-pressed=${paused} onClick=${() => this.setState({ paused: !paused })}>Pause</button></span>
         </h2>
         <div class="sinks">${sinks.map((sink, at) => html`<${Sink} key=${at} sink=${sink} />`)}</div>
