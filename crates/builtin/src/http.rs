@@ -5,13 +5,14 @@
 //! ```
 //! A response is one record in the table's format; 404 and 410 mean that there is no row. If there is no response in
 //! time, or the service cannot respond now (408, 429, 5xx), the request is repeated after a pause that grows each time,
-//! or after `Retry-After`. Any other response ends the run. Messages show references in the address as they are
+//! or after `Retry-After`, which pauses all lookups of the table. Any other response ends the run. Messages show references in the address as they are
 //! written, not their values.
 //!
 //! A table can be [written](sink), too.
 
 #[doc(hidden)]
 pub mod content_encoding;
+mod json_array;
 mod listener;
 mod request;
 pub mod sink;
@@ -25,6 +26,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use highwater_connector::certificates::Authorities;
 use highwater_connector::key_text::{described, texts};
 use highwater_connector::lookup_options::lookup_limits;
+use highwater_connector::pause::{PAUSE_MAX, Pause};
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_connector::{
     Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Preset, Secret, Sink, SinkInput, Source,
@@ -119,9 +121,6 @@ impl Connector for HttpConnector {
     }
 }
 
-/// Maximum time that one request waits in all because of `Retry-After`.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
-
 /// Maximum size of a response; a larger one is an error.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
@@ -147,6 +146,7 @@ struct Service {
     authorities: Authorities,
     timeout: Duration,
     retry: RetryPolicy,
+    pause: Pause,
 }
 
 /// A segment of a URL template, with columns by name.
@@ -261,7 +261,8 @@ impl HttpLookup {
             authorization: options.unresolved(&AUTHORIZATION).map(Secret::new),
             authorities: Authorities::read(options, (&CA_CERTIFICATE).into()),
             timeout: options.duration(&TIMEOUT)?,
-            retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: RETRY_AFTER_MAX },
+            retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: PAUSE_MAX },
+            pause: Pause::default(),
         };
         // fails now if the format does not support these columns
         service.decoder()?;
@@ -332,7 +333,19 @@ impl HttpClient {
         let place = |error: Error| error.within(format!("GET {} for {}", service.url, described(key, &values)));
         let Some(url) = self.address(&values) else { return Ok(Batch::new_empty(Arc::clone(&self.service.schema))) };
         let url = Url::parse(&url).map_err(|error| place(Error::invalid(format!("it is not an address: {error}"))))?;
-        let body = service.retry.run(self.clock.as_ref(), || self.send(url.clone()));
+        let clock = self.clock.as_ref();
+        let body = service.retry.run(clock, || {
+            service.pause.wait(clock);
+            let body = self.send(url.clone());
+            // A request that does not wait for the pause ends the run, which the others must not hold up.
+            if let Err(Failure::Transient(_, Some(after))) = body
+                && after <= PAUSE_MAX
+                && service.retry.retries > 0
+            {
+                service.pause.extend(after, clock);
+            }
+            body
+        });
         let body = body.map_err(|error| match error.kind() {
             ErrorKind::Unavailable if error.advice().is_none() => {
                 place(error.help("check that the service answers, or raise 'lookup.retries' and 'lookup.timeout'"))

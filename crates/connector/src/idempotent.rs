@@ -5,12 +5,13 @@
 
 use crate::background::BackgroundShard;
 use crate::chunks::{Collected, Refusals, Refused, write_all};
+use crate::delay::Delay;
 use crate::{Changes, Context, Publisher, RefusedRecords, Shard, ShardName, Sink, Stager, Staging};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
-use highwater_core::time::Epoch;
+use highwater_core::time::{Clock, Epoch};
 use std::sync::Arc;
 
 /// The external system of an [`IdempotentSink`].
@@ -23,6 +24,10 @@ pub trait Destination: Send + Sync {
     fn deletes_by_key_alone(&self) -> bool {
         true
     }
+    /// See [`Sink::delay`].
+    fn delay(&self, _clock: &dyn Clock) -> Option<Delay> {
+        None
+    }
 }
 
 /// A connection that writes records. It is not used again after an error or a refusal.
@@ -30,6 +35,11 @@ pub trait Writer: Send {
     /// Writes `records` and waits until all are acknowledged. Or returns some that are refused permanently, by index;
     /// then others may be unwritten, too.
     fn write(&mut self, records: &Batch) -> Result<Vec<(usize, Error)>>;
+    /// Writes the acceptable rows of a refused `record` that is left out, if it has several. Called before later records are written,
+    /// and only for a record that a writer of this process has refused.
+    fn salvage(&mut self, _record: &Batch) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// A table that is written.
@@ -73,6 +83,10 @@ impl Sink for IdempotentSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
+    }
+
+    fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
+        self.destination.delay(clock)
     }
 }
 
@@ -125,7 +139,11 @@ impl Publisher for ChunkPublisher {
             let first = seen;
             seen += batch.num_rows() as u64;
             fail::point(if first == 0 { "publish.begun" } else { "publish.mid" })?;
-            chunk.add(batch, first, self.refusals.left_out.get(&epoch))?;
+            let left_out = self.refusals.left_out.get(&epoch);
+            for number in left_out.into_iter().flat_map(|numbers| numbers.range(first..seen)) {
+                writer.salvage(&batch.slice((number - first) as usize, 1))?;
+            }
+            chunk.add(batch, first, left_out)?;
             if chunk.is_full() || records.peek().is_none() {
                 self.refusals.check(epoch, write_chunk(writer.as_mut(), std::mem::take(&mut chunk))?)?;
                 fail::point("publish.flushed")?;

@@ -20,7 +20,9 @@ pub mod flink;
 pub mod memory;
 pub mod mirror_copy;
 pub mod own_topics;
+pub mod parts;
 pub mod passwords;
+pub mod pause;
 pub mod pins;
 pub mod refusals;
 pub mod request_size;
@@ -849,6 +851,9 @@ pub enum Changes {
     Paired,
 }
 
+/// Takes a row that a [`Shard`] leaves out, with the table's columns, and the target's reason.
+pub type OnSkip = Box<dyn FnMut(Batch, Error) + Send>;
+
 /// A part of a sink, written by one worker.
 pub trait Shard {
     /// Takes rows. The shard may buffer them until it is flushed.
@@ -860,6 +865,9 @@ pub trait Shard {
     fn retried_error(&self) -> Option<String> {
         None
     }
+    /// Makes the shard leave out the rows that its target refuses permanently, if it can tell them, rather than fail. It passes each to
+    /// `on_skip`, perhaps on another thread. Called before the first write.
+    fn skip_refused(&mut self, _on_skip: OnSkip) {}
     /// Completes the output after the last flush, at the end of the input or when the pipeline is stopped.
     fn finish(&mut self) -> Result<()> {
         Ok(())

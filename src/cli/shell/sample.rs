@@ -3,7 +3,9 @@
 use highwater_builtin::blackhole::Blackhole;
 use highwater_builtin::extensions::Extensions;
 use highwater_builtin::print::FORMAT;
-use highwater_connector::{CONNECTOR, Changes, Context, OptionText, Options, Shard, Sink, SinkInput, Source, Table};
+use highwater_connector::{
+    CONNECTOR, Changes, Context, OnSkip, OptionText, Options, Shard, Sink, SinkInput, Source, Table,
+};
 use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
@@ -95,6 +97,10 @@ impl SampleShard {
 impl Shard for SampleShard {
     fn retried_error(&self) -> Option<String> {
         self.inner.retried_error()
+    }
+
+    fn skip_refused(&mut self, on_skip: OnSkip) {
+        self.inner.skip_refused(on_skip);
     }
 
     fn take_bytes(&mut self) -> u64 {

@@ -1,9 +1,12 @@
 //! The HTTP sink against a service that honours `Idempotency-Key`.
 
-use crate::idempotent::{Change, Rows, context, keeps_the_contract, mistake, write_now};
+use crate::idempotent::{Change, Rows, batch, context, keeps_the_contract, mistake, sink, write_now};
 use crate::runs::{CHECKPOINTS, INPUT, Run, assert_says, eventually, orders, sorted, writing};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use highwater::connector::Context;
+use highwater::connector::builtin::Builtin;
+use highwater::plan::Action;
+use highwater::sql;
 use highwater::time::Clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -11,8 +14,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The status with which the service asks for a pause of ten minutes.
+/// The statuses with which the service asks for a pause of ten minutes, and of twenty seconds.
 const LONG_PAUSE: u16 = 507;
+const SHORT_PAUSE: u16 = 508;
 
 #[derive(Debug, Clone, PartialEq)]
 struct Request {
@@ -41,7 +45,11 @@ impl Service {
             let mut noted = noted.lock().unwrap();
             let status = status(noted.len(), &request);
             noted.push((request, status));
-            let header = if status == LONG_PAUSE { ("retry-after", "600") } else { ("location", "/elsewhere") };
+            let header = match status {
+                LONG_PAUSE => ("retry-after", "600"),
+                SHORT_PAUSE => ("retry-after", "20"),
+                _ => ("location", "/elsewhere"),
+            };
             (StatusCode::from_u16(status).unwrap(), [header], "the service's reason")
         };
         runtime.spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
@@ -164,6 +172,75 @@ fn a_service_that_asks_for_a_long_pause_gets_five_minutes() {
     // the clock also records the short sleeps of the shard's polling loop
     assert_eq!(sleeps.0.lock().unwrap().iter().max(), Some(&Duration::from_secs(300)));
     assert_eq!(service.received.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn a_pause_holds_back_the_other_workers() {
+    let service = Service::start(|count, _| if count == 0 { LONG_PAUSE } else { 200 });
+    let sink = sink(&service.options("/{id}", ""));
+    // The clocks stand still, so the pause that the first worker has met is not over for the second.
+    for worker in 0..2 {
+        let sleeps = Arc::new(Sleeps::default());
+        let mut shard = sink.open(worker, 2, &Context { clock: sleeps.clone(), ..context() }).unwrap();
+        shard.write(batch(&[(1, "a".to_owned(), 1)])).unwrap();
+        shard.finish().unwrap();
+        assert!(sleeps.0.lock().unwrap().contains(&Duration::from_secs(300)), "worker {worker}");
+        assert!(sink.delay(sleeps.as_ref()).is_some());
+    }
+}
+
+#[test]
+fn a_pause_holds_back_the_other_lookups() {
+    let service = Service::start(|count, _| if count == 0 { SHORT_PAUSE } else { 404 });
+    let text = format!(
+        "CREATE TABLE i (id BIGINT) WITH ('connector' = 'datagen'); CREATE TABLE t (id BIGINT, txt STRING) WITH ({});
+         SELECT txt FROM i JOIN t FOR SYSTEM_TIME AS OF PROCTIME() ON t.id = i.id",
+        service.options("/{id}", "")
+    );
+    let plan = sql::plan(sql::Text { name: "test.sql", sql: &text }, &[], &Builtin::default()).unwrap();
+    let lookup = plan.steps.iter().find_map(|step| match &step.action {
+        Action::Lookup(step) => Some(Arc::clone(&step.lookup)),
+        _ => None,
+    });
+    for thread in 0..2 {
+        let sleeps = Arc::new(Sleeps::default());
+        let mut client = lookup.as_ref().unwrap().open(&Context { clock: sleeps.clone(), ..context() }).unwrap();
+        client.ask(&batch(&[(1, String::new(), 1)]).project(&[0]).unwrap()).unwrap();
+        assert!(sleeps.0.lock().unwrap().contains(&Duration::from_secs(20)), "thread {thread}");
+    }
+}
+
+const ARRAYS: &str = ", 'http.sink.request.batch.size' = '8'";
+
+fn ids(body: &Value) -> Vec<i64> {
+    body.as_array().unwrap().iter().map(|row| row["id"].as_i64().unwrap()).collect()
+}
+
+#[test]
+fn a_large_array_is_divided_and_only_the_refused_rows_are_skipped() {
+    let service = Service::start(|_, request| match ids(&request.body) {
+        ids if ids.len() > 3 || ids.contains(&50) => 413,
+        ids if ids.contains(&60) => 422,
+        _ => 200,
+    });
+    let run = writing("id BIGINT", &service.options("/", ARRAYS), &Vec::from_iter((0..64).map(|id| json!({"id": id}))));
+    run.fails(&["is refused with", "--skip-refused"]);
+    run.succeeds(&["--skip-refused"]);
+    assert!(service.accepted().len() > service.applied().len(), "no part was repeated");
+    let mut applied: Vec<i64> = service.bodies().iter().flat_map(ids).collect();
+    applied.sort_unstable();
+    assert_eq!(applied, Vec::from_iter((0..64).filter(|id| ![50, 60].contains(id))));
+}
+
+#[test]
+fn after_a_timeout_an_array_is_repeated_unchanged_and_later_ones_are_smaller() {
+    let service = Service::start(|count, _| if count == 0 { 504 } else { 200 });
+    let mut shard = sink(&service.options("/", ARRAYS)).open(0, 1, &context()).unwrap();
+    for ids in [0..8, 8..16] {
+        shard.write(batch(&Vec::from_iter(ids.map(|id| (id, String::new(), 1))))).unwrap();
+        shard.finish().unwrap();
+    }
+    assert_eq!(Vec::from_iter(service.bodies().iter().map(|body| ids(body).len())), [8, 4, 4]);
 }
 
 #[test]

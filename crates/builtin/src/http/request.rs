@@ -2,16 +2,18 @@
 //!
 //! Requests are spread over queues, each of which has one request in flight and preserves order. When a request fails
 //! all queues pause, so an overloaded service can recover. The process tracks the progress of each queue, and repeats
-//! no acknowledged request.
+//! no acknowledged request. An array of rows that is too large is sent in [parts](highwater_connector::parts).
 
-use super::{Address, Part, RETRY_AFTER_MAX, resolved};
+use super::{Address, Part, json_array, resolved};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, StringBuilder, UInt64Builder};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use futures_util::future::join_all;
 use highwater_connector::Secret;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::idempotent::Writer;
+use highwater_connector::parts::Parts;
 use highwater_connector::passwords::mask_passwords;
+use highwater_connector::pause::{PAUSE_MAX, Pause};
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -22,12 +24,14 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, Response, StatusCode, Url, redirect};
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tracing::warn;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Retries without any progress, after which the failure is reported. The caller then retries with a new writer.
-const RETRY: RetryPolicy = RetryPolicy { retries: 2, retry_after_max: RETRY_AFTER_MAX };
+const RETRY: RetryPolicy = RetryPolicy { retries: 2, retry_after_max: PAUSE_MAX };
 
 /// Maximum size of a response that is read, so that its connection can be used again.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -55,9 +59,12 @@ impl<'a> Request<'a> {
     }
 
     /// A UUID, which some services insist on. The formula must stay, or an upgrade changes the keys of stored requests.
-    fn idempotency_key(&self) -> String {
-        let identity = u128::from(self.series) << 64 | u128::from(self.number);
-        uuid::Builder::from_random_bytes(xxh3_128(&identity.to_be_bytes()).to_be_bytes()).into_uuid().to_string()
+    /// A `part` has some of the request's rows, and a key of its own.
+    fn idempotency_key(&self, part: Option<&Range<usize>>) -> String {
+        let bounds = part.into_iter().flat_map(|part| [part.start as u64, part.end as u64]);
+        let identity: Vec<u8> =
+            [self.series, self.number].into_iter().chain(bounds).flat_map(u64::to_be_bytes).collect();
+        uuid::Builder::from_random_bytes(xxh3_128(&identity).to_be_bytes()).into_uuid().to_string()
     }
 }
 
@@ -104,8 +111,28 @@ pub(super) struct Endpoint {
     pub(super) queues: u64,
     pub(super) success_codes: Vec<u16>,
     pub(super) retry_codes: Vec<u16>,
+    /// True if the bodies are JSON, so that an array has several rows.
+    pub(super) is_json: bool,
     /// The number of the last acknowledged request, by series and queue.
     pub(super) acknowledged: Mutex<HashMap<(u64, u64), u64>>,
+    pub(super) parts: Parts,
+    pub(super) pause: Pause,
+}
+
+/// The treatment of rows that the service refuses.
+#[derive(Clone, Copy, PartialEq)]
+enum OnRefusal {
+    /// Only an array that is too large is divided. It would be repeated whole once the service takes the refused row.
+    Fail,
+    /// An array is divided until the refused rows are found, and those are left out.
+    Skip,
+}
+
+/// The outcome of a request that need not be repeated.
+enum Answer {
+    Acknowledged,
+    /// The status, and the start of the response.
+    Refused(StatusCode, Vec<u8>),
 }
 
 /// Sends staged requests.
@@ -120,9 +147,22 @@ pub(super) struct RequestWriter {
 
 impl Writer for RequestWriter {
     fn write(&mut self, records: &Batch) -> Result<Vec<(usize, Error)>> {
+        self.send_all(records, OnRefusal::Fail)
+    }
+
+    fn salvage(&mut self, record: &Batch) -> Result<()> {
+        if self.rows_of(&Request::read(record, 0)).len() > 1 {
+            self.send_all(record, OnRefusal::Skip)?;
+        }
+        Ok(())
+    }
+}
+
+impl RequestWriter {
+    fn send_all(&self, records: &Batch, on_refusal: OnRefusal) -> Result<Vec<(usize, Error)>> {
         let mut queues = self.unacknowledged(records);
         let waiting = |queues: &[VecDeque<usize>]| queues.iter().map(VecDeque::len).sum::<usize>();
-        let mut failed = self.send_until_failure(records, &mut queues);
+        let mut failed = self.send_until_failure(records, &mut queues, on_refusal);
         // the retries are reset whenever a request is acknowledged
         while let Some((row, failure)) = failed {
             let place = self.place(&Request::read(records, row));
@@ -133,28 +173,18 @@ impl Writer for RequestWriter {
                 failure => Some(failure),
             };
             let before = waiting(&queues);
-            let mut attempt = || {
+            let attempt = || {
                 first.take().map_or(Ok(()), Err)?;
-                match self.send_until_failure(records, &mut queues) {
+                match self.send_until_failure(records, &mut queues, on_refusal) {
                     Some((_, failure @ Failure::Transient(..))) if waiting(&queues) == before => Err(failure),
                     next => Ok(next),
                 }
             };
-            let mut retry_after = None;
-            let retried = RETRY.run(self.clock.as_ref(), || {
-                let result = attempt();
-                retry_after = if let Err(Failure::Transient(_, after)) = &result { *after } else { None };
-                result
-            });
-            // after an error the caller tries again at once
-            retry_after.into_iter().for_each(|after| self.clock.sleep(after.min(RETRY_AFTER_MAX)));
-            failed = retried.map_err(|error| error.within(place))?;
+            failed = RETRY.run(self.clock.as_ref(), attempt).map_err(|error| error.within(place))?;
         }
         Ok(Vec::new())
     }
-}
 
-impl RequestWriter {
     pub(super) fn new(endpoint: &Arc<Endpoint>, clock: &Arc<dyn Clock>) -> Result<Self> {
         let mut headers = HeaderMap::new();
         for (name, value) in &endpoint.headers {
@@ -192,48 +222,112 @@ impl RequestWriter {
     }
 
     /// Sends the requests of `queues` and removes those that are acknowledged. Returns the first failure, with its record.
-    fn send_until_failure(&self, records: &Batch, queues: &mut [VecDeque<usize>]) -> Option<(usize, Failure)> {
+    fn send_until_failure(
+        &self,
+        records: &Batch,
+        queues: &mut [VecDeque<usize>],
+        on_refusal: OnRefusal,
+    ) -> Option<(usize, Failure)> {
         let failed = RefCell::new(None);
-        let drain = async |queue: u64, rows: &mut VecDeque<usize>| {
-            while let Some(row) = rows.front().copied().filter(|_| failed.borrow().is_none()) {
-                let request = Request::read(records, row);
-                if let Err(failure) = self.send(&request).await {
-                    failed.borrow_mut().get_or_insert((row, failure));
-                    return;
+        while failed.borrow().is_none() && queues.iter().any(|rows| !rows.is_empty()) {
+            // When another worker is asked for a pause, the requests in flight are completed before this thread sleeps.
+            let pause_end = self.endpoint.pause.wait(self.clock.as_ref());
+            let may_send = || failed.borrow().is_none() && self.endpoint.pause.end() == pause_end;
+            let drain = async |queue: u64, rows: &mut VecDeque<usize>| {
+                while let Some(row) = rows.front().copied().filter(|_| may_send()) {
+                    let request = Request::read(records, row);
+                    match self.send_next_part(&request, on_refusal).await {
+                        Ok(false) => {}
+                        Ok(true) => {
+                            self.acknowledged().insert((request.series, queue), request.number);
+                            rows.pop_front();
+                        }
+                        Err(failure) => {
+                            failed.borrow_mut().get_or_insert((row, failure));
+                        }
+                    }
                 }
-                self.acknowledged().insert((request.series, queue), request.number);
-                rows.pop_front();
-            }
-        };
-        self.runtime.block_on(join_all((0..).zip(queues).map(|(queue, rows)| drain(queue, rows))));
+            };
+            self.runtime.block_on(join_all((0..).zip(&mut *queues).map(|(queue, rows)| drain(queue, rows))));
+        }
         failed.into_inner()
     }
 
-    async fn send(&self, request: &Request<'_>) -> Result<(), Failure> {
+    /// The rows of a request whose body is an array; empty for any other.
+    fn rows_of<'a>(&self, request: &Request<'a>) -> Vec<&'a [u8]> {
+        request.body.filter(|_| self.endpoint.is_json).and_then(json_array::split).unwrap_or_default()
+    }
+
+    /// Sends `request`, or its next part if it is divided. Returns true if nothing of it is left to send.
+    async fn send_next_part(&self, request: &Request<'_>, on_refusal: OnRefusal) -> Result<bool, Failure> {
+        let parts = &self.endpoint.parts;
+        let id = (request.series, request.number);
+        let rows = self.rows_of(request);
+        let part = parts.next(id, rows.len());
+        let is_divided = part.len() < rows.len();
+        let body = is_divided.then(|| json_array::join(&rows[part.clone()]));
+        let request = Request { body: body.as_deref().or(request.body), ..*request };
+
+        let key = request.idempotency_key(is_divided.then_some(&part));
+        let Answer::Refused(status, content) = self.send(&request, key, &part).await? else {
+            return Ok(parts.on_success(id, &part));
+        };
+
+        // A conflict may mean that the service has the rows, so those are never sent under other keys.
+        let is_about_rows = matches!((status.as_u16(), on_refusal), (413, _) | (400 | 422, OnRefusal::Skip));
+        if is_about_rows && part.len() > 1 {
+            parts.divide(id, &part);
+            return Ok(false);
+        }
+        let error = refusal(status, &request, &content);
+        if error.kind() == ErrorKind::Data && on_refusal == OnRefusal::Skip {
+            warn!(request = self.place(&request), rows = part.len(), %error, "rows of a refused array are left out");
+            return Ok(parts.on_success(id, &part));
+        }
+        if error.kind() == ErrorKind::Data && part.start > 0 {
+            let advice = format!(
+                "the {} rows before it in its array were delivered in parts; if the service's limit is raised now, it gets them again \
+                 under another Idempotency-Key",
+                part.start
+            );
+            return Err(error.help(advice).into());
+        }
+        Err(error.into())
+    }
+
+    /// Sends `request` once. Its body has this `part` of the staged rows.
+    async fn send(&self, request: &Request<'_>, key: String, part: &Range<usize>) -> Result<Answer, Failure> {
         if request.values.matches('/').count() != self.endpoint.address.columns.len() {
             let error = Error::invalid("the checkpoint has pending requests for a 'url' with different placeholders");
             return Err(error.help("put the earlier columns into 'url' again").into());
         }
         let url = Url::parse(&url(&self.parts, request));
         let url = url.map_err(|error| Error::invalid(format!("it is not an address: {error}")))?;
-        let sending =
-            self.client.request(self.method(request), url).header("idempotency-key", request.idempotency_key());
-        let response = sending
-            .body(request.body.unwrap_or_default().to_vec())
-            .send()
-            .await
-            .map_err(|error| self.endpoint.authorities.failure(error))?;
+        let sending = self.client.request(self.method(request), url).header("idempotency-key", key);
+        let response = sending.body(request.body.unwrap_or_default().to_vec()).send().await.map_err(|error| {
+            if error.is_timeout() && !error.is_connect() {
+                self.endpoint.parts.on_timeout(part);
+            }
+            self.endpoint.authorities.failure(error)
+        })?;
         fail::point("publish.sent")?;
         let (status, code) = (response.status(), response.status().as_u16());
         let is_deleted = request.body.is_none() && matches!(code, 404 | 410);
         if status.is_success() || is_deleted || self.endpoint.success_codes.contains(&code) {
             read_body(response).await;
-            return Ok(());
+            return Ok(Answer::Acknowledged);
         }
         if status.is_server_error() || matches!(code, 408 | 429) || self.endpoint.retry_codes.contains(&code) {
-            return Err(Failure::of_status(status, response.headers(), self.clock.wall()));
+            if status == StatusCode::GATEWAY_TIMEOUT {
+                self.endpoint.parts.on_timeout(part);
+            }
+            let failure = Failure::of_status(status, response.headers(), self.clock.wall());
+            if let Failure::Transient(_, Some(after)) = failure {
+                self.endpoint.pause.extend(after, self.clock.as_ref());
+            }
+            return Err(failure);
         }
-        Err(refusal(status, request, &read_body(response).await).into())
+        Ok(Answer::Refused(status, read_body(response).await))
     }
 
     fn method(&self, request: &Request) -> Method {

@@ -4,17 +4,21 @@
 //! `Idempotency-Key`, by which the service recognises a repetition.
 
 use super::request::{Endpoint, Request, RequestWriter, Requests, schema};
-use super::{AUTHORIZATION, Address, Part, URL, described, encode, texts};
+use super::{AUTHORIZATION, Address, Part, URL, described, encode, json_array, texts};
 use arrow::array::{Array, BinaryArray};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::chunks::deletions;
+use highwater_connector::delay::Delay;
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
+use highwater_connector::parts::Parts;
+use highwater_connector::pause::Pause;
 use highwater_connector::{
     Changes, Context, OptionSpec, Options, Preset, Secret, ShardName, Sink, Stager, Table, Takes,
 };
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
 use highwater_format::change::from_weighted_rows;
 use highwater_format::{Encode, Format, encode_unless_deleted};
 use rand::rngs::StdRng;
@@ -137,7 +141,10 @@ fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endp
         queues: options.whole(&IN_FLIGHT)?,
         success_codes: statuses(options, &SUCCESS_CODES)?,
         retry_codes: statuses(options, &RETRY_CODES)?,
+        is_json: content_type(format) == JSON,
         acknowledged: Default::default(),
+        parts: Parts::new(options.whole(&BATCH_SIZE)?),
+        pause: Pause::default(),
     })
 }
 
@@ -181,6 +188,10 @@ impl Destination for HttpTable {
 
     fn deletes_by_key_alone(&self) -> bool {
         self.endpoint.address.columns.iter().all(|column| self.key.contains(column))
+    }
+
+    fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
+        self.endpoint.pause.delay(clock)
     }
 }
 
@@ -239,7 +250,8 @@ impl Stager for RequestStager {
                 encode_unless_deleted(self.encoder.as_mut(), &values, &is_deletion)?
             }
         };
-        let bodies = if table.batch_size > 1 { json_arrays(&bodies, table.batch_size) } else { bodies };
+        let bodies =
+            if table.batch_size > 1 { json_arrays(&bodies, table.endpoint.parts.staged_rows()) } else { bodies };
         let mut requests = Requests::default();
         for (row, body) in bodies.iter().enumerate() {
             self.number += 1;
@@ -258,5 +270,5 @@ impl Stager for RequestStager {
 /// Joins JSON values into arrays of at most `size`.
 fn json_arrays(values: &BinaryArray, size: usize) -> BinaryArray {
     let values: Vec<&[u8]> = values.iter().flatten().collect();
-    BinaryArray::from_iter_values(values.chunks(size).map(|values| [&b"["[..], &values.join(&b','), b"]"].concat()))
+    BinaryArray::from_iter_values(values.chunks(size).map(json_array::join))
 }
