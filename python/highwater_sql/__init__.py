@@ -5,7 +5,7 @@ from importlib import metadata
 from ._batch import Batch
 from ._client import Client
 from ._engine import program
-from ._errors import DataError, Error, InvalidError, RefusedRowsError, TemporaryError, UnavailableError
+from ._errors import DataError, Error, InvalidError, RefusedBatchError, RefusedRowsError, TemporaryError, UnavailableError
 from ._functions import Context, function
 from ._pipeline import Pipeline, Subscription, sql, start
 from ._rows import Rows
@@ -18,6 +18,7 @@ __all__ = [
     "Error",
     "InvalidError",
     "Pipeline",
+    "RefusedBatchError",
     "RefusedRowsError",
     "Rows",
     "Subscription",

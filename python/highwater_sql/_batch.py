@@ -12,7 +12,7 @@ class Batch(Protocol):
     """Rows that a sink writes together. With a PRIMARY KEY, each key is in `rows` or in `deletes`, and only once."""
 
     id: str
-    """A batch that is repeated after a failure has the same ID and the same rows."""
+    """A batch that is repeated after a failure has the same ID and the same rows. A part of a refused batch has an ID of its own."""
     rows: list[dict[str, Any]]
     """The new rows, each of which replaces the row with its key."""
     deletes: list[dict[str, Any]]

@@ -29,6 +29,10 @@ class RefusedRowsError(Exception):
         self.reasons = reasons
 
 
+class RefusedBatchError(Exception):
+    """A sink raises it if its target has applied nothing of a batch because it is too large. The sink then gets the batch in halves."""
+
+
 KINDS: dict[str, type[Error]] = {"invalid": InvalidError, "not_found": InvalidError, "data": DataError, "unavailable": UnavailableError}
 EXIT_CODES = {2: "invalid", 3: "data", 4: "unavailable"}
 

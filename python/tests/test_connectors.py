@@ -140,6 +140,59 @@ def test_a_keyed_sink_gets_deletes_and_outlasts_an_outage(project):
     assert (first[1:], second[1:]) == ([["a", "b"], []], [[], [{"name": "a"}]])
 
 
+def test_a_refused_batch_comes_in_parts_that_a_restart_derives_again(project):
+    project.write(
+        "own.py",
+        """
+        import json, highwater_sql
+        def write(batch):
+            numbers = [row["n"] for row in batch]
+            if len(numbers) > 3 or 13 in numbers:
+                raise highwater_sql.RefusedBatchError("too large")
+            with open("batches", "a") as file:
+                print(json.dumps([batch.id, numbers], separators=(",", ":")), file=file)
+        """,
+    )
+    sink = "CREATE TABLE o WITH ('connector' = 'python', 'sink' = 'own.py:write', 'batch.rows' = '10') AS SELECT * FROM t;"
+    project.write("p.sql", CHECKPOINTS + project.table("n INT", [{"n": n} for n in range(30)]) + sink)
+    failed = project.run(*RUN, "--workers=1")
+    assert failed.returncode == 3 and "write refuses a single row: too large" in failed.stderr, failed.stderr
+    done = project.run(*RUN, "--workers=2", "--skip-refused")
+    assert done.returncode == 0, done.stderr
+    calls = [json.loads(line) for line in project.lines("batches")]
+    batches = dict(calls)
+    assert len(batches) < len(calls) and all(batches[id] == rows for id, rows in calls)
+    assert [n for rows in batches.values() for n in rows] == [n for n in range(30) if n != 13]
+
+
+def test_a_sink_heeds_retry_after_and_gets_smaller_batches_after_a_timeout(project):
+    project.write(
+        "own.py",
+        """
+        import json, os, pathlib, time, urllib.error, pyarrow as pa
+        def rows():
+            yield pa.table({"n": range(8)})
+            while not os.path.exists("calls"):
+                time.sleep(0.01)
+            yield pa.table({"n": range(8)})
+
+        calls = []
+        def write(batch):
+            calls.append([batch.id, len(batch.rows), time.monotonic()])
+            if len(calls) == 1:
+                raise urllib.error.HTTPError("", 504, "", {"Retry-After": "2"}, None)
+            pathlib.Path("calls").write_text(json.dumps(calls))
+        """,
+    )
+    sink = "CREATE TABLE o WITH ('connector' = 'python', 'sink' = 'own.py:write', 'batch.rows' = '8') AS SELECT * FROM t;"
+    project.write("p.sql", source("n BIGINT", "rows") + sink)
+    done = project.run(*RUN, "--workers=1")
+    assert done.returncode == 0, done.stderr
+    ids, sizes, times = zip(*json.loads((project.folder / "calls").read_text()))
+    assert ids[0] == ids[1] and sizes == (8, 8, 4, 4)
+    assert times[1] >= times[0] + 2
+
+
 def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, monkeypatch):
     project.write(
         "own.py",

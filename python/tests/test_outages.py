@@ -49,6 +49,32 @@ def test_each_kind_of_call_is_repeated_after_429_and_5xx(project, service):
     assert project.rows(declared(project, service, [429, 200, 503]), query) == [[200] * 3] * 3
 
 
+@pytest.mark.parametrize(
+    ("name", "call", "headers"),
+    [
+        ("plain", "row", {"Retry-After": "Sun, 06 Nov 1994 08:50:03 GMT", "Date": "Sun, 06 Nov 1994 08:50:00 GMT"}),
+        ("awaited", "async", {"retry-after": "3"}),
+    ],
+)
+def test_retry_after_pauses_all_calls_even_beyond_the_timeout(project, name, call, headers):
+    code = f"""
+        import time, urllib.error
+        refused_at = []
+        def plain(n):
+            if not refused_at:
+                refused_at.append(time.monotonic())
+                raise urllib.error.HTTPError("", 429, "", {headers}, None)
+            return time.monotonic() >= refused_at[0] + 3
+        async def awaited(n): return plain(n)
+        """
+    project.write("f.py", code)
+    # The rate keeps other calls from beginning together with the refused one.
+    options = "'call' = 'async', 'rate' = '2'" if call == "async" else "'call' = 'row'"
+    function = f"CREATE FUNCTION {name}(n INT) RETURNS BOOLEAN LANGUAGE python AS 'f.py' WITH ({options}, 'timeout' = '2 s');"
+    table = project.table("n INT", [{"n": n} for n in range(3)])
+    assert project.rows(table + function, f"SELECT {name}(n) AS has_waited FROM t", "--workers=1") == [[True]] * 3
+
+
 def test_another_status_is_the_fault_of_its_row(project, service):
     done = project.query(declared(project, service, [404]), "SELECT plain(n) AS a FROM t")
     assert done.returncode == 3 and "plain(n=404) raised HTTPError" in done.stderr, done.stderr

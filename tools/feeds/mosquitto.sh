@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # mosquitto.sh PORT DIR: runs an MQTT broker on loopback, in the foreground. It saves its sessions when it is terminated.
+# MOSQUITTO_SETTINGS has more lines for its configuration.
 set -euo pipefail
 port=${1:?a port} dir=$(realpath -m "${2:?a directory}")
 
@@ -13,5 +14,6 @@ persistence true
 persistence_location $dir/
 log_type warning
 log_type subscribe
+${MOSQUITTO_SETTINGS:-}
 CONF
 PATH=$PATH:/usr/sbin exec mosquitto -c "$dir/mosquitto.conf"

@@ -20,8 +20,8 @@ import highwater_sql as hw
 import httpx
 import pyarrow as pa
 import pytest
-from highwater_sql import RefusedRowsError
-from highwater_sql.connectors import clickhouse
+from highwater_sql import RefusedBatchError, RefusedRowsError, TemporaryError
+from highwater_sql.connectors import clickhouse, mqtt, opensearch
 from test_clickhouse_types import FITTING, NOON, array_of
 from test_connectors import CHECKPOINTS, FILES, RUN
 from websockets.exceptions import ConnectionClosed
@@ -233,6 +233,21 @@ def test_a_query_of_mqtt_has_a_session_of_its_own(project):
     assert "plant" not in (project.folder / "server.log").read_text()
 
 
+def test_mqtt_heeds_the_limits_of_the_broker(project, monkeypatch):
+    monkeypatch.setenv("MOSQUITTO_SETTINGS", "max_inflight_messages 2\nmax_packet_size 300")
+    with Server(project, HERE / "mosquitto.sh") as broker:
+        sink = mqtt.Publisher(f"mqtt://127.0.0.1:{broker.port}", "rooms/{room}")
+        assert sink.in_flight_max == 2
+        # The topic has 7 bytes, and the packet 8 of its own.
+        sink.write(SimpleNamespace(rows=[{"room": "a"}] * 50, messages=[b"x" * 285] * 50))
+        with pytest.raises(RefusedRowsError) as refusal:
+            sink.write(SimpleNamespace(rows=[{"room": room} for room in "a#\nb"], messages=[b"", b"", b"", b"x" * 286]))
+        assert sorted(refusal.value.reasons) == [1, 2, 3]
+        sink.close()
+        with pytest.raises(ValueError, match="must not"):
+            mqtt.Publisher(f"mqtt://127.0.0.1:{broker.port}", "rooms/#")
+
+
 def write_through_kills(project, server, plain, keyed, count_rows):
     project.write("own.py", NUMBERS)
     sinks = f"""
@@ -292,6 +307,21 @@ def test_opensearch_has_each_document_once(project):
         assert len(documents(server, "plain")) == ROWS + 2
 
 
+def test_the_limits_of_opensearch_are_no_bad_documents(project):
+    def batch(*sizes):
+        messages = [json.dumps({"text": "x " * (size // 2)}).encode() for size in sizes]
+        return SimpleNamespace(key=[], deletes=[], row_ids=[str(size) for size in sizes], messages=messages)
+
+    with Server(project, HERE / "opensearch.sh") as server:
+        project.wait_for(lambda: httpx.get(f"{server.url}/_cluster/health", timeout=60).is_success)
+        opensearch.Index([server.url], "first").write(batch(10))
+        with pytest.raises(RefusedBatchError):
+            opensearch.Index([server.url], "first").write(batch(5 << 20, 6 << 20))
+        httpx.put(f"{server.url}/_cluster/settings", json={"transient": {"cluster.max_shards_per_node": 1}}, timeout=60).raise_for_status()
+        with pytest.raises(TemporaryError, match="shards open"):
+            opensearch.Index([server.url], "second").write(batch(10))
+
+
 def test_clickhouse_has_each_row_once(project):
     with Server(project, sys.executable, HERE / "clickhouse.py") as server:
 
@@ -310,6 +340,29 @@ def test_clickhouse_has_each_row_once(project):
         assert {
             k: int(total) for k, total in json.loads(query("SELECT * FROM shop.keyed FINAL FORMAT JSONCompact"))["data"]
         } == EXPECTED_SUMS
+
+
+def test_clickhouse_gets_large_batches_in_parts_and_no_row_twice(project):
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        engine = "MergeTree PARTITION BY n ORDER BY n SETTINGS non_replicated_deduplication_window = 1000"
+        table = ClickHouseTable(server, f"(n Int64, CONSTRAINT lucky CHECK n != 213) ENGINE = {engine}")
+        sink = f"CREATE TABLE o {options('sink', 'clickhouse', url=server.url, table='o')} AS SELECT * FROM t;"
+        project.write("p.sql", CHECKPOINTS + project.table("n BIGINT", [{"n": n} for n in range(250)]) + sink)
+        refused = project.run(*RUN)
+        assert refused.returncode == 3 and "lucky" in refused.stderr, refused.stderr
+        assert project.run(*RUN, "--no-restart", "--skip-refused", HIGHWATER_FAIL="publish.flushed@1:kill").returncode == -9
+        assert project.run(*RUN, "--skip-refused").returncode == 0
+        assert table.query("SELECT n FROM o ORDER BY n") == [str(n) for n in range(250) if n != 213]
+
+        table = ClickHouseTable(
+            server,
+            "(at DateTime64(3), n Int64, m Int64 MATERIALIZED intDiv(1, n)) ENGINE = ReplacingMergeTree ORDER BY (at, n)",
+            ["at", "n"],
+        )
+        with pytest.raises(RefusedBatchError, match="TOO_BIG_AST"):
+            table.write({"at": [NOON], "n": [1]}, [{"at": NOON, "n": n} for n in range(10_000)])
+        with pytest.raises(RefusedBatchError, match="ILLEGAL_DIVISION"):
+            table.write({"at": [NOON], "n": [0]})
 
 
 class ClickHouseTable:

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from .._batch import Batch
-from .._errors import RefusedRowsError, TemporaryError
+from .._errors import RefusedBatchError, RefusedRowsError, TemporaryError
 from ._reconnect import is_temporary_status
 
 REQUEST_SECONDS = 50
 # The statuses of an item for which the document itself is to blame.
 REFUSED = (400, 409, 413)
+# Amazon's smaller instances take 10 MiB.
+REQUEST_BYTES_MAX = 8 << 20
+# These faults of the cluster or the index come with the statuses of bad documents, and some share their type, too.
+OUTAGES = re.compile(r"cluster_block_exception|index_closed_exception|\w+: Validation Failed: .*shards open")
+WRONG_SETTINGS = re.compile(
+    r"invalid_index_name_exception|validation_exception|mapper_parsing_exception: Failed to parse mapping"
+    r"|illegal_argument_exception: (no write index|pipeline with id|only write ops with an op_type of create)"
+)
 
 
 def document_id(row: dict[str, Any], key: list[str]) -> str:
@@ -36,7 +45,18 @@ class BulkWriter:
         quoted = [json.dumps(id).encode() for id in ids]
         lines = [b'{"index":{"_id":%s}}\n%s\n' % pair for pair in zip(quoted, batch.messages)]
         lines += [b'{"delete":{"_id":%s}}\n' % id for id in quoted[len(lines) :]]
-        answer = self.client.bulk(index=self.index, body=b"".join(lines))
+        body = b"".join(lines)
+        # The server may take a single document that is larger.
+        if len(body) > REQUEST_BYTES_MAX and len(lines) > 1:
+            raise RefusedBatchError(f"the request has {len(body)} bytes")
+        try:
+            answer = self.client.bulk(index=self.index, body=body)
+        except Exception as error:
+            if getattr(error, "status_code", None) == 413:
+                raise RefusedBatchError(f"document {ids[0]!r} is too large, in a request of {len(body)} bytes") from None
+            if OUTAGES.search(str(error)):
+                raise TemporaryError(str(error)) from error
+            raise
         if answer["errors"]:
             check_items(answer["items"])
 
@@ -50,11 +70,11 @@ def check_items(items: list[dict[str, Any]]) -> None:
         [(action, result)] = item.items()
         if "error" not in result or (action == "delete" and result["status"] == 404):
             continue
-        kind = result["error"].get("type", "")
-        reason = f"document {result.get('_id')!r} is refused: {kind}: {result['error'].get('reason')}"
-        if is_temporary_status(result["status"]) or kind in ("cluster_block_exception", "index_closed_exception"):
+        cause = f"{result['error'].get('type')}: {result['error'].get('reason')}"
+        reason = f"document {result.get('_id')!r} is refused: {cause}"
+        if is_temporary_status(result["status"]) or OUTAGES.match(cause):
             raise TemporaryError(reason)
-        if result["status"] not in REFUSED or kind == "invalid_index_name_exception":
+        if result["status"] not in REFUSED or WRONG_SETTINGS.match(cause):
             raise RuntimeError(reason)
         refused[index] = reason
     if refused:

@@ -17,11 +17,15 @@ from clickhouse_connect.driver.binding import format_query_value, quote_identifi
 from clickhouse_connect.driver.exceptions import DatabaseError, OperationalError
 
 from .._batch import Batch
-from .._errors import RefusedRowsError, TemporaryError
+from .._errors import RefusedBatchError, RefusedRowsError, TemporaryError
 from ._clickhouse_types import convert, rounded, split_list, unquote
 
-# ClickHouse's codes for timeouts, network errors, too many queries or parts, a lack of memory or space, and missing replicas or Keeper.
-TEMPORARY_CODES = (159, 202, 209, 210, 241, 242, 243, 252, 285, 319, 999)
+# ClickHouse's codes for timeouts, network errors, quotas, locks, too many queries, parts or mutations, a lack of memory or space, and
+# missing replicas or Keeper.
+TEMPORARY_CODES = (159, 201, 202, 203, 209, 210, 241, 242, 243, 252, 285, 286, 319, 439, 473, 692, 745, 999)
+TOO_BIG_AST, TOO_MANY_PARTS, VIOLATED_CONSTRAINT = 168, 252, 469
+# The codes for a value that cannot be parsed, or for which the expression of a column fails.
+VALUE_CODES = (6, 27, 38, 41, 69, 72, 117, 131, 153, 349, 376, 395, 407, 675, 676, 691)
 # The number of keys in one query, which ClickHouse limits by the size of its syntax tree.
 KEYS_MAX = 1000
 VALUE_CHARACTERS_MAX = 100
@@ -34,7 +38,24 @@ def marking_outages() -> Iterator[None]:
     except DatabaseError as error:
         # Without a code, the answer is that of a proxy.
         if isinstance(error, OperationalError) or error.code in TEMPORARY_CODES or re.search(r"HTTP status 5\d\d", str(error)):
-            raise TemporaryError(str(error)) from None
+            raise TemporaryError(str(error)) from error
+        raise
+
+
+def is_about_view(error: DatabaseError) -> bool:
+    """True if a materialized view has failed. The table itself may have the rows then."""
+    return "while pushing to view" in str(error)
+
+
+@contextmanager
+def marking_size_limits() -> Iterator[None]:
+    """For the statements of a batch. Those that have succeeded before are those of a table with a key, which may be repeated."""
+    try:
+        yield
+    except DatabaseError as error:
+        has_many_partitions = error.code == TOO_MANY_PARTS and "Too many partitions" in str(error)
+        if (has_many_partitions and not is_about_view(error)) or error.code == TOO_BIG_AST or "HTTP status 413" in str(error):
+            raise RefusedBatchError(str(error)) from None
         raise
 
 
@@ -126,18 +147,29 @@ class Table:
         if refused:
             raise RefusedRowsError(refused)
 
-        with marking_outages():
-            # A keyed insert must take effect again, because an earlier deletion of its key may have been repeated, too.
-            self.insert(rows, str(uuid4()) if batch.key else batch.id)
+        with marking_outages(), marking_size_limits():
+            self.insert(rows, None if batch.key else batch.id)
             if batch.key and not self.partition_columns <= set(batch.key):
                 for start in range(0, len(rows), KEYS_MAX):
                     self.rewrite_moved(rows.slice(start, KEYS_MAX), batch.key)
             if len(deletes):
                 self.execute(f"DELETE FROM {self.table} WHERE {has_key(deletes)}")
 
-    def insert(self, rows: pa.Table, token: str) -> None:
-        if len(rows):
-            self.client.insert_arrow(self.table, rows, settings={"insert_deduplication_token": token, "async_insert": 0})
+    def insert(self, rows: pa.Table, token: str | None) -> None:
+        """Rows with a key have no `token`. They must take effect again, because an earlier deletion may have been repeated, too."""
+        if not len(rows):
+            return
+        try:
+            self.client.insert_arrow(self.table, rows, settings={"insert_deduplication_token": token or str(uuid4()), "async_insert": 0})
+        except DatabaseError as error:
+            if is_about_view(error):
+                raise
+            if error.code == VIOLATED_CONSTRAINT and (row := re.search(r"is violated at row (\d+)", str(error))):
+                raise RefusedRowsError({int(row[1]) - 1: str(error)}) from None
+            # Halving writes some parts before the run fails. Once the table is corrected they come again, under the token of the whole.
+            if error.code in VALUE_CODES and token is None:
+                raise RefusedBatchError(str(error)) from None
+            raise
 
     def rewrite_moved(self, rows: pa.Table, key: list[str]) -> None:
         """Rows replace each other only within a partition. If an update has moved one of `rows` to another, they are written anew."""
@@ -145,7 +177,7 @@ class Table:
         moved = f"SELECT 1 {source} GROUP BY {', '.join(map(quote_identifier, key))} HAVING uniqExact(_partition_id) > 1"
         if int(self.execute(f"SELECT count() FROM ({moved})")):
             self.execute(f"DELETE {source}")
-            self.insert(rows, str(uuid4()))
+            self.insert(rows, None)
 
     def execute(self, statement: str) -> Any:
         return self.client.command(statement, settings={"max_query_size": 2 * len(statement.encode()) + 1000})

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from queue import Empty, Queue
+from string import Formatter
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,7 +15,7 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from .._batch import Batch
-from .._errors import TemporaryError
+from .._errors import RefusedBatchError, RefusedRowsError, TemporaryError
 from .._variants import DECODER
 from ._reconnect import CONNECTED, Connection, reconnecting
 
@@ -22,6 +24,12 @@ UNACKNOWLEDGED_MAX = 50_000
 ANSWER_SECONDS = 30
 # The reason codes for a broker that is unavailable or busy, and for exceeded quotas and rates.
 TEMPORARY_CODES = (0x80, 0x88, 0x89, 0x97, 0x9F)
+# Those for a message with an invalid topic or payload.
+REFUSAL_CODES = (0x90, 0x99)
+# Wildcards, and the characters for which a broker may close the connection (MQTT 5, sections 4.7.1 and 1.5.4).
+NOT_IN_TOPIC = re.compile("[+#\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
+TOPIC_BYTES_MAX = 65_535
+PACKET_BYTES_MAX = 1 << 28
 
 
 class Broker:
@@ -32,12 +40,20 @@ class Broker:
         self.username = username
         self.password = password
         self.ca_file = ca_file
+        # The properties of its last CONNACK.
+        self.limits: Any = None
 
     def connect(self, client_id: str = "", **options: Any) -> tuple[Client, Queue[Any]]:
         """Returns a client, and a queue with its messages, the reason codes of its requests, and None at its end."""
         client = Client(CallbackAPIVersion.VERSION2, client_id, protocol=MQTTv5, reconnect_on_failure=False, manual_ack=True)
         events: Queue[Any] = Queue(2 * UNACKNOWLEDGED_MAX)
-        client.on_connect = client.on_publish = lambda _client, _data, _id, reason, _properties: events.put([reason])
+
+        def on_connect(_client: Client, _data: Any, _flags: Any, reason: Any, properties: Any) -> None:
+            self.limits = properties
+            events.put([reason])
+
+        client.on_connect = on_connect
+        client.on_publish = lambda _client, _data, _id, reason, _properties: events.put([reason])
         client.on_subscribe = lambda _client, _data, _id, reasons, _properties: events.put(reasons)
         client.on_message = lambda _client, _data, message: events.put(message)
         client.on_disconnect = lambda *_: events.put(None)
@@ -55,7 +71,7 @@ class Broker:
         return client, events
 
 
-def next_event(events: Queue[Any], timeout: float | None) -> Any:
+def next_event(events: Queue[Any], timeout: float | None, refusal: type[Exception] = RuntimeError) -> Any:
     try:
         event = events.get(timeout=timeout)
     except Empty:
@@ -64,7 +80,8 @@ def next_event(events: Queue[Any], timeout: float | None) -> Any:
         raise ConnectionError("the connection to the broker is lost")
     for reason in event if isinstance(event, list) else []:
         if reason.is_failure:
-            raise (TemporaryError if reason.value in TEMPORARY_CODES else RuntimeError)(f"the broker has answered: {reason}")
+            kind = refusal if reason.value in REFUSAL_CODES else RuntimeError
+            raise (TemporaryError if reason.value in TEMPORARY_CODES else kind)(f"the broker has answered: {reason}")
     return event
 
 
@@ -137,20 +154,44 @@ class Publisher:
         password: str | None = None,
         ca_file: str | None = None,
     ) -> None:
-        self.client, self.events = Broker(url, username, password, ca_file).connect()
+        if not topic or any(NOT_IN_TOPIC.search(text) for text, *_ in Formatter().parse(topic)):
+            raise ValueError("a topic to publish to must not be empty, or contain '+', '#' or control characters")
+        broker = Broker(url, username, password, ca_file)
+        self.client, self.events = broker.connect()
+        self.in_flight_max = min(self.client.max_inflight_messages, getattr(broker.limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
+        self.packet_bytes_max = getattr(broker.limits, "MaximumPacketSize", PACKET_BYTES_MAX)
         self.topic = topic
         self.retain = retain
 
+    def fault_of(self, topic: str, message: bytes) -> str | None:
+        """The reason why the broker would close the connection for this message."""
+        topic_bytes = len(topic.encode())
+        if NOT_IN_TOPIC.search(topic) or not 0 < topic_bytes <= TOPIC_BYTES_MAX:
+            return f"the topic {topic[:100]!r} must have 1 to {TOPIC_BYTES_MAX} bytes, and no '+', '#' or control characters"
+        # The topic's length, the packet's number and the empty properties take 5 bytes. The header has 7 bits of the length in a byte.
+        length = topic_bytes + len(message) + 5
+        packet_bytes = 1 + (length.bit_length() + 6) // 7 + length
+        if packet_bytes > self.packet_bytes_max:
+            return f"the message for {topic[:100]!r} needs {packet_bytes} bytes, but the broker takes at most {self.packet_bytes_max}"
+        return None
+
     def write(self, batch: Batch) -> None:
+        messages = list(zip(map(self.topic.format_map, batch.rows), batch.messages))
+        if refused := {index: fault for index, message in enumerate(messages) if (fault := self.fault_of(*message))}:
+            raise RefusedRowsError(refused)
         waiting = 0
-        for row, message in zip(batch.rows, batch.messages):
-            if waiting == self.client.max_inflight_messages:
-                next_event(self.events, ANSWER_SECONDS)
+        for topic, message in messages:
+            if waiting == self.in_flight_max:
+                self.wait_for_acknowledgement()
                 waiting -= 1
-            self.client.publish(self.topic.format_map(row), message, qos=1, retain=self.retain)
+            self.client.publish(topic, message, qos=1, retain=self.retain)
             waiting += 1
         for _ in range(waiting):
-            next_event(self.events, ANSWER_SECONDS)
+            self.wait_for_acknowledgement()
+
+    def wait_for_acknowledgement(self) -> None:
+        # Halving finds the refused message. It repeats others, which delivery at least once allows.
+        next_event(self.events, ANSWER_SECONDS, RefusedBatchError)
 
     def close(self) -> None:
         self.client.disconnect()

@@ -8,21 +8,24 @@ use super::ready;
 use super::table_code::TableCode;
 use super::writer::{Target, Writer};
 use arrow::array::{ArrayRef, Int64Array, UInt64Array};
+use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
-use highwater_connector::chunks::Refusals;
+use highwater_connector::chunks::{Refusals, Refused};
+use highwater_connector::delay::Delay;
 use highwater_connector::{
-    Changes, Context, Publisher, RefusedRecords, Shard, ShardName, Side, Sink, Stager, Staging, Table,
+    Changes, Context, OnSkip, Publisher, RefusedRecords, Shard, ShardName, Side, Sink, Stager, Staging, Table,
 };
-use highwater_core::batch::{Batch, batch_of, column_bytes, with_types};
+use highwater_core::batch::{Batch, batch_of, column_bytes, from_arrow, with_types};
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use highwater_core::fail;
-use highwater_core::time::Epoch;
+use highwater_core::time::{Clock, Epoch};
 use highwater_format::{Format, json};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 /// A batch ends at about this size, which search engines and most other services take in one request.
@@ -32,7 +35,6 @@ pub struct PythonSink {
     target: Arc<Target>,
     changes: Changes,
     idempotence: Option<&'static str>,
-    batch_rows: usize,
     is_single: bool,
 }
 
@@ -52,14 +54,20 @@ impl PythonSink {
         let entry = ready.as_ref().map(|ready| ready.entry);
         let code = TableCode::new(options, Side::Written, entry, Arc::clone(&table.schema), call)?;
         let keyed = ready.as_ref().map_or(Changes::Keyed, |ready| ready.keyed);
+        let batch_rows = options.whole(&BATCH_ROWS)?;
         Ok(PythonSink {
-            target: Arc::new(Target::new(code, records_of(&table.schema), table.primary_key.clone(), format)),
+            target: Arc::new(Target::new(
+                code,
+                records_of(&table.schema),
+                table.primary_key.clone(),
+                format,
+                batch_rows,
+            )),
             changes: if table.primary_key.is_empty() { Changes::AppendOnly } else { keyed },
             idempotence: ready
                 .map_or(Some("a repeated batch has the same ID and rows, for the code to recognize"), |ready| {
                     ready.idempotence
                 }),
-            batch_rows: options.whole(&BATCH_ROWS)?,
             is_single: options.flag(&SINGLE_WRITER)?,
         })
     }
@@ -79,12 +87,14 @@ impl Sink for PythonSink {
     }
 
     fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let writer = Arc::new(Mutex::new(Writer::new(&self.target)));
+        let writer = Arc::new(Mutex::new(ShardWriter {
+            writer: Writer::new(&self.target, &context.clock),
+            columns: Vec::from_iter(0..self.target.code.schema.fields().len()),
+            on_skip: None,
+            left_out: BTreeSet::new(),
+        }));
         let shared = Arc::clone(&writer);
-        let attempt = move |records: &[Batch]| -> Result<()> {
-            let refused = lock(&shared).write(&mut records.iter().cloned().map(Ok), None)?;
-            refused.into_iter().next().map_or(Ok(()), |first| Err(first.error))
-        };
+        let attempt = move |records: &[Batch]| lock(&shared).write(records);
         let stager = self.stager(shard, shards, context)?;
         let background = BackgroundShard::start("python", stager, Box::new(attempt), &context.clock)?;
         Ok(Box::new(PythonShard { background, writer }))
@@ -100,6 +110,10 @@ impl Sink for PythonSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         self.idempotence.map(|_| self as &dyn Staging)
+    }
+
+    fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
+        self.target.pause.delay(clock)
     }
 }
 
@@ -119,7 +133,6 @@ impl Staging for PythonSink {
     fn stager(&self, _shard: usize, _shards: usize, _: &Context) -> Result<Box<dyn Stager>> {
         Ok(Box::new(BatchStager {
             target: Arc::clone(&self.target),
-            rows_max: self.batch_rows,
             series: StdRng::from_os_rng().random(),
             next_row: 0,
             batch: 0,
@@ -128,10 +141,10 @@ impl Staging for PythonSink {
         }))
     }
 
-    fn publisher(&self, _: &ShardName, _: &Context) -> Result<Box<dyn Publisher>> {
+    fn publisher(&self, _: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
         fail::point("publish.open")?;
         Ok(Box::new(PythonPublisher {
-            writer: Writer::new(&self.target),
+            writer: Writer::new(&self.target, &context.clock),
             published: None,
             refusals: Refusals::default(),
         }))
@@ -140,7 +153,6 @@ impl Staging for PythonSink {
 
 struct BatchStager {
     target: Arc<Target>,
-    rows_max: usize,
     /// It is random, because a pipeline that returns to a savepoint repeats the numbers of epochs with other rows.
     series: u64,
     next_row: u64,
@@ -151,8 +163,8 @@ struct BatchStager {
 }
 
 impl BatchStager {
-    fn batch_of_next_row(&mut self, bytes: usize) -> u64 {
-        if self.batch_rows >= self.rows_max || self.batch_bytes >= BATCH_BYTES {
+    fn batch_of_next_row(&mut self, bytes: usize, rows_max: usize) -> u64 {
+        if self.batch_rows >= rows_max || self.batch_bytes >= BATCH_BYTES {
             self.batch += 1;
             self.batch_rows = 0;
             self.batch_bytes = 0;
@@ -170,7 +182,8 @@ impl Stager for BatchStager {
         let row_bytes = columns.iter().map(column_bytes).sum::<usize>() / count.max(1);
         let insertions = || Arc::new(Int64Array::from(vec![1; count])) as ArrayRef;
         columns.push(rows.columns().get(columns.len()).cloned().unwrap_or_else(insertions));
-        let batches: Vec<u64> = (0..count).map(|_| self.batch_of_next_row(row_bytes)).collect();
+        let rows_max = self.target.parts.staged_rows();
+        let batches: Vec<u64> = (0..count).map(|_| self.batch_of_next_row(row_bytes, rows_max)).collect();
         let numbers = Vec::from_iter(self.next_row..self.next_row + count as u64);
         self.next_row += count as u64;
         let added = [vec![self.series; count], batches, numbers];
@@ -220,7 +233,35 @@ impl Publisher for PythonPublisher {
 /// Writes rows as they come, and closes the user's object before the run ends.
 struct PythonShard {
     background: BackgroundShard,
-    writer: Arc<Mutex<Writer>>,
+    writer: Arc<Mutex<ShardWriter>>,
+}
+
+/// The side of a [`PythonShard`] that waits for Python.
+struct ShardWriter {
+    writer: Writer,
+    /// The indexes of the table's columns in a record.
+    columns: Vec<usize>,
+    on_skip: Option<OnSkip>,
+    /// The skipped ones among the records that are being written. They outlast an outage, so that none is reported twice.
+    left_out: BTreeSet<u64>,
+}
+
+impl ShardWriter {
+    fn write(&mut self, records: &[Batch]) -> Result<()> {
+        loop {
+            let refused = self.writer.write(&mut records.iter().cloned().map(Ok), Some(&self.left_out))?;
+            if refused.is_empty() {
+                self.left_out.clear();
+                return Ok(());
+            }
+            let all = concat_batches(records[0].schema_ref(), records).map_err(from_arrow)?;
+            for Refused { number, error } in refused {
+                let Some(on_skip) = &mut self.on_skip else { return Err(error) };
+                on_skip(all.slice(number as usize, 1).project(&self.columns).map_err(from_arrow)?, error);
+                self.left_out.insert(number);
+            }
+        }
+    }
 }
 
 impl Shard for PythonShard {
@@ -236,9 +277,13 @@ impl Shard for PythonShard {
         self.background.retried_error()
     }
 
+    fn skip_refused(&mut self, on_skip: OnSkip) {
+        lock(&self.writer).on_skip = Some(on_skip);
+    }
+
     fn finish(&mut self) -> Result<()> {
         self.background.finish()?;
-        lock(&self.writer).close();
+        lock(&self.writer).writer.close();
         Ok(())
     }
 }

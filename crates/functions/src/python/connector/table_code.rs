@@ -29,7 +29,7 @@ pub struct TableCode {
     pub schema: SchemaRef,
     /// The kind of the table and its settings, for the worker program.
     call: Value,
-    timeout: Duration,
+    pub timeout: Duration,
     pool: Pool,
 }
 
@@ -100,7 +100,7 @@ impl TableCode {
         answer.map(drop).ok_or_else(|| self.timed_out("load", timeout))
     }
 
-    fn timed_out(&self, method: &str, timeout: Duration) -> Error {
+    pub fn timed_out(&self, method: &str, timeout: Duration) -> Error {
         Error::unavailable(format!("{} has not answered the request '{method}' within {timeout:?}", self.entry))
             .help("if it needs longer, raise the table's 'timeout'")
     }
@@ -126,13 +126,17 @@ impl TableProcess {
     }
 
     pub fn call_within(&self, request: &Message, arguments: &Value, timeout: Duration) -> Result<Vec<u8>> {
+        self.ask(request, arguments, timeout)?.ok_or_else(|| self.code.timed_out(request.method, timeout))
+    }
+
+    /// As [`TableProcess::call_within`], but returns none after the `timeout`.
+    pub fn ask(&self, request: &Message, arguments: &Value, timeout: Duration) -> Result<Option<Vec<u8>>> {
         self.loaded.get_or_init(|| self.code.load(&self.process, true)).clone()?;
         let line = json!({ "method": request.method, "arguments": arguments }).to_string() + "\n";
         let answer = self.process.request(&self.code.entry, CALL, &[line.as_bytes(), &request.tables], timeout);
         // When ready code fails, its service has refused something, such as a password that is being rotated.
         let is_ready = self.code.code.file.starts_with(ready::PACKAGE);
-        let answer = answer.map_err(|error| if is_ready { error.external() } else { error })?;
-        answer.ok_or_else(|| self.code.timed_out(request.method, timeout))
+        answer.map_err(|error| if is_ready { error.external() } else { error })
     }
 
     /// Lets the code close its connections.

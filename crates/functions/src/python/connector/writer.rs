@@ -1,4 +1,5 @@
-//! Hands staged records to Python, batch by batch.
+//! Hands staged records to Python, batch by batch. A batch that the code refuses as a whole is handed over in
+//! [parts](highwater_connector::parts).
 
 use super::table_code::{TableCode, TableProcess};
 use crate::python::message::{Message, columns_of};
@@ -7,13 +8,19 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, SchemaRef, UInt64Type};
 use highwater_connector::chunks::{Refused, deletions, newest};
 use highwater_connector::idempotent::changed_definition;
+use highwater_connector::parts::Parts;
+use highwater_connector::pause::Pause;
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
 use highwater_format::Format;
-use serde_json::json;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// What the writers of a table share.
 pub struct Target {
@@ -26,12 +33,39 @@ pub struct Target {
     /// For each series, the first row of the last batch that was written. An attempt continues after it, so a service that limits its
     /// rate cannot keep a checkpoint from ever being written.
     written: Mutex<HashMap<u64, u64>>,
+    pub parts: Parts,
+    pub pause: Pause,
 }
 
 impl Target {
-    pub fn new(code: Arc<TableCode>, records: SchemaRef, key: Vec<usize>, format: Option<Format>) -> Self {
-        Target { code, records, key, format, idle: Mutex::default(), written: Mutex::default() }
+    pub fn new(
+        code: Arc<TableCode>,
+        records: SchemaRef,
+        key: Vec<usize>,
+        format: Option<Format>,
+        batch_rows: usize,
+    ) -> Self {
+        let parts = Parts::new(batch_rows);
+        Target {
+            code,
+            records,
+            key,
+            format,
+            idle: Mutex::default(),
+            written: Mutex::default(),
+            parts,
+            pause: Pause::default(),
+        }
     }
+}
+
+/// The answer of `worker/sink.py` for a batch that is not written. Rows are named by their index in the request.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    RefusedRows(Vec<(usize, String)>),
+    RefusedBatch(String),
+    Outage { message: String, help: String, is_timeout: bool, pause_ms: u64 },
 }
 
 /// Writes the records of one shard. They have the table's columns, a weight, and the numbers of their series, batch and row.
@@ -39,6 +73,7 @@ pub struct Writer {
     target: Arc<Target>,
     /// None before the first batch and after a failure.
     process: Option<TableProcess>,
+    clock: Arc<dyn Clock>,
 }
 
 /// The series, the batches and the row numbers of `records`.
@@ -47,8 +82,8 @@ fn numbers_of(records: &Batch) -> [&[u64]; 3] {
 }
 
 impl Writer {
-    pub fn new(target: &Arc<Target>) -> Self {
-        Writer { target: Arc::clone(target), process: None }
+    pub fn new(target: &Arc<Target>, clock: &Arc<dyn Clock>) -> Self {
+        Writer { target: Arc::clone(target), process: None, clock: Arc::clone(clock) }
     }
 
     /// Writes `records`, except those whose indexes are `left_out`. Stops at the first batch with refused rows, and returns these.
@@ -105,19 +140,55 @@ impl Writer {
         };
         rows.sort_unstable();
         rows.retain(|row| left_out.is_none_or(|left_out| !left_out.contains(&(first_index + u64::from(*row)))));
-        if rows.is_empty() {
-            return Ok(Vec::new());
-        }
         let is_deletion = deletions(&records, target.code.schema.fields().len());
-        let (deleted, kept): (Vec<u32>, Vec<u32>) = rows.iter().partition(|row| is_deletion(**row as usize));
-        let request = self.request(&select_rows(&records, kept.clone())?, &select_rows(&records, deleted.clone())?)?;
-        let answer = self.call(&request, series, first_row)?;
-        if answer.is_empty() {
-            lock(&target.written).insert(series, first_row);
-            return Ok(Vec::new());
+
+        // Parts are ranges of the staged records, so that a row that is left out changes no ID.
+        let id = (series, first_row);
+        loop {
+            let part = target.parts.next(id, records.num_rows());
+            let of_part = rows.iter().filter(|row| part.contains(&(**row as usize)));
+            let (deleted, kept): (Vec<u32>, Vec<u32>) = of_part.partition(|row| is_deletion(**row as usize));
+            let given = [&kept[..], &deleted[..]].concat();
+            let mut verdict = None;
+            if !given.is_empty() {
+                let request = self.request(&select_rows(&records, kept)?, &select_rows(&records, deleted)?)?;
+                let suffix = if part.len() < records.num_rows() {
+                    format!("-{}-{}", part.start, part.end)
+                } else {
+                    String::new()
+                };
+                let arguments = json!({ "series": format!("{series:016x}"), "number": format!("{first_row}{suffix}") });
+                verdict = self.call(&request, &arguments, &part)?;
+            }
+
+            let reasons = match verdict {
+                None if target.parts.on_success(id, &part) => {
+                    lock(&target.written).insert(series, first_row);
+                    return Ok(Vec::new());
+                }
+                None => continue,
+                Some(Verdict::RefusedBatch(_)) if given.len() > 1 => {
+                    target.parts.divide(id, &part);
+                    continue;
+                }
+                Some(Verdict::RefusedBatch(reason)) => vec![(0, reason)],
+                Some(Verdict::RefusedRows(reasons)) => reasons,
+                Some(Verdict::Outage { message, help, is_timeout, pause_ms }) => {
+                    if is_timeout {
+                        target.parts.on_timeout(&part);
+                    }
+                    target.pause.extend(Duration::from_millis(pause_ms), self.clock.as_ref());
+                    return Err(Error::unavailable(message).help(help));
+                }
+            };
+            let refused = |(index, reason): (usize, String)| {
+                let row = given
+                    .get(index)
+                    .ok_or_else(|| Error::internal("Python has refused a row that it was not given"))?;
+                Ok(Refused { number: first_index + u64::from(*row), error: Error::data(reason) })
+            };
+            return reasons.into_iter().map(refused).collect();
         }
-        self.close();
-        refusals(&answer, &[kept, deleted].concat(), first_index)
     }
 
     /// The tables of a batch: its rows, their numbers and messages, and the deleted keys.
@@ -134,14 +205,23 @@ impl Writer {
             .batch(&deleted.project(&self.target.key).map_err(from_arrow)?)
     }
 
-    fn call(&mut self, request: &Message, series: u64, first_row: u64) -> Result<Vec<u8>> {
-        let running = self.process.take().or_else(|| lock(&self.target.idle).pop());
-        let process = self.process.insert(running.map_or_else(|| self.target.code.start(), Ok)?);
-        let answer = process.call(request, &json!({ "series": format!("{series:016x}"), "first_row": first_row }));
-        if answer.is_err() {
-            self.close();
-        }
-        answer
+    /// Hands a `part` to Python. Returns none if it is written.
+    fn call(&mut self, request: &Message, arguments: &Value, part: &Range<usize>) -> Result<Option<Verdict>> {
+        let Target { code, idle, parts, pause, .. } = self.target.as_ref();
+        pause.wait(self.clock.as_ref());
+        let running = self.process.take().or_else(|| lock(idle).pop());
+        let process = self.process.insert(running.map_or_else(|| code.start(), Ok)?);
+        let verdict = match process.ask(request, arguments, code.timeout) {
+            Ok(Some(answer)) if answer.is_empty() => return Ok(None),
+            Ok(Some(answer)) => verdict_of(&answer).map(Some),
+            Ok(None) => {
+                parts.on_timeout(part);
+                Err(code.timed_out(request.method, code.timeout))
+            }
+            Err(error) => Err(error),
+        };
+        self.close();
+        verdict
     }
 
     /// Closes the user's object. A process that does not answer is killed.
@@ -152,15 +232,9 @@ impl Writer {
     }
 }
 
-/// Reads a table of indexes into `rows`, each with the reason why the target refuses that row.
-fn refusals(mut answer: &[u8], rows: &[u32], first_index: u64) -> Result<Vec<Refused>> {
-    let fields = vec![Field::new("index", DataType::UInt64, true), Field::new("reason", DataType::Utf8, true)];
-    let columns = columns_of(&mut answer, fields.into())?;
-    let refused = |(index, reason): (&u64, Option<&str>)| -> Result<Refused> {
-        let row = rows
-            .get(*index as usize)
-            .ok_or_else(|| Error::internal("Python has refused a row that it was not given"))?;
-        Ok(Refused { number: first_index + u64::from(*row), error: Error::data(reason.unwrap_or_default()) })
-    };
-    columns[0].as_primitive::<UInt64Type>().values().iter().zip(columns[1].as_string::<i32>()).map(refused).collect()
+/// Reads a table with one text in JSON.
+fn verdict_of(mut answer: &[u8]) -> Result<Verdict> {
+    let columns = columns_of(&mut answer, vec![Field::new("verdict", DataType::Utf8, true)].into())?;
+    serde_json::from_str(columns[0].as_string::<i32>().value(0))
+        .map_err(|error| Error::internal(format!("the answer of a sink in Python cannot be read: {error}")))
 }

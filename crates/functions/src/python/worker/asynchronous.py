@@ -63,6 +63,8 @@ class AsyncFunction(RowFunction):
             if error is None:
                 break
             pause = next(retries, None)
+            if pause is not None or self.is_outage(error):
+                self.heed_retry_after(error)
             if pause is None and self.is_outage(error):
                 during_outage = during_outage or self.pauses_after(error)
                 pause = next(during_outage, None)
@@ -81,12 +83,15 @@ class AsyncFunction(RowFunction):
             return None
 
     async def wait_for_turn(self) -> None:
-        if self.interval:
+        if self.interval or self.pause_left():
             async with self.turn:
                 now = asyncio.get_running_loop().time()
+                await asyncio.sleep(self.next_start - now)
+                while left := self.pause_left():
+                    await asyncio.sleep(left)
                 # sleeps end late, which must not lower the rate; a pause must not allow a burst
+                now = asyncio.get_running_loop().time()
                 self.next_start = max(self.next_start, now - min(self.interval, 0.01) - 0.002) + self.interval
-                await asyncio.sleep(self.next_start - self.interval - now)
 
     async def attempt(self, arguments: tuple[Any, ...]) -> tuple[Any, BaseException | None]:
         """The result of one call, or what it has raised."""

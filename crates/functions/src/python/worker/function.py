@@ -13,7 +13,7 @@ from typing import Any
 import pyarrow as pa
 
 from .link import BAD_ROW, INVALID, UNAVAILABLE, Failure, described
-from .outages import is_marked, is_temporary, pauses
+from .outages import RETRY_AFTER_MAX, is_marked, is_temporary, pauses, retry_after
 from .project import load_advice, module_of
 from .spelling import as_rows
 from .values import array_of, changed_containers, copier, first_misfit, values_of
@@ -42,6 +42,8 @@ class Function:
         # Grows while calls return, which is reported as progress.
         self.calls = 0
         self.next_warning = 0.0
+        # No call begins before this monotonic time, which the service has set with Retry-After.
+        self.pause_end = 0.0
         # pyarrow imports pandas for its first array, which must not count against the timeout of a call
         pa.array([])
         self.object = self.load(declared["code"], declared["entry"], code)
@@ -59,8 +61,15 @@ class Function:
         message = f"{call} raised {described(error)}"
         return Failure(UNAVAILABLE, message, OUTAGE_HELP) if self.is_outage(error) else Failure(BAD_ROW, message, advice)
 
+    def heed_retry_after(self, error: BaseException) -> None:
+        if seconds := retry_after(error):
+            self.pause_end = max(self.pause_end, time.monotonic() + seconds)
+
+    def pause_left(self) -> float:
+        return max(self.pause_end - time.monotonic(), 0)
+
     def pauses_after(self, outage: BaseException) -> Iterator[float]:
-        """The pauses between the repetitions of a call, until the timeout has passed.
+        """The pauses between the repetitions of a call, until the timeout has passed. Each begins with the one that the service asks for.
 
         A restart would repeat all calls since the last checkpoint, and might never get past a service that refuses a few of them.
         """
@@ -70,22 +79,33 @@ class Function:
             self.next_warning = now + OUTAGE_WARNING_SECONDS
             logging.getLogger(f"{self.name}()").warning("calls are repeated for up to %gs after %s", timeout, described(outage))
         for pause in pauses():
-            if time.monotonic() >= now + timeout:
+            # A restart would call the service before the time that it has named.
+            limit = max(timeout, RETRY_AFTER_MAX) if self.pause_left() else timeout
+            if time.monotonic() >= now + limit:
                 return
-            yield min(pause, timeout / 4)
+            yield self.pause_left() + min(pause, timeout / 4)
 
     def repeat(self, call: Callable[[], Any], error: BaseException) -> Any:
         """The result of `call`, which has raised `error`, once the outage is over. Any other error is raised again."""
         waits = self.pauses_after(error)
-        while self.is_outage(error) and (pause := next(waits, None)):
-            self.calls += 1
-            time.sleep(pause)
-            self.calls += 1
+        while self.is_outage(error):
+            self.heed_retry_after(error)
+            if (pause := next(waits, None)) is None:
+                break
+            self.sleep(pause)
             try:
                 return call()
             except Exception as again:
                 error = again
         raise error
+
+    def sleep(self, seconds: float) -> None:
+        """Reports progress meanwhile, so that the pause is not taken for a call that hangs."""
+        end = time.monotonic() + seconds
+        while (left := end - time.monotonic()) > 0:
+            self.calls += 1
+            time.sleep(min(left, self.declared["timeout"] / 4))
+        self.calls += 1
 
     def load(self, code: dict[str, Any], entry: str, source: bytes) -> Any:
         try:

@@ -6,11 +6,15 @@ import errno
 import random
 import re
 import socket
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 
 # The pause before a call is repeated doubles from the first to the longest, in seconds.
 FIRST_PAUSE = 0.1
 LONGEST_PAUSE = 10.0
+# The longest Retry-After that is honoured, as in `connector/pause.rs`.
+RETRY_AFTER_MAX = 300.0
 
 # Client libraries rarely derive from Python's ConnectionError and TimeoutError, but they name their classes alike.
 CLASS_NAMES = re.compile(
@@ -30,6 +34,32 @@ def is_marked(error: BaseException) -> bool:
 def is_temporary(error: BaseException) -> bool:
     """True for a marked exception, a connection error, a timeout, and the HTTP statuses 408, 429 and 5xx."""
     return is_marked(error) or any(map(is_outage, causes(error)))
+
+
+def is_timeout(error: BaseException) -> bool:
+    """True if the service may have been too slow for the size of the request."""
+    return any(http_status(cause) == 504 or any("Timeout" in name for name in class_names(cause)) for cause in causes(error))
+
+
+def retry_after(error: BaseException) -> float:
+    """The seconds of the pause that the response in `error` asks for, or 0."""
+    for headers in filter(None, map(http_headers, causes(error))):
+        if text := headers.get("retry-after", "").strip():
+            # A date is one by the service's clock.
+            date, now = seconds_of(text), seconds_of(headers.get("date", "")) or time.time()
+            seconds = float(text) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else (date or now) - now
+            return min(max(seconds, 0), RETRY_AFTER_MAX)
+    return 0
+
+
+def seconds_of(date: str) -> float | None:
+    # Few processes need this package, and each would pay for importing it.
+    from email.utils import mktime_tz, parsedate_tz
+
+    with suppress(ValueError, OverflowError):
+        if parsed := parsedate_tz(date):
+            return mktime_tz(parsed)
+    return None
 
 
 def pauses() -> Iterator[float]:
@@ -63,6 +93,17 @@ def is_outage(error: BaseException) -> bool:
     if "grpc.RpcError" in names and callable(code := getattr(error, "code", None)):
         return code().name in GRPC_CODES
     return any(map(CLASS_NAMES.search, names))
+
+
+def http_headers(error: BaseException) -> dict[str, str]:
+    """The headers of the response, with names in lower case. Elasticsearch's client has them in `meta`."""
+    with suppress(Exception):
+        response = getattr(error, "response", None)
+        found = [getattr(holder, "headers", None) for holder in (error, response, getattr(error, "meta", None))]
+        if isinstance(response, dict):
+            found.append(response.get("ResponseMetadata", {}).get("HTTPHeaders"))
+        return {str(name).lower(): str(value) for headers in filter(None, found) for name, value in headers.items()}
+    return {}
 
 
 def http_status(error: BaseException) -> int | None:

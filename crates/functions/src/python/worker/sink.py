@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import inspect
+import json
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any
 
 import pyarrow as pa
 
-from .link import INVALID, Failure
-from .outages import class_names
+from .link import INVALID, UNAVAILABLE, Failure
+from .logs import redacted
+from .outages import class_names, is_timeout, retry_after
 from .spelling import spelled
 from .table import TableCode
 from .values import values_of
 
-REFUSAL = "highwater_sql._errors.RefusedRowsError"
+REFUSED_ROWS = "highwater_sql._errors.RefusedRowsError"
+REFUSED_BATCH = "highwater_sql._errors.RefusedBatchError"
 
 
 def dicts_of(table: pa.RecordBatch, declared: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -27,12 +30,12 @@ def dicts_of(table: pa.RecordBatch, declared: Sequence[dict[str, Any]]) -> list[
 class Batch:
     """Implements `highwater_sql.Batch`. Each form of the rows is made when it is first used."""
 
-    def __init__(self, declared: dict[str, Any], tables: Sequence[pa.RecordBatch], series: str, first_row: int) -> None:
+    def __init__(self, declared: dict[str, Any], tables: Sequence[pa.RecordBatch], series: str, number: str) -> None:
         self._columns = declared["columns"]
         self._key = [self._columns[index] for index in declared["call"]["key"]]
         self._rows, self._extras, self._deleted = tables
         self._series = series
-        self.id = f"{series}-{first_row}"
+        self.id = f"{series}-{number}"
         self.key = [column["name"] for column in self._key]
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
@@ -79,18 +82,29 @@ class Sink(TableCode):
     def supplied_parameters(self) -> list[str]:
         return self.parameters[:1]
 
-    def write(self, *tables: pa.RecordBatch, series: str, first_row: int) -> list[pa.RecordBatch]:
-        """Returns a table of the rows that the target refuses, if there are any."""
-        if self.created is None:
-            self.created = self.create()
+    def write(self, *tables: pa.RecordBatch, series: str, number: str) -> list[pa.RecordBatch]:
+        """Returns a table with a `Verdict` of `connector/writer.rs`, unless the batch is written."""
         try:
-            self.wait(self.main_of(self.created)(Batch(self.declared, tables, series, first_row)))
+            if self.created is None:
+                self.created = self.create()
+            self.wait(self.main_of(self.created)(Batch(self.declared, tables, series, number)))
         except Exception as error:
-            reasons = vars(error)["reasons"] if REFUSAL in class_names(error) else {}
-            if not reasons or any(index not in range(len(tables[0]) + len(tables[2])) for index in reasons):
-                raise
-            return [pa.record_batch({"index": pa.array(list(reasons), pa.uint64()), "reason": list(map(str, reasons.values()))})]
+            verdict = json.dumps(self.verdict_of(error, len(tables[0]) + len(tables[2])), ensure_ascii=False)
+            return [pa.record_batch({"verdict": [verdict.encode(errors="replace").decode()]})]
         return []
+
+    def verdict_of(self, error: Exception, rows: int) -> dict[str, Any]:
+        # A constructor has seen no rows to refuse.
+        names = [] if self.created is None else class_names(error)
+        reasons = vars(error)["reasons"] if REFUSED_ROWS in names else {}
+        if reasons and all(index in range(rows) for index in reasons):
+            return {"refused_rows": [(int(index), str(reason)) for index, reason in reasons.items()]}
+        if REFUSED_BATCH in names:
+            return {"refused_batch": f"{self.name} refuses a single row: {redacted(str(error))}"}
+        failure = self.failure_of(error)
+        if failure.kind != UNAVAILABLE:
+            raise failure
+        return {"outage": json.loads(failure.body) | {"is_timeout": is_timeout(error), "pause_ms": int(retry_after(error) * 1000)}}
 
     def close(self) -> None:
         created, self.created = self.created, None
