@@ -25,6 +25,8 @@ mod postgres;
 mod redis;
 mod released;
 mod runs;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod sql_targets;
 mod start_positions;
 mod stores;
 #[path = "../support/mod.rs"]

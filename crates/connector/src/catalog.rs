@@ -30,7 +30,7 @@ pub const AUTO_CREATE: OptionSpec = OptionSpec::writing(
     "sink.auto-create",
     Takes::Flag,
     Preset::Is("false"),
-    "whether to create the table if it is missing, and to add missing columns",
+    "whether to create the table if it is missing, to add missing columns, and to widen those of a created table",
 );
 
 /// `sink.auto-create.type.COLUMN`: the type of a created column.

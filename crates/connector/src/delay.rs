@@ -21,4 +21,6 @@ pub enum DelayKind {
     Throttled,
     /// Too few of the target's replicas are in sync to acknowledge a write.
     MissingReplicas,
+    /// Another session of a database holds a lock that a write needs.
+    Locked,
 }

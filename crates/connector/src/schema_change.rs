@@ -9,10 +9,29 @@
 pub mod type_names;
 
 use arrow::datatypes::DataType;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use type_names::is_wider;
+
+/// The cause of a refusal whose advice is to widen a column of the target. That keeps the rows, so nobody is advised to skip them.
+#[derive(Debug)]
+pub struct NarrowColumn;
+
+impl NarrowColumn {
+    /// True if `error` has this cause.
+    pub fn is_cause_of(error: &Error) -> bool {
+        std::error::Error::source(error).is_some_and(|cause| cause.is::<NarrowColumn>())
+    }
+}
+
+impl std::fmt::Display for NarrowColumn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the column is narrower than its declared type")
+    }
+}
+
+impl std::error::Error for NarrowColumn {}
 
 /// The definition of a mirrored table, as far as its copy depends on it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

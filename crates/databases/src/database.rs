@@ -13,6 +13,7 @@ mod folded_keys;
 pub(crate) mod lookup;
 pub(crate) mod mapping;
 mod markers;
+mod narrow;
 mod publish;
 mod records;
 pub(crate) mod rounding;
@@ -20,6 +21,8 @@ pub(crate) mod sink;
 pub(crate) mod sql_lookup;
 mod tables;
 pub(crate) mod tls;
+pub(crate) mod watch;
+mod widening;
 mod write;
 mod writer;
 

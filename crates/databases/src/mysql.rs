@@ -32,6 +32,8 @@ mod jdbc;
 #[cfg(feature = "mysql")]
 mod lock_watch;
 #[cfg(feature = "mysql")]
+mod locks;
+#[cfg(feature = "mysql")]
 mod lookup;
 #[cfg(feature = "mysql")]
 mod marker;
@@ -205,7 +207,7 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "mysql")]
-    return alter::evolving(Arc::new(sink::new(table)?), table);
+    return Ok(Arc::new(sink::new(table)?));
     #[cfg(not(feature = "mysql"))]
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }

@@ -27,6 +27,8 @@ mod history;
 #[cfg(feature = "postgres")]
 mod jdbc;
 #[cfg(feature = "postgres")]
+mod locks;
+#[cfg(feature = "postgres")]
 pub mod lookup;
 #[cfg(feature = "postgres")]
 mod marker;
@@ -256,7 +258,7 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "postgres")]
-    return alter::evolving(Arc::new(sink::new(table)?), table);
+    return Ok(Arc::new(sink::new(table)?));
     #[cfg(not(feature = "postgres"))]
     Err(highwater_connector::not_built(&table.options, "postgres"))
 }

@@ -3,7 +3,8 @@
 use crate::idempotent::{
     Rows, batch, context, keeps_the_contract_with_a_marker, mistake, plan, publisher, sink, stager, write_now,
 };
-use crate::runs::{CHECKPOINTS, INPUT, OUTPUT, Run, Server, assert_says, copied, looking_up, writing};
+use crate::runs::{CHECKPOINTS, INPUT, OUTPUT, Run, Server, assert_says, copied, eventually, looking_up, writing};
+use crate::sql_targets::{Driven, columns_follow_the_definition_only_in_a_created_table};
 use crate::support::sources::refused;
 use highwater::connector::Publisher;
 use highwater::error::Result;
@@ -11,6 +12,7 @@ use mysql::Conn;
 use mysql::prelude::Queryable;
 use serde_json::{Value, json};
 use std::os::unix::process::ExitStatusExt;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 const PAIR: &str = "id BIGINT, txt STRING";
@@ -38,6 +40,10 @@ on_both_servers!(
     unique_indexes_may_change_while_a_table_is_written,
     a_lost_marker_is_not_overwritten,
     tables_that_share_a_request_get_exact_values,
+    a_statement_that_takes_too_long_is_interrupted_and_halved,
+    locks_are_named,
+    the_markers_of_a_second_copy_are_found,
+    only_a_created_table_is_widened,
 );
 
 /// Database `shop`, for one test at a time, because one of them kills the server.
@@ -81,6 +87,80 @@ impl Database {
             self.kind
         )
     }
+}
+
+fn a_statement_that_takes_too_long_is_interrupted_and_halved(database: &Database) {
+    database.sql(
+        "CREATE TABLE slow (id bigint PRIMARY KEY, txt text);
+         CREATE TRIGGER work BEFORE INSERT ON slow FOR EACH ROW
+           SET @count = coalesce(@count, 0) + 1, NEW.txt = @count, @slept = IF(@count = 3, sleep(6000), 0)",
+    );
+    let driven = Driven::new(&database.options("slow"), "slow");
+    let mut conn = database.connect();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| driven.publish(0..4));
+        let asleep = "SELECT id FROM information_schema.processlist WHERE state = 'User sleep'";
+        eventually("the statement hangs", || {
+            conn.query_first::<u64, _>(asleep).unwrap().is_some() || writer.is_finished()
+        });
+        driven.clock.seconds.fetch_add(60, SeqCst);
+        writer.join().unwrap().unwrap();
+    });
+    // The first three calls of the trigger were rolled back.
+    assert_eq!(Vec::from_iter(database.rows("slow").into_values()), ["4", "5", "6", "7"]);
+}
+
+/// Holds a lock by the statements `lock` until `driven` reports it. Returns the report, with ID for the holder's connection.
+fn report_of_lock(driven: &Driven, mut holder: Conn, lock: &str) -> String {
+    let id = holder.connection_id();
+    holder.query_drop(lock).unwrap();
+    let delay = driven.wait_for_lock(|| driven.publish(0..2), || drop(holder));
+    let report = format!("{}; {}.", delay.detail, delay.advice);
+    assert!(!report.contains("secret"), "{report}");
+    report.replace(&format!("connection {id} "), "connection ID ").replace(&format!("KILL {id}."), "KILL ID.")
+}
+
+const ROW_LOCK: &str = "START TRANSACTION; UPDATE locked SET txt = 'a secret'";
+const TABLE_LOCK: &str = "LOCK TABLES locked READ";
+const NAMED: [&str; 3] = ["connection ID (user \"root\"", "locked", "KILL ID."];
+const UNNAMED: [&str; 2] = ["another session holds a lock", "SHOW PROCESSLIST"];
+
+/// These servers run without the performance schema. Only MariaDB has the holders of rows elsewhere.
+fn locks_are_named(database: &Database) {
+    database.sql("CREATE TABLE locked (id bigint PRIMARY KEY, txt text)");
+    let driven = Driven::new(&database.options("locked"), "locked");
+    driven.publish(0..2).unwrap();
+    let of_row = if database.kind == "mariadb" { &NAMED[..] } else { &UNNAMED[..] };
+    assert_says(&report_of_lock(&driven, database.connect(), ROW_LOCK), of_row);
+    assert_says(&report_of_lock(&driven, database.connect(), TABLE_LOCK), &UNNAMED);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn the_performance_schema_names_the_holders_of_locks() {
+    let server = Server::start("mysql", "start", &["--performance-schema=ON"]);
+    let create = "CREATE DATABASE shop; CREATE TABLE shop.locked (id bigint PRIMARY KEY, txt text)";
+    Conn::new(server.address.as_str()).unwrap().query_drop(create).unwrap();
+    let url = format!("{}/shop", server.address);
+    let driven = Driven::new(&format!("'connector' = 'mysql', 'url' = '{url}', 'table-name' = 'locked'"), "p");
+    driven.publish(0..2).unwrap();
+    let report = |lock| report_of_lock(&driven, Conn::new(url.as_str()).unwrap(), lock);
+    assert_says(&report(ROW_LOCK), &[&NAMED[..], &["in a transaction for"]].concat());
+    assert_says(&report(TABLE_LOCK), &NAMED);
+}
+
+fn the_markers_of_a_second_copy_are_found(database: &Database) {
+    database.sql("CREATE TABLE doubled (id bigint PRIMARY KEY, txt text)");
+    Driven::new(&database.options("doubled"), "doubled").sees_only_other_incarnations_of_its_own_sink();
+}
+
+fn only_a_created_table_is_widened(database: &Database) {
+    let count = |rows: &str| database.connect().query_first(format!("SELECT count(*) FROM {rows}")).unwrap().unwrap();
+    columns_follow_the_definition_only_in_a_created_table(
+        &|table| database.options(table),
+        &|text| database.sql(text),
+        &count,
+    );
 }
 
 fn publishers_keep_the_contract(database: &Database) {

@@ -15,6 +15,7 @@ mod leftovers;
 mod lookup;
 mod mirror;
 mod mirror_names;
+mod obstacles;
 mod outages;
 mod pipeline;
 mod publish;

@@ -3,7 +3,6 @@
 use super::creation::Creation;
 use highwater_connector::schema_change::type_names::{can_stand_for, is_wider};
 use highwater_connector::schema_change::{Evolution, SchemaChange};
-use highwater_connector::{Changes, Context, Shard, Sink};
 use highwater_core::error::{ErrorKind, Result};
 use highwater_format::declared::same_name;
 use std::sync::Arc;
@@ -40,37 +39,14 @@ pub trait Ddl {
 /// Opens a [`Ddl`].
 pub type ConnectDdl = Box<dyn Fn() -> Result<Box<dyn Ddl>> + Send + Sync>;
 
-/// A sink that creates its table, and therefore may alter it.
-pub struct EvolvingSink {
-    pub sink: Arc<dyn Sink>,
+/// Alters a table that its sink may create.
+pub struct Alterer {
     pub table: String,
     pub wanted: Arc<Creation>,
     pub connect: ConnectDdl,
 }
 
-impl Sink for EvolvingSink {
-    fn wrapped(&self) -> Option<&dyn Sink> {
-        Some(self.sink.as_ref())
-    }
-
-    fn single(&self) -> bool {
-        self.sink.single()
-    }
-
-    fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        self.sink.open(shard, shards, context)
-    }
-
-    fn changes(&self) -> Changes {
-        self.sink.changes()
-    }
-
-    fn evolution(&self) -> Option<&dyn Evolution> {
-        Some(self)
-    }
-}
-
-impl Evolution for EvolvingSink {
+impl Evolution for Alterer {
     fn apply(&self, changes: &[SchemaChange]) -> Result<()> {
         let mut ddl = (self.connect)()?;
         let place = ddl.place();

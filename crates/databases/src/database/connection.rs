@@ -1,13 +1,18 @@
 //! What the sink of SQL databases needs from each of them: descriptions of tables, statements for rows, and a marker row for each shard.
 
+use super::alter::Alterer;
 use super::creation::Creation;
 use super::mapping::Mapping;
+use super::narrow::advise_widening;
 use super::rounding::refuse_rounding;
+use super::watch::{Activity, Lock};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::request_size::RequestSize;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// Name of the table with the markers, if the definition names none.
 pub const PROGRESS: &str = "highwater_progress";
@@ -18,6 +23,12 @@ pub const LOCK_TIMEOUT_S: u32 = 2;
 /// The time after which the server ends a publisher's idle transaction, in seconds. A frozen process would block changes of its tables.
 pub const IDLE_TIMEOUT_S: u32 = 60;
 
+/// The time after which a statement is cancelled.
+pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time for which the server's answer to that is awaited, before the connection is given up.
+pub const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A connection that can write any table of a database. A method that takes a list needs no round trip for each element.
 pub trait Connection: Send {
     /// Host and database, for messages.
@@ -26,6 +37,10 @@ pub trait Connection: Send {
     fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>>;
     /// Describes tables that were prepared.
     fn describe(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>>;
+    /// The comment of each of `tables`; empty if it has none.
+    fn comments(&mut self, tables: &[&Definition]) -> Result<Vec<String>>;
+    /// The statement that gives `table` a `comment`.
+    fn comment_statement(&self, table: &Target, comment: &str) -> String;
     /// True if a foreign key, a trigger or a rule reacts to deletions from `table`.
     fn notices_deletions(&mut self, table: &Definition) -> Result<bool>;
 
@@ -43,6 +58,16 @@ pub trait Connection: Send {
     fn violation(&self, error: &Error) -> Option<Violation>;
     /// True if `error` says that the transaction exceeds a limit of the server.
     fn is_too_large(&self, error: &Error) -> bool;
+    /// True if `error` says that the server has cancelled a statement, as after a timeout. The transaction is still open.
+    fn is_cancelled(&self, error: &Error) -> bool;
+
+    fn activity(&self) -> &Arc<Activity>;
+    /// The lock for which the `session` of another connection's [`Activity`] waits.
+    fn find_lock(&mut self, session: &str) -> Result<Option<Lock>>;
+    /// Cancels the statement of such a `session` after [`STATEMENT_TIMEOUT`], unless clients of this database do that themselves.
+    fn interrupt(&mut self, _session: &str) -> Result<()> {
+        Ok(())
+    }
 
     /// `text` as a literal of SQL.
     fn literal(&self, text: &str) -> String;
@@ -59,6 +84,8 @@ pub trait Connection: Send {
     fn end_predecessors(&mut self, progress: &str, condition: &str) -> Result<bool>;
     /// The markers with this `condition`.
     fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>>;
+    /// The rows of a `query` for incarnations, sinks and checkpoints.
+    fn read_incarnations(&mut self, query: &str) -> Result<Vec<(String, String, u64)>>;
 }
 
 /// Opens a connection.
@@ -81,6 +108,10 @@ pub struct Definition {
     pub records: SchemaRef,
     /// Set if a missing table is created.
     pub creation: Option<Arc<Creation>>,
+    /// Set with `creation`: a sink that may create its table may also alter it.
+    pub alterer: Option<Alterer>,
+    /// The number of rows that the table takes in one request.
+    pub request_size: RequestSize,
     /// True for the copy of a mirror.
     pub is_copy: AtomicBool,
     /// True if an earlier run has written the table.
@@ -90,7 +121,7 @@ pub struct Definition {
 impl Definition {
     /// Refuses `rows` that the columns of `target` cannot hold.
     pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
-        target.mapping.check(rows)?;
+        target.mapping.check(rows, |error, column| advise_widening(error, target, column))?;
         if self.is_copy.load(Ordering::Relaxed) { refuse_rounding(&target.mapping, rows) } else { Ok(()) }
     }
 
@@ -122,6 +153,8 @@ pub struct Target {
     pub writes_identity: bool,
     /// True if all columns that are not declared are generated.
     pub writes_all_columns: bool,
+    /// The columns that are not declared, and that get no value from the server either.
+    pub unwritten: Vec<String>,
 }
 
 /// A change of `rows`, which have the table's columns and different keys.

@@ -29,6 +29,12 @@ pub struct Dialect {
     pub second_digits: u32,
     /// The first value that no column of this database can hold.
     pub first_unsupported: fn(&ArrayRef) -> Option<Misfit>,
+    /// The type with which a column is created. See [`Creation::of`](super::creation::Creation::of).
+    pub type_of: fn(&DataType, usize) -> String,
+    /// The numeric type with the most digits on both sides of the point.
+    pub widest_number: &'static str,
+    /// The clause of ALTER TABLE that gives a column another type.
+    pub retype_clause: fn(&Column, &str) -> String,
 }
 
 /// A column as defined on the server.
@@ -193,6 +199,12 @@ impl Mapping {
         known.iter().filter(move |column| !self.columns.iter().any(|declared| declared.name == column.name))
     }
 
+    /// The names of those of the `known` columns that get a value neither from the sink nor from the server.
+    pub fn unwritten(&self, known: &[Column]) -> Vec<String> {
+        let unwritten = self.left_out(known).filter(|column| !column.has_default && !column.is_generated);
+        unwritten.map(|column| column.name.clone()).collect()
+    }
+
     /// Fails if column `index` is declared with a type of another kind.
     pub fn check_type(&self, index: usize) -> Result<()> {
         let declared = self.schema.field(index).data_type();
@@ -226,16 +238,22 @@ impl Mapping {
         .help(format!("ALTER TABLE {table} ADD PRIMARY KEY ({names}), or declare the key that it has")))
     }
 
-    /// Refuses rows that the server would refuse or change, as far as the column definitions show.
-    pub fn check(&self, rows: &Batch) -> Result<()> {
+    /// Refuses rows that the server would refuse or change, as far as the column definitions show. `advise` gets the error for a value
+    /// that does not fit its column's type, and the index of that column.
+    pub fn check(&self, rows: &Batch, advise: impl Fn(Error, usize) -> Error) -> Result<()> {
         for (place, (column, values)) in self.columns.iter().zip(rows.columns()).enumerate() {
             let null = values.nulls().filter(|_| column.is_not_null).and_then(|nulls| nulls.iter().position(|is| !is));
             let null =
                 null.map(|row| (row, format!("it is NULL, but the column is NOT NULL in {}", self.dialect.name)));
-            let misfit = column.storage.misfits(values, &column.type_name)?.into_iter().next();
-            if let Some((row, reason)) = null.or_else(|| (self.dialect.first_unsupported)(values)).or(misfit) {
+            let refusal = |(row, reason): Misfit| {
                 let name = self.schema.field(place).name();
-                return Err(Error::data(format!("{}: column \"{name}\": {reason}", self.describe(rows, row))));
+                Error::data(format!("{}: column \"{name}\": {reason}", self.describe(rows, row)))
+            };
+            if let Some(misfit) = null.or_else(|| (self.dialect.first_unsupported)(values)) {
+                return Err(refusal(misfit));
+            }
+            if let Some(misfit) = column.storage.misfits(values, &column.type_name)?.into_iter().next() {
+                return Err(advise(refusal(misfit), place));
             }
         }
         Ok(())

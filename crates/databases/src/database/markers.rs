@@ -12,12 +12,16 @@ use super::connection::{Connection, MarkerRow};
 use highwater_connector::ShardName;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Epoch};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 use tracing::{info, warn};
 
 /// Maximum time to claim markers.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Added to the checkpoint in a marker while only a part of it is written. Release 0.3.0 refuses such a marker as being ahead of the store.
+/// The number of written records is in a second marker, whose shard is `-1 - shard`.
+pub(super) const PARTIAL: u64 = 1 << 62;
 
 /// A marker row as its owner has last committed it.
 #[derive(Clone)]
@@ -36,6 +40,7 @@ pub(super) struct Markers {
     pub rows: Vec<Marker>,
     /// The checkpoints in the pipeline's other markers, as of the last check.
     pub of_others: Vec<Epoch>,
+    name: String,
     /// The pipeline's name and incarnation as literals.
     pipeline: String,
     incarnation: String,
@@ -47,6 +52,7 @@ impl Markers {
         Markers {
             rows: Vec::new(),
             of_others: Vec::new(),
+            name: shard.pipeline.clone(),
             pipeline: connection.literal(&shard.pipeline),
             incarnation: connection.literal(&shard.incarnation),
         }
@@ -124,6 +130,25 @@ impl Markers {
             self.of_others.extend(found.into_values().filter_map(|(_, checkpoint)| checkpoint));
         }
         Ok(None)
+    }
+
+    /// The newest checkpoint that each other incarnation of the pipeline has published for each of our sinks, as that of its shard 0.
+    pub fn of_other_incarnations(&self, connection: &mut dyn Connection) -> Result<Vec<(ShardName, Epoch)>> {
+        let mut others = Vec::new();
+        for (progress, markers) in self.by_table(&self.all()) {
+            let sinks = HashSet::<&String>::from_iter(markers.iter().map(|marker| &self.rows[*marker].key.0));
+            let query = format!(
+                "SELECT incarnation, sink, max(checkpoint % {PARTIAL}) FROM {progress} WHERE pipeline = {} AND incarnation <> {} \
+                 AND shard >= 0 AND checkpoint IS NOT NULL GROUP BY incarnation, sink",
+                self.pipeline, self.incarnation
+            );
+            for (incarnation, table, checkpoint) in connection.read_incarnations(&query)? {
+                if sinks.contains(&table) {
+                    others.push((ShardName { pipeline: self.name.clone(), incarnation, table, shard: 0 }, checkpoint));
+                }
+            }
+        }
+        Ok(others)
     }
 
     /// Writes new `checkpoints` into markers that are locked.

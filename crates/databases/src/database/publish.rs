@@ -9,12 +9,13 @@
 //! | A checkpoint is too large for the server | The markers move with the last of several transactions. | Each transaction records how many rows are written. |
 
 use super::connection::Connect;
-use super::markers::{Marker, Markers};
+use super::markers::{Marker, Markers, PARTIAL};
 use super::records::{Origin, Records, conform};
+use super::watch::Watch;
 use super::write::TableWriter;
 use super::writer::Writer;
 use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
-use highwater_connector::{Context, RefusedRecords};
+use highwater_connector::{Context, RefusedRecords, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
@@ -22,13 +23,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tracing::{debug, info, warn};
 
-/// Added to the checkpoint in a marker while only a part of it is written. Release 0.3.0 refuses such a marker as being ahead of the store.
-/// The number of written records is in a second marker, whose shard is `-1 - shard`.
-const PARTIAL: u64 = 1 << 62;
-
 /// Publishes the shards of one database. A shard and its marker have the same index.
 pub(super) struct DatabasePublisher {
     connect: Connect,
+    watch: Arc<Watch>,
     writer: Writer,
     markers: Markers,
     shards: Vec<ShardProgress>,
@@ -86,6 +84,7 @@ impl DatabasePublisher {
     pub fn open(
         connector: &str,
         connect: &Connect,
+        watch: &Arc<Watch>,
         tables: Vec<(TableWriter, &[GroupShard])>,
         context: &Context,
     ) -> Result<Self> {
@@ -107,6 +106,7 @@ impl DatabasePublisher {
         }
         let mut publisher = DatabasePublisher {
             connect: Arc::clone(connect),
+            watch: Arc::clone(watch),
             markers,
             writer: Writer::new(connection, writers, &context.clock),
             shards: progress,
@@ -115,7 +115,7 @@ impl DatabasePublisher {
             is_poisoned: false,
             clock: Arc::clone(&context.clock),
         };
-        publisher.claim().map_err(|error| error.within(publisher.place()))?;
+        publisher.watched(Self::claim).map_err(|error| error.within(publisher.place()))?;
         info!(place = publisher.place(), shards = publisher.shards.len(), "{connector}: publishes");
         Ok(publisher)
     }
@@ -125,6 +125,12 @@ impl DatabasePublisher {
             [only] => only.definition.place(self.writer.connection.as_ref()),
             _ => self.writer.connection.location().to_owned(),
         }
+    }
+
+    /// Runs `operation` on the present connection, and reports a lock that it waits for.
+    fn watched<T>(&mut self, operation: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let watched = self.writer.watch_by(&self.watch);
+        watched.end(operation(self))
     }
 
     fn claim(&mut self) -> Result<()> {
@@ -159,7 +165,7 @@ impl DatabasePublisher {
     }
 
     fn publish_backlog(&mut self, backlog: &dyn Backlog) -> Result<()> {
-        let mut attempt = Attempt {
+        let attempt = Attempt {
             backlog,
             pending: backlog.pending(),
             rows: 0,
@@ -170,6 +176,10 @@ impl DatabasePublisher {
         let tables = BTreeSet::from_iter(attempt.pending.iter().map(|(_, shard)| self.shards[*shard].table));
         let tables = Vec::from_iter(tables);
         self.with_reconnect(|publisher| publisher.writer.refresh(&tables))?;
+        self.watched(|publisher| publisher.write_pending(attempt))
+    }
+
+    fn write_pending(&mut self, mut attempt: Attempt) -> Result<()> {
         while !attempt.pending.is_empty() {
             let before = self.writer.tables.clone();
             match self.write(&mut attempt) {
@@ -217,13 +227,15 @@ impl DatabasePublisher {
     fn with_reconnect<T>(&mut self, request: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
         // The markers do not show whether incomplete checkpoints have survived, so a new publisher has to repeat them.
         let is_complete = self.writer.tables.iter().all(|table| table.waiting_rows() == 0);
-        match request(self) {
+        match self.watched(&request) {
             Err(error) if error.kind() == ErrorKind::Unavailable && is_complete => {
                 debug!(%error, "connects again");
                 let mut connection = (self.connect)()?;
-                self.markers.lock(connection.as_mut(), &self.markers.all())?;
+                let tables = self.writer.definitions();
+                let watched = self.watch.begin(connection.as_ref(), tables, &self.clock);
+                watched.end(self.markers.lock(connection.as_mut(), &self.markers.all()))?;
                 self.writer.connection = connection;
-                request(self)
+                self.watched(&request)
             }
             result => result,
         }
@@ -439,6 +451,10 @@ impl GroupPublisher for DatabasePublisher {
         let all = self.markers.all();
         let change = self.with_reconnect(|own| own.markers.find_change(own.writer.connection.as_mut(), &all));
         matches!(change, Ok(Some(error)) if error.kind() != ErrorKind::Fenced)
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        self.with_reconnect(|own| own.markers.of_other_incarnations(own.writer.connection.as_mut())).unwrap_or_default()
     }
 
     fn refused(&self) -> Vec<(usize, RefusedRecords)> {

@@ -4,9 +4,9 @@
 //! Rows that are written as they come leave on another thread, an epoch or more in a transaction. If it is not
 //! known whether a transaction was committed, it is repeated.
 
+use super::alter::Alterer;
 use super::at_start;
 use super::connection::{Connect, Definition, Target};
-use super::creation::Creation;
 use super::folded_keys::FoldedKeys;
 use super::publish::DatabasePublisher;
 use super::records::{Origin, Records};
@@ -17,7 +17,10 @@ use arrow::array::{AsArray, BooleanArray, Int64Array};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
+use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard, SingleShard};
+use highwater_connector::request_size::RequestSize;
+use highwater_connector::schema_change::Evolution;
 use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
@@ -51,7 +54,7 @@ impl TableSink {
         progress: Option<&str>,
         connect: Connect,
         has_rows: HasRows,
-        creation: Option<Arc<Creation>>,
+        alterer: Option<Alterer>,
     ) -> Self {
         // a deletion has the old row, regardless of the columns' nullability
         let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
@@ -65,7 +68,9 @@ impl TableSink {
             schema: Arc::clone(&table.schema),
             key: table.primary_key.clone(),
             records: Arc::new(Schema::new(fields)),
-            creation,
+            creation: alterer.as_ref().map(|alterer| Arc::clone(&alterer.wanted)),
+            alterer,
+            request_size: RequestSize::new(usize::MAX),
             is_copy: false.into(),
             is_resumed: false.into(),
         };
@@ -89,7 +94,7 @@ impl TableSink {
     /// Checks the table at the start of a pipeline.
     fn start(&self, context: &Context) -> Result<Arc<Target>> {
         let (tables, table) = self.tables();
-        at_start(context.clock.as_ref(), || tables.prepare(*table, context.clock.as_ref()))
+        at_start(context.clock.as_ref(), || tables.prepare(*table, &context.clock))
     }
 }
 
@@ -121,7 +126,9 @@ impl Sink for TableSink {
             tables.with_connection(|connection| {
                 let place = table.definition.place(connection.as_ref());
                 let mut writer = Writer::new(connection, vec![table.clone()], &clock);
-                let written = write_now(&mut writer, rows, Origin { since: clock.monotonic(), ..Origin::default() });
+                let watched = writer.watch_by(&tables.watch);
+                let written =
+                    watched.end(write_now(&mut writer, rows, Origin { since: clock.monotonic(), ..Origin::default() }));
                 written.map_err(|error| if error.place().is_some() { error } else { error.within(place) })?;
                 Ok(writer.connection)
             })
@@ -131,6 +138,14 @@ impl Sink for TableSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
+    }
+
+    fn evolution(&self) -> Option<&dyn Evolution> {
+        Some(self.definition.alterer.as_ref()?)
+    }
+
+    fn delay(&self, _clock: &dyn Clock) -> Option<Delay> {
+        self.tables.get()?.0.watch.delay_of(&self.definition)
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
@@ -211,7 +226,7 @@ impl GroupMember for TableSink {
             let sink: &TableSink =
                 shards[0].member.downcast().ok_or_else(|| Error::internal("a group has two connectors"))?;
             let (shared, index) = sink.tables();
-            let target = match shared.prepare(*index, context.clock.as_ref()) {
+            let target = match shared.prepare(*index, &context.clock) {
                 Err(error) if shards[0].may_set_aside && sink.definition.can_start_aside(&error) => Err(error),
                 target => Ok(target?),
             };
@@ -219,7 +234,7 @@ impl GroupMember for TableSink {
             writer.has_other_writers = shards.len() < context.workers;
             tables.push((writer, shards));
         }
-        Ok(Box::new(DatabasePublisher::open(self.connector, &self.connect, tables, context)?))
+        Ok(Box::new(DatabasePublisher::open(self.connector, &self.connect, &self.tables().0.watch, tables, context)?))
     }
 }
 

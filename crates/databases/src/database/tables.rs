@@ -1,6 +1,8 @@
-//! What the sinks of one database share in a process: the descriptions of their tables, connections and threads.
+//! What the sinks of one database share in a process: the descriptions of their tables, connections, threads, and the watch for locks.
 
 use super::connection::{Connect, Connection, Definition, Target};
+use super::watch::Watch;
+use super::widening::follow_definitions;
 use highwater_connector::threads::{SharedThread, ThreadPool};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
@@ -25,6 +27,7 @@ pub(super) struct Tables {
     /// The connections of at-least-once shards that are not writing now.
     idle: Mutex<Vec<Box<dyn Connection>>>,
     threads: ThreadPool,
+    pub watch: Arc<Watch>,
 }
 
 struct Description {
@@ -48,6 +51,7 @@ impl Tables {
             definitions,
             idle: Mutex::default(),
             threads: ThreadPool::new(connector, COPY_THREADS),
+            watch: Watch::new(connect),
         })
     }
 
@@ -60,16 +64,19 @@ impl Tables {
     }
 
     /// The description of `table`. The first call creates and checks all tables.
-    pub fn prepare(&self, table: usize, clock: &dyn Clock) -> Result<Arc<Target>> {
+    pub fn prepare(&self, table: usize, clock: &Arc<dyn Clock>) -> Result<Arc<Target>> {
         let mut descriptions = lock(&self.descriptions);
         let is_due = |index: &usize| {
-            descriptions[*index].as_ref().is_none_or(|known| known.target.is_err() && !known.is_recent(clock))
+            descriptions[*index].as_ref().is_none_or(|known| known.target.is_err() && !known.is_recent(clock.as_ref()))
         };
         if is_due(&table) {
             let due = Vec::from_iter((0..descriptions.len()).filter(is_due));
             let definitions = Vec::from_iter(due.iter().map(|index| self.definitions[*index].as_ref()));
             let mut connection = (self.connect)()?;
-            let targets = connection.prepare(&definitions).map_err(|error| error.within(connection.location()))?;
+            let watched = self.watch.begin(connection.as_ref(), self.definitions.clone(), clock);
+            let targets = connection.prepare(&definitions);
+            let targets = targets.and_then(|targets| follow_definitions(connection.as_mut(), &definitions, targets));
+            let targets = watched.end(targets).map_err(|error| error.within(connection.location()))?;
             for ((index, definition), target) in due.into_iter().zip(definitions).zip(targets) {
                 let target = target.map(Arc::new).map_err(|error| error.within(definition.place(connection.as_ref())));
                 definition.creation.iter().filter(|_| target.is_ok()).for_each(|creation| creation.note_existing());

@@ -10,10 +10,13 @@
 //! until the rows are found that the server refuses. Where halves do not fail, all is written: two keys that differ
 //! here may be the same there (`citext`, `uuid`).
 //!
+//! A table that is slow gets fewer rows in a request, by the rule of [`RequestSize`](highwater_connector::request_size::RequestSize).
+//! The time spent waiting for a lock says nothing about that.
+//!
 //! The order of keys and tables is not that of the source, so a row can break a unique or foreign key that the results keep.
 //! It is blocked until another row has made way, which usually happens in the same transaction.
 
-use super::connection::{Change, Connection, Definition, Target, Violation, Write};
+use super::connection::{Change, Connection, Definition, STATEMENT_TIMEOUT, Target, Violation, Write};
 use super::records::{Origin, Records};
 use arrow::array::ArrayRef;
 use arrow::row::{RowConverter, SortField};
@@ -24,6 +27,7 @@ use highwater_core::time::Clock;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tracing::info;
 
 /// Maximum number of refused rows, and of blocked ones, that are looked for: each costs several statements.
 const SEARCHED_MAX: usize = 1000;
@@ -47,6 +51,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// The time for which a locked copy gets no statements, because each one delays the other tables.
 const LOCKED_PAUSE: Duration = Duration::from_secs(10);
+
+/// The time from which a request is too slow although it succeeds. The next ones then stay clear of the timeout.
+const SLOW_REQUEST: Duration = Duration::from_secs(STATEMENT_TIMEOUT.as_secs() / 4);
 
 /// The rows of a table that are not written yet.
 #[derive(Clone)]
@@ -113,8 +120,11 @@ impl TableWriter {
         self.waiting_rows() > WAITING_MAX
     }
 
-    /// The statements for the first chunk. None if a row of it is sure to be refused, or if the table was locked.
+    /// The statements for the first chunk. None if a row of it is sure to be refused, if it has too many, or if the table was locked.
     pub fn next_writes(&mut self) -> Result<Option<Vec<Write>>> {
+        if self.chunks[0].count() > self.definition.request_size.rows() {
+            return Ok(None);
+        }
         self.supersede()?;
         let parts = self.split_by_change(&self.chunks[0])?;
         let are_accepted =
@@ -125,9 +135,11 @@ impl TableWriter {
     /// Writes the chunks. If they `may_wait`, it stops at one that violates a foreign key, because the other table may still follow.
     pub fn write_chunks(&mut self, connection: &mut dyn Connection, may_wait: bool) -> Result<()> {
         while !self.chunks.is_empty() {
+            self.divide_first_chunk()?;
             let mut is_written = false;
             if let Some(writes) = self.next_writes()?.filter(|_| may_wait) {
-                match attempt(connection, &writes)? {
+                match attempt(connection, &writes, Some(&self.definition))? {
+                    Some(error) if connection.is_cancelled(&error) => continue,
                     Some(error) if connection.violation(&error) == Some(Violation::ForeignKey) => return Ok(()),
                     refusal => is_written = refusal.is_none(),
                 }
@@ -135,6 +147,18 @@ impl TableWriter {
             if let Some(chunk) = self.chunks.pop_front().filter(|_| !is_written) {
                 self.apply(connection, &chunk, true)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Leaves as many rows in the first chunk as the table takes in a request. Its deletions still come before its upserts.
+    fn divide_first_chunk(&mut self) -> Result<()> {
+        let rows = self.definition.request_size.rows();
+        if self.chunks[0].count() > rows {
+            let parts = Vec::from_iter(self.split_by_change(&self.chunks[0])?.into_iter().map(|(_, part)| part));
+            let chunk = Records::concat(&parts)?;
+            self.chunks[0] = chunk.slice(rows, chunk.count());
+            self.chunks.push_front(chunk.slice(0, rows));
         }
         Ok(())
     }
@@ -152,13 +176,13 @@ impl TableWriter {
         };
         if self.can_reinsert(connection)? {
             let writes = [Change::Vacate, Change::Upsert].map(|change| self.write_of(change, &records));
-            if attempt(connection, &writes)?.is_none() {
+            if attempt(connection, &writes, None)?.is_none() {
                 return Ok(());
             }
             // a cycle through several writers: each has to commit that its old rows are gone
             let old = records.filter(|row| now - records.origins[row].since >= VACATE_AFTER)?;
             if self.has_other_writers && old.count() > 0 {
-                attempt(connection, &[self.write_of(Change::Vacate, &old)])?;
+                attempt(connection, &[self.write_of(Change::Vacate, &old)], None)?;
             }
         }
         self.blocked.push(records);
@@ -258,9 +282,16 @@ impl TableWriter {
         if self.refused.len() >= searched_max {
             return Ok(());
         }
+        let count = records.count();
+        if count > self.definition.request_size.rows() {
+            return self.change_halves(connection, change, records, may_block);
+        }
         let error = match self.check(change, &records.rows) {
             Err(error) => error,
             Ok(()) => match self.attempt_while_locked(connection, &[self.write_of(change, records)])? {
+                Some(error) if connection.is_cancelled(&error) => {
+                    return self.change_halves(connection, change, records, may_block);
+                }
                 // No row is to blame, but something like a privilege or a lock.
                 Some(error) if error.kind() == ErrorKind::Invalid => {
                     let error = error.within(self.definition.place(connection));
@@ -274,7 +305,6 @@ impl TableWriter {
                 None => return Ok(()),
             },
         };
-        let count = records.count();
         let violation = connection.violation(&error);
         // rows that are only added never release a unique value
         let can_pass = violation.is_some_and(|violation| self.has_key() || violation == Violation::ForeignKey);
@@ -286,17 +316,28 @@ impl TableWriter {
             let error = self.with_advice(connection, error)?.within(self.definition.place(connection));
             self.refused.push((origin, error));
         } else {
-            self.change(connection, change, &records.slice(0, count / 2), may_block)?;
-            self.change(connection, change, &records.slice(count / 2, count), may_block)?;
+            self.change_halves(connection, change, records, may_block)?;
         }
         Ok(())
+    }
+
+    fn change_halves(
+        &mut self,
+        connection: &mut dyn Connection,
+        change: Change,
+        records: &Records,
+        may_block: bool,
+    ) -> Result<()> {
+        let count = records.count();
+        self.change(connection, change, &records.slice(0, count / 2), may_block)?;
+        self.change(connection, change, &records.slice(count / 2, count), may_block)
     }
 
     /// Repeats an [`attempt`] that has waited for a lock in vain. A copy that stays locked refuses the rows.
     fn attempt_while_locked(&mut self, connection: &mut dyn Connection, writes: &[Write]) -> Result<Option<Error>> {
         let start = self.clock.monotonic();
         while self.locked_at.is_none_or(|time| time + LOCKED_PAUSE <= start) {
-            let timeout = match attempt(connection, writes)? {
+            let timeout = match attempt(connection, writes, Some(&self.definition))? {
                 Some(error) if connection.is_lock_timeout(&error) => error,
                 outcome => {
                     self.locked_at = None;
@@ -332,12 +373,46 @@ impl TableWriter {
     }
 }
 
-/// Makes all `writes`, or none: then it returns the server's reason.
-pub(super) fn attempt(connection: &mut dyn Connection, writes: &[Write]) -> Result<Option<Error>> {
+/// Makes all `writes`, or none: then it returns the server's reason. That is a cancellation only if fewer rows may be written in time.
+/// If the writes are those of one `table`, their outcome sizes its next requests.
+pub(super) fn attempt(
+    connection: &mut dyn Connection,
+    writes: &[Write],
+    table: Option<&Definition>,
+) -> Result<Option<Error>> {
     connection.run("SAVEPOINT highwater")?;
-    let refusal = match connection.apply(writes) {
+    let activity = Arc::clone(connection.activity());
+    let (applied, took) = activity.timed(|| connection.apply(writes));
+
+    let rows = writes.iter().map(|write| write.rows.num_rows()).sum();
+    let is_cancelled = applied.as_ref().is_err_and(|error| connection.is_cancelled(error));
+    if let Some((table, took)) = table.zip(took) {
+        let size = &table.request_size;
+        if is_cancelled || took >= SLOW_REQUEST {
+            if size.halve(rows) {
+                info!(
+                    table = table.name,
+                    ?took,
+                    "{rows} rows are too many for a statement, so the next have {} at most",
+                    size.rows()
+                );
+            }
+        } else if applied.is_ok() {
+            size.on_success(rows);
+        }
+    }
+
+    let refusal = match applied {
         Ok(()) => None,
-        Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
+        // Waiting for a lock is an outage.
+        Err(error) if is_cancelled && took.is_none() => return Err(error),
+        Err(error) if is_cancelled && rows == 1 => {
+            let error = error.about("not even a single row is written in time");
+            return Err(
+                error.help("look at the table's triggers and locks, and at the server's timeout for statements")
+            );
+        }
+        Err(error) if is_cancelled || matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
             connection.run("ROLLBACK TO SAVEPOINT highwater")?;
             Some(error)
         }

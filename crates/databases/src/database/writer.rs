@@ -3,8 +3,9 @@
 //! Rows are collected until there are enough for a request, which then has the statements of many tables. Only if the server refuses
 //! such a request are its tables [written one by one](super::write).
 
-use super::connection::{Connection, Write};
+use super::connection::{Connection, Definition, Write};
 use super::records::Records;
+use super::watch::{Watch, Watched};
 use super::write::{TableWriter, attempt};
 use highwater_connector::groups::REPUBLISH_PAUSE;
 use highwater_core::batch::bytes_of;
@@ -44,6 +45,15 @@ impl Writer {
             collected: Collected::default(),
             clock: Arc::clone(clock),
         }
+    }
+
+    /// Begins an operation of the connection for which all its tables wait.
+    pub fn watch_by(&self, watch: &Arc<Watch>) -> Watched {
+        watch.begin(self.connection.as_ref(), self.definitions(), &self.clock)
+    }
+
+    pub fn definitions(&self) -> Vec<Arc<Definition>> {
+        self.tables.iter().map(|table| Arc::clone(&table.definition)).collect()
     }
 
     /// Reads the definitions of these `tables` again. With an outdated one, the server could round values or duplicate keys.
@@ -118,13 +128,19 @@ impl Writer {
         }
         let writes: Result<Option<Vec<Vec<Write>>>> =
             tables.iter().map(|table| self.tables[*table].next_writes()).collect();
-        if let Some(writes) = writes?
-            && attempt(self.connection.as_mut(), &Vec::from_iter(writes.into_iter().flatten()))?.is_none()
-        {
-            tables.iter().for_each(|table| self.tables[*table].chunks.clear());
-            return Ok(());
+        let mut part_size = tables.len().div_ceil(2);
+        if let Some(writes) = writes? {
+            match attempt(self.connection.as_mut(), &Vec::from_iter(writes.into_iter().flatten()), None)? {
+                None => {
+                    tables.iter().for_each(|table| self.tables[*table].chunks.clear());
+                    return Ok(());
+                }
+                // Finding the slow table by halves would take a timeout for each step.
+                Some(error) if self.connection.is_cancelled(&error) => part_size = 1,
+                Some(_) => {}
+            }
         }
-        tables.chunks(tables.len().div_ceil(2)).try_for_each(|half| self.write_together(half))
+        tables.chunks(part_size).try_for_each(|part| self.write_together(part))
     }
 
     /// Repeats `pass` while it writes rows, because each of them may make way for another.

@@ -4,15 +4,14 @@ use super::catalog::quoted;
 use super::server::Server;
 use super::session::Session;
 use super::{TABLE_NAME, ddl};
-use crate::database::alter::{ALTER_TIMEOUT, Ddl, EvolvingSink, ExistingColumn};
+use crate::database::alter::{ALTER_TIMEOUT, Alterer, Ddl, ExistingColumn};
 use crate::database::creation::Creation;
-use highwater_connector::{Sink, Table};
+use highwater_connector::Table;
 use highwater_core::error::Result;
-use std::sync::Arc;
 
-/// Lets `sink` alter its `table`, if it may create it.
-pub(super) fn evolving(sink: Arc<dyn Sink>, table: &Table) -> Result<Arc<dyn Sink>> {
-    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(sink) };
+/// The means to create and alter `table`, if its sink may.
+pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
+    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(None) };
     let server = Server::read(&table.options)?;
     let table = table.options.required(&TABLE_NAME)?.to_owned();
     let name = table.clone();
@@ -22,7 +21,7 @@ pub(super) fn evolving(sink: Arc<dyn Sink>, table: &Table) -> Result<Arc<dyn Sin
         session.run("SET lock_wait_timeout = 10")?;
         Ok(Box::new(MysqlDdl(session)))
     };
-    Ok(Arc::new(EvolvingSink { sink, table, wanted, connect: Box::new(connect) }))
+    Ok(Some(Alterer { table, wanted, connect: Box::new(connect) }))
 }
 
 struct MysqlDdl(Session);

@@ -6,13 +6,16 @@ use super::catalog::quoted;
 use super::parameters::parameters;
 use super::server::{RESPONSE_TIMEOUT, Server};
 use super::session::{LOCK_WAIT_TIMEOUT, SEVERAL_ROWS, Session, code};
-use super::target::{NOTICES_DELETIONS, column_names, for_sinks};
-use super::{PROGRESS_TABLE, TABLE_NAME, ddl, marker};
-use crate::database::connection::{Change, Connection, Definition, MarkerRow, PROGRESS, Target, Violation, Write};
+use super::target::{NOTICES_DELETIONS, column_names, comments, for_sinks};
+use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
+use crate::database::connection::{
+    CANCEL_TIMEOUT, Change, Connection, Definition, MarkerRow, PROGRESS, STATEMENT_TIMEOUT, Target, Violation, Write,
+};
 use crate::database::creation::Creation;
 use crate::database::mapping::{Mapping, Storage};
 use crate::database::rounding::second_digits;
 use crate::database::sink::{HasRows, TableSink};
+use crate::database::watch::{Activity, Lock};
 use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
 use mysql::Value;
@@ -39,18 +42,22 @@ const NO_SUCH_TABLE: u16 = 1146;
 /// Codes of errors about a transaction that is too large: for Galera, the cache of the binary log, InnoDB's locks, or Group Replication.
 const TOO_LARGE: [u16; 6] = [1180, 1197, 1206, 1534, 3100, 3231];
 
+/// Codes of errors about a statement that was ended: by KILL QUERY, or by MariaDB's `max_statement_time`.
+const CANCELLED: [u16; 2] = [1317, 1969];
+
 /// The sink that `table` describes. The server is not contacted yet.
 pub(super) fn new(table: &Table) -> Result<TableSink> {
     let options = &table.options;
     let server = Arc::new(Server::read(options)?);
     let name = options.required(&TABLE_NAME)?.to_owned();
-    let creation = Creation::of(table, ddl::type_of)?;
-    creation.iter().try_for_each(|creation| ddl::check_names(&name, creation))?;
+    let alterer = alter::alterer(table)?;
+    alterer.iter().try_for_each(|alterer| ddl::check_names(&name, &alterer.wanted))?;
     let has_rows = has_rows(Arc::clone(&server), name.clone());
     let connect = move || {
-        let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
+        let mut session = Session::open(&server, &name, STATEMENT_TIMEOUT + CANCEL_TIMEOUT)?;
         let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
         let connection = SinkConnection {
+            activity: Activity::new(locks::session(&mut session)),
             session,
             location: server.display()?,
             backend: None,
@@ -60,7 +67,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         Ok(Box::new(connection) as Box<dyn Connection>)
     };
     let progress = options.text(&PROGRESS_TABLE);
-    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), has_rows, creation))
+    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), has_rows, alterer))
 }
 
 fn has_rows(server: Arc<Server>, name: String) -> HasRows {
@@ -165,6 +172,7 @@ pub(super) fn key_condition(mapping: &Mapping) -> String {
 
 struct SinkConnection {
     session: Session,
+    activity: Arc<Activity>,
     location: String,
     /// The name by which markers know the connection, once it has one.
     backend: Option<String>,
@@ -259,6 +267,14 @@ impl Connection for SinkConnection {
         for_sinks(&mut self.session, tables)
     }
 
+    fn comments(&mut self, tables: &[&Definition]) -> Result<Vec<String>> {
+        comments(&mut self.session, &Vec::from_iter(tables.iter().map(|table| table.name.as_str())))
+    }
+
+    fn comment_statement(&self, table: &Target, comment: &str) -> String {
+        format!("ALTER TABLE {} COMMENT = {}", table.name, self.literal(comment))
+    }
+
     fn notices_deletions(&mut self, table: &Definition) -> Result<bool> {
         Ok(self.session.query::<bool>(NOTICES_DELETIONS, (&table.name, &table.name))? != [false])
     }
@@ -324,6 +340,22 @@ impl Connection for SinkConnection {
         code(error).is_some_and(|code| TOO_LARGE.contains(&code))
     }
 
+    fn is_cancelled(&self, error: &Error) -> bool {
+        code(error).is_some_and(|code| CANCELLED.contains(&code))
+    }
+
+    fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    fn find_lock(&mut self, session: &str) -> Result<Option<Lock>> {
+        locks::find(&mut self.session, session)
+    }
+
+    fn interrupt(&mut self, session: &str) -> Result<()> {
+        locks::interrupt(&mut self.session, session)
+    }
+
     fn literal(&self, text: &str) -> String {
         literal(&text.into())
     }
@@ -354,5 +386,9 @@ impl Connection for SinkConnection {
 
     fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>> {
         marker::read(&mut self.session, progress, condition)
+    }
+
+    fn read_incarnations(&mut self, query: &str) -> Result<Vec<(String, String, u64)>> {
+        self.session.query(query, ())
     }
 }

@@ -16,11 +16,19 @@ const MYSQL: Dialect = Dialect {
     has_booleans: false,
     second_digits: 0,
     first_unsupported,
+    type_of: super::ddl::type_of,
+    widest_number: "decimal(65, 30)",
+    retype_clause: |column, type_name| {
+        let not_null = if column.is_not_null { " NOT NULL" } else { "" };
+        let default = if column.has_default { " /* repeat its DEFAULT or AUTO_INCREMENT here */" } else { "" };
+        format!("MODIFY {} {type_name}{not_null}{default}", quoted(&column.name))
+    },
 };
 
+/// MariaDB shows the text NULL as the default of a nullable column that has none.
 const COLUMNS: &str = "\
 SELECT column_name, column_type, data_type, character_maximum_length, numeric_precision, numeric_scale, is_nullable = 'NO', \
-  column_default IS NOT NULL, lower(extra), table_name \
+  column_default IS NOT NULL AND NOT (column_default = 'NULL' AND is_nullable = 'YES'), lower(extra), table_name \
 FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name IN (?) ORDER BY ordinal_position";
 
 type ColumnRow = (String, String, String, Option<usize>, Option<u8>, Option<i8>, bool, bool, String, String);
@@ -76,6 +84,14 @@ pub(super) fn column_names(session: &mut Session, tables: &[&str]) -> Result<Vec
     Ok(columns.into_iter().map(|rows| rows.into_iter().map(|row| row.0).collect()).collect())
 }
 
+/// The comment of each of `tables`.
+pub(super) fn comments(session: &mut Session, tables: &[&str]) -> Result<Vec<String>> {
+    let query = "SELECT table_name, coalesce(table_comment, '') FROM information_schema.tables \
+        WHERE table_schema = DATABASE() AND table_name IN (?)";
+    let found = query_each(session, query, tables, |row: &(String, String)| &row.0)?;
+    Ok(found.into_iter().map(|mut rows| rows.pop().unwrap_or_default().1).collect())
+}
+
 /// Describes the `tables` that sinks write.
 pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
     let names = Vec::from_iter(tables.iter().map(|table| table.name.as_str()));
@@ -99,8 +115,9 @@ pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result
         }
         mapping.check_key(&Vec::from_iter(indexes.into_values()), &quoted(name), quoted)?;
         let progress = quoted(progress.as_deref().unwrap_or(PROGRESS));
+        let unwritten = mapping.unwritten(&columns);
         let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
-        Ok(Target { name: quoted(name), progress, mapping, writes_identity: false, writes_all_columns })
+        Ok(Target { name: quoted(name), progress, mapping, writes_identity: false, writes_all_columns, unwritten })
     };
     Ok(columns.into_iter().enumerate().map(describe).collect())
 }

@@ -3,16 +3,15 @@
 use super::server::{Client, Server, has_code};
 use super::target::{TableName, quoted};
 use super::{TABLE_NAME, ddl};
-use crate::database::alter::{ALTER_TIMEOUT, Ddl, EvolvingSink, ExistingColumn};
+use crate::database::alter::{ALTER_TIMEOUT, Alterer, Ddl, ExistingColumn};
 use crate::database::creation::Creation;
-use highwater_connector::{Sink, Table};
+use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
-use std::sync::Arc;
 use tokio_postgres::error::SqlState;
 
-/// Lets `sink` alter its `table`, if it may create it.
-pub(super) fn evolving(sink: Arc<dyn Sink>, table: &Table) -> Result<Arc<dyn Sink>> {
-    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(sink) };
+/// The means to create and alter `table`, if its sink may.
+pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
+    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(None) };
     let server = Server::read(&table.options)?;
     let table = table.options.required(&TABLE_NAME)?.to_owned();
     let name = table.clone();
@@ -23,7 +22,7 @@ pub(super) fn evolving(sink: Arc<dyn Sink>, table: &Table) -> Result<Arc<dyn Sin
         client.set_timeout(ALTER_TIMEOUT);
         Ok(Box::new(PostgresDdl(client)))
     };
-    Ok(Arc::new(EvolvingSink { sink, table, wanted, connect: Box::new(connect) }))
+    Ok(Some(Alterer { table, wanted, connect: Box::new(connect) }))
 }
 
 struct PostgresDdl(Client);

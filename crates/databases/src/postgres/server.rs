@@ -2,6 +2,7 @@
 
 use super::jdbc::JdbcParameters;
 use super::{PASSWORD, URL, USERNAME};
+use crate::database::connection::CANCEL_TIMEOUT;
 use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::{Serializer, parse};
 use highwater_connector::certificates::is_about_certificate;
@@ -15,6 +16,7 @@ use postgres_native_tls::MakeTlsConnector;
 use std::collections::HashMap;
 use std::future::Future;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -268,6 +270,8 @@ pub(super) struct Client {
     place: String,
     /// Maximum time that a statement may take.
     timeout: Duration,
+    /// Set if a statement is cancelled after that time, which takes another connection.
+    cancel_tls: Option<MakeTlsConnector>,
     /// The statements by their texts, once the connection has been used for [many tables](Client::map).
     prepared: OnceLock<Mutex<HashMap<String, Statement>>>,
 }
@@ -315,7 +319,8 @@ impl Client {
         };
         // a connection error is returned by the pending call
         runtime.spawn(async move { drop(connection.await) });
-        let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT, prepared: OnceLock::new() };
+        let client =
+            Client { client, runtime, place, timeout: RESPONSE_TIMEOUT, cancel_tls: None, prepared: OnceLock::new() };
         // An acknowledged commit must outlive a crash of the server. Compiling a query of the catalog for many tables would take far longer
         // than running it.
         client.run(&format!(
@@ -335,10 +340,28 @@ impl Client {
         self.timeout = timeout;
     }
 
+    /// Has statements cancelled after `timeout`. One that is only abandoned runs on in the server, and keeps its locks.
+    pub(super) fn cancel_after(&mut self, timeout: Duration, address: &Address) -> Result<()> {
+        self.timeout = timeout;
+        self.cancel_tls = Some(MakeTlsConnector::new(address.tls()?));
+        Ok(())
+    }
+
     fn wait<T>(&self, response: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
-        match self.runtime.block_on(async { timeout(self.timeout, response).await }) {
-            Ok(response) => response.map_err(error_of),
-            Err(_) => Err(Error::unavailable(format!("no answer within {}", humantime::format_duration(self.timeout)))),
+        let mut response = pin!(response);
+        if let Ok(response) = self.runtime.block_on(async { timeout(self.timeout, &mut response).await }) {
+            return response.map_err(error_of);
+        }
+        let silent = Error::unavailable(format!("no answer within {}", humantime::format_duration(self.timeout)));
+        let Some(tls) = self.cancel_tls.clone() else { return Err(silent) };
+        let cancelled = async {
+            self.client.cancel_token().cancel_query(tls).await.ok()?;
+            response.await.err()
+        };
+        // A late success is a failure, too: the request may yet hit the next statement, or has ended a commit's wait for a standby.
+        match self.runtime.block_on(async { timeout(CANCEL_TIMEOUT, cancelled).await }) {
+            Ok(Some(cause)) => Err(silent.caused_by(cause)),
+            _ => Err(silent),
         }
     }
 

@@ -3,13 +3,15 @@
 use super::parameters::{Values, converted, equals, unnest};
 use super::server::{Client, Server, has_code};
 use super::target::{
-    COLUMNS, NOTICES_DELETIONS, RIGHTS, TableName, UNIQUE, check_rights, for_sink, progress_table, quoted,
+    COLUMNS, COMMENT, NOTICES_DELETIONS, RIGHTS, TableName, UNIQUE, check_rights, for_sink, progress_table, quoted,
     read_description,
 };
-use super::{PROGRESS_TABLE, TABLE_NAME, ddl, marker};
-use crate::database::connection::{Change, Connection, Definition, MarkerRow, Target, Violation, Write};
-use crate::database::creation::Creation;
+use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
+use crate::database::connection::{
+    Change, Connection, Definition, MarkerRow, STATEMENT_TIMEOUT, Target, Violation, Write,
+};
 use crate::database::sink::{HasRows, TableSink};
+use crate::database::watch::{Activity, Lock};
 use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
 use std::collections::HashMap;
@@ -24,15 +26,22 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let name = TableName::read(options, &TABLE_NAME)?;
     let progress = options.text(&PROGRESS_TABLE);
     progress.map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
-    let creation = Creation::of(table, ddl::type_of)?;
-    creation.iter().try_for_each(|creation| ddl::check_names(&name, creation))?;
+    let alterer = alter::alterer(table)?;
+    alterer.iter().try_for_each(|alterer| ddl::check_names(&name, &alterer.wanted))?;
     let has_rows = has_rows(server.clone(), name.clone());
     let connect = move || {
-        let client = server.connect(&name.display())?;
+        let address = server.address()?;
+        let mut client = server.connect(&name.display())?;
+        client.cancel_after(STATEMENT_TIMEOUT, &address)?;
         marker::limit_idle_time(&client)?;
-        let location = server.address()?.display();
-        Ok(Box::new(SinkConnection { client, location, statements: HashMap::new(), limits_lock_waits: false })
-            as Box<dyn Connection>)
+        let activity = Activity::new(locks::session(&client));
+        Ok(Box::new(SinkConnection {
+            client,
+            activity,
+            location: address.display(),
+            statements: HashMap::new(),
+            limits_lock_waits: false,
+        }) as Box<dyn Connection>)
     };
     Ok(TableSink::new(
         "postgres",
@@ -41,7 +50,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         progress,
         Arc::new(connect),
         has_rows,
-        creation,
+        alterer,
     ))
 }
 
@@ -59,6 +68,7 @@ fn has_rows(server: Server, name: TableName) -> HasRows {
 
 struct SinkConnection {
     client: Client,
+    activity: Arc<Activity>,
     location: String,
     /// The prepared statements, by their texts.
     statements: HashMap<String, Statement>,
@@ -138,6 +148,18 @@ impl Connection for SinkConnection {
         Ok(self.read_targets(tables, &columns))
     }
 
+    fn comments(&mut self, tables: &[&Definition]) -> Result<Vec<String>> {
+        Ok(self
+            .query_each(COMMENT, tables)?
+            .iter()
+            .map(|rows| rows.first().map(|row| row.get(0)).unwrap_or_default())
+            .collect())
+    }
+
+    fn comment_statement(&self, table: &Target, comment: &str) -> String {
+        format!("COMMENT ON TABLE {} IS {}", table.name, self.literal(comment))
+    }
+
     fn notices_deletions(&mut self, table: &Definition) -> Result<bool> {
         Ok(self.query_each(NOTICES_DELETIONS, &[table])?[0].iter().any(|row| row.get(0)))
     }
@@ -189,6 +211,18 @@ impl Connection for SinkConnection {
         has_code(error, &SqlState::OUT_OF_MEMORY)
     }
 
+    fn is_cancelled(&self, error: &Error) -> bool {
+        has_code(error, &SqlState::QUERY_CANCELED)
+    }
+
+    fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    fn find_lock(&mut self, session: &str) -> Result<Option<Lock>> {
+        locks::find(&self.client, session)
+    }
+
     fn literal(&self, text: &str) -> String {
         postgres_protocol::escape::escape_literal(text)
     }
@@ -215,6 +249,11 @@ impl Connection for SinkConnection {
 
     fn read_markers(&mut self, progress: &str, condition: &str) -> Result<Vec<MarkerRow>> {
         marker::read(&self.client, progress, condition)
+    }
+
+    fn read_incarnations(&mut self, query: &str) -> Result<Vec<(String, String, u64)>> {
+        let rows = self.client.query(query, &[])?;
+        Ok(rows.iter().map(|row| (row.get(0), row.get(1), row.get::<_, i64>(2).cast_unsigned())).collect())
     }
 }
 

@@ -16,6 +16,9 @@ const POSTGRES: Dialect = Dialect {
     has_booleans: true,
     second_digits: 6,
     first_unsupported: first_with_nul,
+    type_of: super::ddl::type_of,
+    widest_number: "numeric",
+    retype_clause: |column, type_name| format!("ALTER COLUMN {} TYPE {type_name}", quoted(&column.name)),
 };
 
 /// The name of a table, perhaps with that of its schema.
@@ -119,6 +122,9 @@ SELECT array_agg(a.attname::text) FROM pg_index i CROSS JOIN generate_series(0, 
 JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] \
 WHERE i.indrelid = to_regclass($1) AND i.indisunique AND i.indimmediate AND i.indisvalid \
   AND i.indpred IS NULL AND i.indexprs IS NULL GROUP BY i.indexrelid";
+
+/// The comment of a table, in one row.
+pub(super) const COMMENT: &str = "SELECT coalesce(obj_description(to_regclass($1), 'pg_class'), '')";
 
 /// The privileges that this role lacks.
 pub(super) const RIGHTS: &str = "\
@@ -224,8 +230,9 @@ pub(super) fn for_sink(described: Described, definition: &Definition) -> Result<
     }
     mapping.check_writable(&columns)?;
     let progress = progress_table(&name, definition)?;
+    let unwritten = mapping.unwritten(&columns);
     let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
-    Ok(connection::Target { name: name.sql(), progress, mapping, writes_identity, writes_all_columns })
+    Ok(connection::Target { name: name.sql(), progress, mapping, writes_identity, writes_all_columns, unwritten })
 }
 
 /// The quoted name of the table with the markers of table `name`.

@@ -9,7 +9,7 @@ use super::lag_trend::LagTrend;
 use super::startup::Startup;
 use super::{Metrics, REPORTED_LEAD, Role, StepCounters, UNKNOWN};
 use highwater_connector::Delivery;
-use highwater_connector::delay::Delay;
+use highwater_connector::delay::{Delay, DelayKind};
 use highwater_connector::table_status::TableStatus;
 use highwater_core::error::poison::lock;
 use highwater_core::time::{Epoch, Micros, Watermark};
@@ -55,6 +55,9 @@ pub struct Facts {
     /// The sinks whose targets delay their writes. Each process reports its own.
     #[serde(default)]
     pub delays: Vec<(StepId, Delay)>,
+    /// The delays of kind [`DelayKind::Locked`]. A node of 0.4.0 could not parse facts that had them among the others.
+    #[serde(default)]
+    pub locks: Vec<(StepId, Delay)>,
     /// The tables that are behind the others, sorted by state and name.
     #[serde(default)]
     pub tables: Vec<TableStatus>,
@@ -540,6 +543,8 @@ impl Metrics {
         let startups = lock(&self.startups).values().copied().collect();
         let ready_since = self.ready_since.load(Relaxed);
         let delay = |id: StepId| Some((id, self.steps[id].sink.as_ref()?.upgrade()?.delay(self.clock.as_ref())?));
+        let (locks, delays) =
+            (0..self.steps.len()).filter_map(delay).partition(|(_, delay)| delay.kind == DelayKind::Locked);
         let mut splits = Vec::new();
         let steps = self.steps.iter().enumerate().map(|(id, step)| {
             for (place, cells) in step.counters() {
@@ -592,7 +597,8 @@ impl Metrics {
             is_backfilling: self.is_backfilling.load(Relaxed),
             startups,
             ready_since: (ready_since != 0).then_some(ready_since),
-            delays: (0..self.steps.len()).filter_map(delay).collect(),
+            delays,
+            locks,
             tables: self.table_statuses(),
             cpu_seconds: None,
             memory_bytes: None,
@@ -646,6 +652,7 @@ impl Facts {
             all.counts_delivery &= other.counts_delivery;
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);
+            all.locks.extend(other.locks);
             all.tables.extend(other.tables);
             all.splits.extend(other.splits);
             for (step, more) in all.steps.iter_mut().zip(other.steps) {

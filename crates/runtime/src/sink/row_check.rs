@@ -2,6 +2,7 @@
 
 use super::refuse_null;
 use arrow::datatypes::SchemaRef;
+use highwater_connector::schema_change::NarrowColumn;
 use highwater_connector::{Context, Delivery, Stager};
 use highwater_core::batch::Batch;
 use highwater_core::batch::display::values_of;
@@ -93,7 +94,7 @@ pub(crate) fn explain_refusal(error: Error, rows: &Batch, plan: &Plan, id: StepI
     let Some((row, found)) = first_failure(rows, |rows| check.check(rows)) else { return error };
     // the sink may have stumbled over another row first, and the key must fit the message
     let error = check.name_row(&rows.slice(row, 1), if found.has_same_message(&error) { error } else { found });
-    if plan.is_behind_dead_letters(id) {
+    if plan.is_behind_dead_letters(id) || NarrowColumn::is_cause_of(&error) {
         return error;
     }
     let advice = error.advice().map_or(SKIP_ADVICE.to_owned(), |advice| format!("{advice}; or, {SKIP_ADVICE}"));

@@ -42,6 +42,10 @@ pub enum Detail {
     Throttled,
     /// The target of a sink has too few replicas in sync
     MissingReplicas,
+    /// Another session of a sink's database holds a lock that the sink needs
+    Locked,
+    /// A database keeps its log for the replication slot of a pipeline that does not run
+    RetainedLog,
     /// Sources are slowed because memory is short
     MemoryPressure,
     /// Some rows are dropped, but most are not

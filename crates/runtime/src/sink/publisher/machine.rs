@@ -15,6 +15,7 @@
 
 use highwater_connector::RefusedRecords;
 use highwater_connector::groups::REPUBLISH_PAUSE;
+use highwater_connector::schema_change::NarrowColumn;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Backoff, Epoch};
 use std::time::Duration;
@@ -155,7 +156,8 @@ impl Refusal {
                  again, so that sinks without a key get duplicates (a plain rollback would fail on the same records)"
             )
         });
-        let remedies = [self.error.advice().map(str::to_owned), rollback, Some(SKIP_ADVICE.into())];
+        let skip = (!NarrowColumn::is_cause_of(&self.error)).then(|| SKIP_ADVICE.to_owned());
+        let remedies = [self.error.advice().map(str::to_owned), rollback, skip];
         let help = Vec::from_iter(remedies.into_iter().flatten()).join("; or ");
         let (_, first) = &self.records[0];
         let error = self.error.help(help).within(format!("checkpoint {}, {}", first.epoch, count_records(first)));

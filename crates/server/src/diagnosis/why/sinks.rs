@@ -97,12 +97,13 @@ impl Analyzer<'_> {
 
     /// The condition for which the target of sink `id` delays its writes.
     fn delay(&self, id: usize) -> Option<Cause> {
-        let (_, delay) = self.0.delays.iter().find(|(sink, _)| *sink == id)?;
+        let (_, delay) = self.0.delays.iter().chain(&self.0.locks).find(|(sink, _)| *sink == id)?;
         let step = &self.0.steps[id];
         let reason = if step.release == Release::AtCheckpoint { Reason::CannotPublish } else { Reason::CannotWrite };
         let (detail, state) = match delay.kind {
             DelayKind::Throttled => (Detail::Throttled, "is throttled by a quota"),
             DelayKind::MissingReplicas => (Detail::MissingReplicas, "waits for missing replicas"),
+            DelayKind::Locked => (Detail::Locked, "waits for a lock"),
         };
         let text = format!("{} {state}: {}", step.name, delay.detail);
         Some(Cause::new(reason, text).detail(detail).step(id).help(&delay.advice))

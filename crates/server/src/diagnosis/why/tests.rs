@@ -459,6 +459,17 @@ fn a_delay_of_the_target_replaces_the_general_wait() {
 }
 
 #[test]
+fn a_lock_replaces_the_general_wait() {
+    let locked = |facts: &mut Facts| {
+        facts.steps[3].workers[1].publishing.busy_since = Some(NOON - 9 * SECOND);
+        facts.locks =
+            vec![(3, Delay { kind: DelayKind::Locked, detail: "process 7 holds it".into(), advice: "ask".into() })];
+    };
+    let cause = check(locked, &[Reason::CannotPublish]).remove(0);
+    assert!(cause.text.ends_with("waits for a lock: process 7 holds it"), "{}", cause.text);
+}
+
+#[test]
 fn splits_that_are_slowed_for_memory_are_not_unreadable() {
     let slowed = |facts: &mut Facts| {
         facts.steps[0].workers[1].is_slowed_for_memory = true;
