@@ -77,3 +77,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="HighwaterPipelineWritesNothing",pipeline="quiet"}', value: 1 }
           - { labels: '{alertname="HighwaterNoServer"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'highwater_pipeline_status{pipeline="paused",status="stopped"}', values: 1x20 }
+      - { series: 'highwater_pipeline_retained_log_bytes{pipeline="paused"}', values: 0+1000000x20 }
+      - { series: 'highwater_pipeline_retained_log_bytes{pipeline="forgotten"}', values: 0+200000000x20 }
+      - { series: 'highwater_split_lag_bytes{pipeline="burst",split="changes"}', values: 0x15 2000000000x4 }
+      - { series: 'highwater_split_lag_bytes{pipeline="behind",split="changes"}', values: 2000000000x20 }
+    promql_expr_test:
+      - expr: count by (alertname, pipeline) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="HighwaterSlotHoldsLog",pipeline="forgotten"}', value: 1 }
+          - { labels: '{alertname="HighwaterLogLag",pipeline="behind"}', value: 1 }

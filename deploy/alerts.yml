@@ -134,3 +134,18 @@ groups:
         annotations:
           summary: "Pipeline {{ $labels.pipeline }} has dropped late rows in the last 10 minutes"
           description: "Its results lack these rows. The web console has samples; a longer watermark delay waits for such rows."
+      - alert: HighwaterSlotHoldsLog
+        # The range bridges the attempts of a pipeline that keeps restarting.
+        expr: max by (pipeline) (max_over_time(highwater_pipeline_retained_log_bytes[3m])) > 1024 * 1024 * 1024
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} does not run, and its replication slot holds {{ $value | humanize1024 }}B of the database's log"
+          description: "The database's disk fills up. Resume the pipeline, or drop its slots with `highwater rm {{ $labels.pipeline }} --drop-state`."
+      - alert: HighwaterLogLag
+        expr: max by (pipeline) (highwater_split_lag_bytes) > 1024 * 1024 * 1024
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} is {{ $value | humanize1024 }}B behind its database's log"
+          description: "PostgreSQL keeps that log on its disk, and MySQL may purge it unread. `highwater why {{ $labels.pipeline }}` names the cause."

@@ -157,6 +157,9 @@ enum Command {
     /// Tell a server which state a definition would keep
     #[command(hide = true)]
     Compare(inspect::CompareArguments),
+    /// Tell a server how much log the replication slots of a pipeline hold
+    #[command(hide = true)]
+    RetainedLogs(local::definition::Definition),
     /// Show a server the first results of a definition
     #[command(hide = true)]
     Preview(inspect::PreviewArguments),
@@ -220,6 +223,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::LoadPython(arguments) => inspect::load_python(&arguments, extensions),
         Command::Preview(arguments) => inspect::preview(&arguments, extensions),
         Command::Compare(arguments) => inspect::compare(&arguments, extensions),
+        Command::RetainedLogs(definition) => inspect::retained_logs(&definition, extensions),
         Command::Audit(arguments) => pipelines::audit(&arguments),
         Command::Certs(arguments) => credentials::certs(&arguments),
         Command::Token(arguments) => credentials::token(&arguments),

@@ -48,6 +48,10 @@ pub trait Releaser: Debug + Send + Sync {
     fn identify_server(&self, _reservation: &Reservation) -> Result<Option<String>> {
         Ok(None)
     }
+    /// The bytes of its log that the server keeps for each of `reservations`. None for those at another address than this releaser's.
+    fn retained_bytes(&self, reservations: &[Reservation]) -> Result<Vec<Option<u64>>> {
+        Ok(vec![None; reservations.len()])
+    }
 }
 
 /// The result of [`Releaser::release`].

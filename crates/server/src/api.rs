@@ -32,6 +32,7 @@ use crate::model::view::{Details, Summary};
 use crate::model::vocabulary::LazyVocabulary;
 use crate::monitor::history;
 use crate::monitor::readiness;
+use crate::monitor::retained_logs;
 use crate::node::Server;
 use crate::node::output::Chunk;
 use crate::node::peers;
@@ -359,6 +360,7 @@ pub fn serve(
             tokio::spawn(readiness::watch(Arc::clone(&server)));
             tokio::spawn(memory::adjust_shares(Arc::clone(&server)));
             tokio::spawn(handover::watch(Arc::clone(&server)));
+            tokio::spawn(retained_logs::measure(Arc::clone(&server)));
             tokio::spawn(sweep::run(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
             connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;

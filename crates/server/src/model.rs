@@ -8,6 +8,7 @@ pub mod history;
 pub mod live;
 pub mod members;
 pub mod outputs;
+pub mod retained_logs;
 pub mod rows;
 pub(crate) mod samples;
 pub(crate) mod sinks;

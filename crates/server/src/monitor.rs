@@ -6,4 +6,5 @@ pub(crate) mod history;
 mod live;
 mod outdated;
 pub(crate) mod readiness;
+pub(crate) mod retained_logs;
 mod summary;

@@ -14,6 +14,7 @@ use crate::cluster::transitions::Readiness;
 use crate::diagnosis::start_times::StartTimes;
 use crate::model::history::Histories;
 use crate::model::outputs::OutdatedCache;
+use crate::model::retained_logs::Measurement;
 use crate::scaling::Scaler;
 use crate::tokens::Tokens;
 use highwater_broker::{self as broker, Broker};
@@ -102,6 +103,7 @@ pub struct Server {
     pub(crate) store_errors: Mutex<StoreErrors>,
     pub(crate) start_times: Mutex<StartTimes>,
     pub(crate) outdated: Mutex<OutdatedCache>,
+    pub(crate) retained_logs: Mutex<BTreeMap<Name, Measurement>>,
     pub(crate) histories: Mutex<Histories>,
     pub(crate) scalers: Mutex<BTreeMap<Name, Scaler>>,
     pub(crate) readiness: Mutex<Readiness>,
@@ -191,6 +193,7 @@ impl Server {
             store_errors: Mutex::default(),
             start_times: Mutex::default(),
             outdated: Mutex::default(),
+            retained_logs: Mutex::default(),
             histories: Mutex::default(),
             scalers: Mutex::default(),
             places,

@@ -1,4 +1,4 @@
-//! The hidden commands `inspect`, `load-python`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
+//! The hidden commands `inspect`, `load-python`, `compare`, `preview` and `retained-logs`, which a server runs on definitions. They print their result as JSON.
 
 use crate::cli::local::definition::{Definition, Planned};
 use crate::cli::local::plan_format::Format;
@@ -12,13 +12,14 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_core::{access, bundle};
 use highwater_functions::python::preload;
-use highwater_plan::{Connectors, Plan};
+use highwater_plan::{Choices, Connectors, Plan};
 use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
 use highwater_server::definition::project::calls_python;
 use highwater_server::definition::upgrade::DryRun;
+use highwater_server::model::retained_logs::RetainedLog;
 use highwater_start::inheritance::sink_digests;
 use highwater_start::{StartFrom, StartOptions, Stored, prepare};
 use serde::Serialize;
@@ -125,6 +126,19 @@ pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Res
 fn keeps_python_results(plan: &Plan) -> bool {
     let mut stateful = (0..plan.steps.len()).filter(|id| plan.steps[*id].has_state());
     stateful.any(|id| calls_python(plan, id))
+}
+
+/// Prints how much log the replication slots of a pipeline hold.
+pub fn retained_logs(definition: &Definition, connectors: &dyn Connectors) -> Result<()> {
+    watch_supervisor()?;
+    // Only addresses and credentials are needed, and reading the catalog of a large mirror each minute would be costly.
+    let reduced = Choices { omits_mirrored_tables: true, ..Choices::default() };
+    let with_stored_choices = |_| definition.planned_to_manage(connectors).map(|planned| planned.plan);
+    let plan = definition.plan_with(&reduced, connectors).or_else(with_stored_choices)?;
+    let location =
+        plan.settings.checkpoint_store.as_ref().ok_or_else(|| Error::invalid("the pipeline has no checkpoints"))?;
+    let logs = highwater_runtime::retained_logs(&plan, &Store::existing(location, &plan.settings.name)?)?;
+    print_json(&Vec::from_iter(logs.into_iter().map(|(slot, bytes)| RetainedLog { slot: slot.description, bytes })))
 }
 
 /// Checks the requirements of a definition, and loads its Python.

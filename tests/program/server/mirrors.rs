@@ -40,3 +40,37 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
     let (code, _, said) = machine.run(&["reconcile", "files.sql"]);
     assert!(code == 2 && said.contains("connector 'file' cannot be compared"), "{said}");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_stopped_mirror_reports_the_log_that_its_slot_holds() {
+    let database = Server::start();
+    database.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY); INSERT INTO t VALUES (1)");
+    database.sql("CREATE ROLE with_password; CREATE ROLE ann LOGIN SUPERUSER PASSWORD 'first' IN ROLE with_password");
+    let side = format!(
+        "'connector' = 'postgres', 'url' = '{}', 'username' = 'ann', 'password' = '${{env:PASSWORD}}'",
+        database.url
+    );
+    let mirror = format!(
+        "CREATE MIRROR m FROM ({side}, 'table-name' = 'public.*') INTO ({side}, 'table-name' = 'copies.{{table}}')"
+    );
+    let machine = Machine::with(&[("shop.sql", &mirror)], &["--env", "PASSWORD"], &[("PASSWORD", "first")]);
+    let retained = || {
+        let metrics = machine.http("GET /metrics", &[], "").body;
+        let sample = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("highwater_pipeline_retained_log_bytes{pipeline=\"shop\"} "));
+        sample.map(|bytes| bytes.parse::<u64>().unwrap())
+    };
+    machine.ask(&["submit", "shop.sql", "--wait"]);
+    assert_eq!(retained(), None);
+
+    machine.ask(&["stop", "shop"]);
+    assert!(wait_for("the slot is measured", retained) > 0);
+    let why = machine.run(&["why", "shop"]).1;
+    assert!(why.contains("its replication slot highwater_shop") && why.contains("--drop-state"), "{why}");
+
+    machine.ask(&["start", "shop"]);
+    machine.wait_for_status("shop", "running");
+    assert_eq!(retained(), None);
+}

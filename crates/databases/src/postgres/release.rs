@@ -9,7 +9,7 @@
 
 use super::publication::{self, COMMENT, IS_SHARED, MADE_FOR, drop_statement};
 use super::server::{Address, Client, Server};
-use super::slot::Slot;
+use super::slot::{self, Slot};
 use super::stream::Stream;
 use crate::cdc::Cursor;
 use highwater_connector::{Context, Release, Releaser, Reservation, SplitStart};
@@ -136,6 +136,19 @@ impl Releaser for SlotReleaser {
             Error::invalid(format!("{} is on a standby, which has its primary's publications", reservation.description))
         };
         row.map(|row| Some(row.get(0))).ok_or_else(standby)
+    }
+
+    fn retained_bytes(&self, reservations: &[Reservation]) -> Result<Vec<Option<u64>>> {
+        let Some(server) = &self.server else { return Ok(vec![None; reservations.len()]) };
+        let is_here =
+            reservations.iter().map(|reservation| has_address(reservation, server)).collect::<Result<Vec<_>>>()?;
+        let retained = if is_here.contains(&true) {
+            slot::retained_bytes(&server.connect("the database")?)?
+        } else {
+            BTreeMap::new()
+        };
+        let bytes = |reservation: &Reservation| retained.get(&reservation.name).copied().unwrap_or_default();
+        Ok(reservations.iter().zip(is_here).map(|(reservation, is_here)| is_here.then(|| bytes(reservation))).collect())
     }
 }
 

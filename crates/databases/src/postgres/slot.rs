@@ -8,6 +8,7 @@ use super::wire::{Wire, malformed};
 use crate::cdc::START_OVER;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
 use tracing::{info, warn};
@@ -183,6 +184,14 @@ pub(super) fn warn_of_open_transactions(client: &Client) -> Result<()> {
         warn!(pid, role, application, "the start waits for the open transaction of this process on the server");
     }
     Ok(())
+}
+
+/// The bytes of the log that the server keeps for each slot of the database. It keeps none for one that was invalidated.
+pub(super) fn retained_bytes(client: &Client) -> Result<BTreeMap<String, u64>> {
+    let query = "SELECT slot_name::text, restart_lsn FROM pg_replication_slots WHERE database = current_database() AND restart_lsn IS NOT NULL";
+    let slots = client.query(query, &[])?;
+    let end = log_end(client)?;
+    Ok(slots.iter().map(|row| (row.get(0), end.saturating_sub(row.get::<_, PgLsn>(1).into()))).collect())
 }
 
 /// The end of the server's log.

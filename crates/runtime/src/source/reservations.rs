@@ -152,6 +152,34 @@ pub fn release_all(plan: &Plan, store: &Store, more_releasers: &[Arc<dyn Release
     Ok(removed)
 }
 
+/// The reservations in `store` for which a server keeps its log, each with the bytes of it. Only the servers that `plan` names are asked.
+///
+/// # Errors
+/// If a server does not answer, and no other one keeps a log.
+pub fn retained_logs(plan: &Plan, store: &Store) -> Result<Vec<(Reservation, u64)>> {
+    let mut unasked = Vec::from_iter(Reserved::read_all(store)?.into_iter().map(|reserved| reserved.reservation));
+    // The tables of a mirror share a slot, and each has a record of it.
+    unasked.sort_by(|one, other| one.description.cmp(&other.description));
+    unasked.dedup_by(|one, other| one.description == other.description);
+    let mut retained = Vec::new();
+    let mut failure = None;
+    for releaser in releasers(plan, &[]) {
+        match releaser.retained_bytes(&unasked) {
+            Err(error) => failure = Some(error),
+            Ok(answers) => {
+                for (reservation, bytes) in std::mem::take(&mut unasked).into_iter().zip(answers) {
+                    match bytes {
+                        None => unasked.push(reservation),
+                        Some(0) => {}
+                        Some(bytes) => retained.push((reservation, bytes)),
+                    }
+                }
+            }
+        }
+    }
+    failure.filter(|_| retained.is_empty()).map_or(Ok(retained), Err)
+}
+
 /// The manifest of the newest checkpoint. A damaged one counts as none, because damaged state must be removable, too.
 fn read_latest(store: &Store) -> Result<Option<Manifest>> {
     Ok(Log::read(store)?.latest_checkpoint().and_then(|last| Manifest::read(store, &last.manifest_ref()).ok()))

@@ -125,6 +125,10 @@ async fn of_pipeline(server: &Server, state: &State, name: &Name, pipeline: &Pip
         let sample = format!("{{role=\"{role}\",phase=\"{phase}\"}} 1");
         text += &gauge("highwater_pipeline_follower", "The phase of the pipeline's successor or standby.", [sample]);
     }
+    if let Some(log) = server.own_retained_log(state, name) {
+        let help = "Bytes of a database's log that a replication slot holds while the pipeline does not run.";
+        text += &gauge("highwater_pipeline_retained_log_bytes", help, [format!(" {}", log.bytes)]);
+    }
     // each server has the metrics of its own processes, and the one with process 0 the verdict
     let own = pipeline.open().and_then(|open| Some((open, open.index_of(&server.me().node.name)?)));
     let judge = async {

@@ -7,6 +7,7 @@ use crate::cluster::record::Name;
 use crate::model::audit::AuditEntry;
 use crate::model::history::History;
 use crate::model::members::NodeView;
+use crate::model::retained_logs::RetainedLog;
 use crate::node::Server;
 use crate::node::peers::{FROM, HEARTBEAT_PATH};
 use crate::problem::Problem;
@@ -57,6 +58,7 @@ pub fn between() -> Router<Arc<Server>> {
     Router::new()
         .route("/node/v1/nodes", get(own_list))
         .route("/node/v1/history/{name}", get(own_history))
+        .route("/node/v1/retained-log/{name}", get(own_retained_log))
         .route(HEARTBEAT_PATH, post(heartbeat))
         .route("/node/v1/facts/{name}/{attempt}", get(facts))
         .route("/node/v1/door/{name}/{attempt}/{*path}", any(pass))
@@ -74,6 +76,10 @@ async fn own_list(State(server): Shared) -> Json<Vec<NodeView>> {
 
 async fn own_history(State(server): Shared, Named(name): Named) -> Json<History> {
     Json(server.own_history(&name))
+}
+
+async fn own_retained_log(State(server): Shared, Named(name): Named) -> Json<Option<RetainedLog>> {
+    Json(server.own_retained_log(&server.state(), &name))
 }
 
 async fn facts(State(server): Shared, Path((name, attempt)): Path<(Name, u64)>) -> Response {

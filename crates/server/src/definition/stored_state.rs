@@ -5,6 +5,7 @@ use crate::child::ChildEnvironment;
 use crate::cluster::record::{Definition, Name};
 use crate::cluster::state::find_pipeline;
 use crate::model::audit::Caller;
+use crate::model::retained_logs::RetainedLog;
 use crate::node::{Server, local_path, program};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::savepoint;
@@ -87,6 +88,12 @@ impl Server {
         Ok(String::from_utf8_lossy(&output).into_owned())
     }
 
+    /// Asks the databases that `version` of `pipeline` reads how much log they keep for it.
+    pub(crate) fn ask_for_retained_logs(&self, pipeline: &Name, version: u64) -> Result<Vec<RetainedLog>> {
+        let (definition, draft) = self.submitted(pipeline, Some(version))?;
+        self.ask_child(&draft.placed(pipeline, &definition), &Job::planning(&["retained-logs"]))
+    }
+
     /// Removes all checkpoints and savepoints of `pipeline`, which must not run, and releases its replication slots.
     pub(crate) fn remove_state(&self, pipeline: &Name, caller: &Caller) -> Result<Removed> {
         let state = self.state();
@@ -103,6 +110,7 @@ impl Server {
         };
         let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
         lock(&self.outdated).remove(pipeline);
+        lock(&self.retained_logs).remove(pipeline);
         log_audit(caller, pipeline, "remove state");
         Ok(removed)
     }

@@ -51,13 +51,17 @@ impl Server {
         Ok(Live::of(&summary, attempt.map(|attempt| attempt.number), now, facts.as_ref().ok(), causes))
     }
 
-    /// The causes of [`Server::live`], after a new search for open transactions in the pipeline's targets.
+    /// The causes of [`Server::live`], after a new search for open transactions in the pipeline's targets. Of a pipeline that does not
+    /// run, they include the log that its replication slots hold.
     ///
     /// # Errors
     /// As [`Server::live`].
     pub async fn why(&self, name: &Name) -> Result<Vec<Cause>> {
-        let (live, state) = (self.live(name).await?, self.state());
+        let (mut live, state) = (self.live(name).await?, self.state());
         let Some(attempt) = find_pipeline(&state, name)?.open().filter(|_| !live.steps.is_empty()) else {
+            if let Some(status) = live.why.last().cloned() {
+                live.why.extend(self.retained_log_cause(name, &status).await);
+            }
             return Ok(live.why);
         };
         let request = Request::get("/transactions").body(Body::empty()).expect("the path is valid");

@@ -7,6 +7,7 @@
 //! GET  /node/v1/output/NAME/ATTEMPT?from=  a chunk of its output
 //! GET  /node/v1/nodes                      the nodes in the receiver's view
 //! GET  /node/v1/history/NAME               the points that the receiver has of a pipeline
+//! GET  /node/v1/retained-log/NAME          the log that its replication slots hold, if the receiver has measured it
 //! ```
 //! Unknown fields are ignored, so that adjacent versions are compatible.
 
