@@ -172,14 +172,16 @@ pub(crate) fn refusal(code: Code) -> Option<Error> {
             "its timestamp is too far from the broker's clock",
             "raise the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms",
         ),
-        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => of_record(
+        _ if is_too_large(code) => of_record(
             "it is too large",
             "raise max.message.bytes of the topic; if this user may not read that setting, give the limit in 'properties.batch.size'",
         ),
         Code::UnsupportedCompressionType | Code::UnsupportedForMessageFormat => {
             Some(Error::invalid(format!("the broker refuses: {code}")).help("choose another 'sink.compression'"))
         }
-        Code::PolicyViolation | Code::InvalidTopic | Code::InvalidRequiredAcks | Code::SecurityDisabled => {
+        // managed clusters also report an exhausted quota in this way
+        Code::PolicyViolation => Some(Error::invalid(format!("the broker refuses: {code}")).external()),
+        Code::InvalidTopic | Code::InvalidRequiredAcks | Code::SecurityDisabled => {
             Some(Error::invalid(format!("the broker refuses: {code}")))
         }
         Code::TopicAuthorizationFailed
@@ -187,6 +189,11 @@ pub(crate) fn refusal(code: Code) -> Option<Error> {
         | Code::TransactionalIdAuthorizationFailed => Some(refused(code)),
         _ => None,
     }
+}
+
+/// True if `code` says that a batch is too large. That is a record's fault only if it was alone in its batch.
+pub(crate) fn is_too_large(code: Code) -> bool {
+    matches!(code, Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize)
 }
 
 /// True if `code` is about single records, so that others of their batch may be taken.
@@ -260,11 +267,17 @@ mod tests {
 
     #[test]
     fn transient_errors_are_not_rejections() {
-        for code in
-            [Code::NotEnoughReplicas, Code::KafkaStorageError, Code::MessageTimedOut, Code::NotLeaderForPartition]
-        {
+        for code in [
+            Code::NotEnoughReplicas,
+            Code::NotEnoughReplicasAfterAppend,
+            Code::KafkaStorageError,
+            Code::ThrottlingQuotaExceeded,
+            Code::MessageTimedOut,
+            Code::NotLeaderForPartition,
+        ] {
             assert!(refusal(code).is_none(), "{code}");
         }
+        assert!(refusal(Code::PolicyViolation).unwrap().is_external());
         assert!(is_about_records(Code::InvalidTimestamp) && !is_about_records(Code::TopicAuthorizationFailed));
     }
 }

@@ -104,6 +104,13 @@ pub(crate) fn key(shard: &ShardName) -> String {
     format!("{}/{}/{}", shard.incarnation, shard.table, shard.shard)
 }
 
+/// The incarnation, the table and the shard that are in a [`key`].
+pub(crate) fn parse_key(key: &str) -> Option<(&str, &str, usize)> {
+    let (incarnation, rest) = key.split_once('/')?;
+    let (table, shard) = rest.rsplit_once('/')?;
+    Some((incarnation, table, shard.parse().ok()?))
+}
+
 /// The topic that has a sink's markers.
 pub(crate) struct Progress<'a> {
     pub(crate) topic: &'a str,

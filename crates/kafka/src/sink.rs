@@ -1,6 +1,7 @@
 //! Writes rows to topics, either as they come, or exactly once: then they are [staged](crate::staged) as final records, and
 //! [published](publish) after the commit of their checkpoint.
 
+mod copies;
 mod delays;
 mod destinations;
 mod encode;
@@ -34,6 +35,7 @@ use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard};
 use highwater_connector::own_topics::WrittenTopics;
 use highwater_connector::pins::{Pinning, Pins, SinkRun};
+use highwater_connector::request_size::RequestSize;
 use highwater_connector::{
     Changes, Context, Delivery, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
     Takes,
@@ -47,7 +49,6 @@ use producer::Producers;
 use publish::{TopicPublisher, is_unauthorized};
 use shard::{KafkaShard, SharedProducer};
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -88,9 +89,9 @@ pub struct KafkaSink {
     pins: Mutex<Pins>,
     shared_producer: Arc<SharedProducer>,
     histories: Histories,
-    /// Set after brokers have refused a batch without saying how small it has to be, or which record is bad. From then on
-    /// each record is published in a batch of its own.
-    pub(crate) unbatched: Arc<AtomicBool>,
+    /// The records of a partition that publishers send at once. It shrinks when brokers refuse a batch without saying how small it has
+    /// to be, or which record is bad.
+    request_size: Arc<RequestSize>,
 }
 
 impl KafkaSink {
@@ -153,7 +154,7 @@ impl KafkaSink {
             pins: Mutex::default(),
             shared_producer: Arc::default(),
             histories: Histories::default(),
-            unbatched: Arc::default(),
+            request_size: Arc::new(RequestSize::new(usize::MAX)),
         })
     }
 

@@ -132,6 +132,7 @@ fn suite(bootstrap: &str) {
             ("published", publish::what_is_published_is_known_when_it_is_opened_again),
             ("staged", publish::rows_are_staged_as_they_will_be_published),
             ("failures", publish::a_failure_spends_a_publisher_and_the_next_one_goes_on),
+            ("second copy", publish::a_second_copy_publishes_too_and_its_markers_are_found),
             ("zombies", publish::a_publisher_that_wakes_beside_its_successor_adds_nothing),
             ("hidden markers", publish::an_open_transaction_of_another_hides_no_marker),
             ("killed pipeline", publish::a_pipeline_that_is_killed_writes_each_line_once),

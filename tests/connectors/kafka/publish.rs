@@ -242,6 +242,48 @@ pub fn what_is_published_is_known_when_it_is_opened_again(bootstrap: &str) {
     contract::what_is_published_is_known_when_it_is_opened_again(&Job::new(bootstrap, 7));
 }
 
+pub fn a_second_copy_publishes_too_and_its_markers_are_found(bootstrap: &str) {
+    for names_progress_topic in [false, true] {
+        let [topic, elsewhere] = ["copied", "elsewhere"].map(|name| create_topic(bootstrap, name, 1));
+        let progress = unique("progress");
+        let options = Vec::from_iter(names_progress_topic.then_some(("sink.progress-topic", progress.as_str())));
+        let name = |pipeline: &str, incarnation: &str| ShardName {
+            pipeline: pipeline.into(),
+            incarnation: incarnation.into(),
+            ..job_name(&topic)
+        };
+        let open = |name: ShardName, topic: &str| {
+            let sink = KafkaSink::new(&lines(bootstrap, topic, &options)).unwrap();
+            let staging = sink.staging().unwrap();
+            let line = batch(vec![("line", strings([name.incarnation.clone()]))]);
+            let records = staging.stager(0, 1, &context()).unwrap().stage(line).unwrap();
+            (staging.publisher(&name, &context()).unwrap(), records)
+        };
+        let publish = |(publisher, records): &mut (Box<dyn Publisher>, Batch), epoch| {
+            publisher.publish(epoch, &mut std::iter::once(Ok(records.clone()))).unwrap();
+        };
+
+        let mut first = open(name("p", "a"), &topic);
+        publish(&mut first, 1);
+        assert_eq!(first.0.other_markers(), []);
+        publish(&mut open(name("another", "b"), &topic), 5);
+        publish(&mut open(name("p", "c"), &elsewhere), 6);
+        let mut copy = open(name("p", "d"), &topic);
+        assert_eq!(copy.0.published(), None);
+
+        // The publisher that is idle learns of the other's marker from the end of the partition, and the busy one from its own offsets.
+        let mut epoch = 1;
+        eventually("each copy finds the other", || {
+            epoch += 1;
+            publish(&mut copy, epoch);
+            publish(&mut first, epoch);
+            assert!(!copy.0.has_lost_marker());
+            first.0.other_markers() == [(name("p", "d"), epoch)] && copy.0.other_markers() == [(name("p", "a"), epoch)]
+        });
+        assert_eq!(committed(bootstrap, &topic, 0).len() as u64, 2 * epoch);
+    }
+}
+
 pub fn a_few_kills_in_each_of_four_shards(bootstrap: &str) {
     kills(bootstrap, depth(2, 5), seed());
 }
@@ -570,13 +612,20 @@ pub fn a_limit_that_is_not_told_is_found(bootstrap: &str) {
         let Err(error) = publisher.publish(1, &mut std::iter::once(Ok(records.clone()))) else { break };
         kinds.push(error.kind());
         refused = publisher.refused().filter(|_| error.kind() == ErrorKind::Data);
-        assert!(kinds.len() < 8, "{kinds:?}: {}", said(&error));
+        assert!(kinds.len() < 16, "{kinds:?}: {}", said(&error));
     }
     // a busy broker may be waited for several times, but a record is refused once
     assert_eq!(kinds.pop(), Some(ErrorKind::Data));
     assert!(!kinds.is_empty() && kinds.iter().all(|kind| *kind == ErrorKind::Unavailable), "{kinds:?}");
     assert_eq!(refused.unwrap().numbers.into_iter().collect::<Vec<_>>(), [70]);
     assert_eq!(committed(bootstrap, &topic, 0), texts().filter(|text| text.len() == 100).collect::<Vec<_>>());
+
+    // batches grow again, until they meet the limit, which makes no record a bad one
+    let mut publisher = staging.publisher(&job_name(&topic), &context()).unwrap();
+    let error =
+        (2..100).find_map(|epoch| publisher.publish(epoch, &mut std::iter::once(Ok(records.slice(0, 40)))).err());
+    let error = error.expect("batches grow");
+    assert!(error.kind() == ErrorKind::Unavailable && said(&error).contains("a batch as too large"), "{error:?}");
 }
 
 /// The whole program, killed while it publishes: topic to topic, each line once.

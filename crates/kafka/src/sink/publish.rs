@@ -16,6 +16,7 @@
 //! which must only grow.
 
 use super::KafkaSink;
+use super::copies::OtherCopies;
 use super::delays::THROTTLED_BYTES;
 use super::destinations::{Destinations, place_of};
 use super::history::{ShardProgress, TopicIds, lost};
@@ -26,11 +27,12 @@ use super::queue::SendQueue;
 use super::window::Window;
 use crate::client::{ClusterClient, EndRequests, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
 use crate::ids::{NO_ID, known_ids, topic_ids};
-use crate::limits::{is_about_records, limit_lowered, refusal};
+use crate::limits::{is_about_records, is_too_large, limit_lowered, refusal};
 use crate::progress::{self, Marker, Progress};
 use crate::shared::MetadataClient;
 use crate::staged::Staged;
 use highwater_connector::groups::{Backlog, GroupPublisher};
+use highwater_connector::request_size::RequestSize;
 use highwater_connector::{Context, OptionSpec, Preset, Publisher, RefusedRecords, ShardName, Takes};
 use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
@@ -42,7 +44,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
@@ -111,8 +113,9 @@ pub(super) struct TopicPublisher {
     window: Window,
     /// It is sent from only while the publisher waits, so that requests are as large as possible.
     queue: SendQueue,
-    /// See [`KafkaSink::unbatched`].
-    unbatched: Arc<AtomicBool>,
+    /// See [`KafkaSink::request_size`].
+    request_size: Arc<RequestSize>,
+    other_copies: OtherCopies,
 }
 
 /// The open transaction.
@@ -147,11 +150,7 @@ impl TopicPublisher {
         let in_progress = |error: Error| error.within(format!("progress topic \"{progress}\""));
         let markers = Progress { topic: &progress, connection: sink.connection(), context };
         let partitions = with_cluster(&producer, |cluster| markers.prepare(cluster, *number)).map_err(in_progress)?;
-        // with a limit of one byte, each record is a batch of its own
-        let most = match sink.unbatched.load(Ordering::Relaxed) {
-            true => Some(1),
-            false => watch.and_then(|watch| watch.read_limits()?.topic),
-        };
+        let most = watch.and_then(|watch| watch.read_limits()?.topic);
         if most.is_some_and(|most| most < producer.context().batch_bytes) {
             (config, producer) = transactional_producer(sink, &transactional_id, most, context)?;
         }
@@ -212,7 +211,8 @@ impl TopicPublisher {
             queue: SendQueue::new(tuning, context),
             window: Window::new(&label, tuning, &sink.producers().delays),
             label,
-            unbatched: Arc::clone(&sink.unbatched),
+            request_size: Arc::clone(&sink.request_size),
+            other_copies: OtherCopies::new(sink, owner, (progress.clone(), partition), progress_end),
             progress: progress.clone(),
             producer,
         })
@@ -378,6 +378,7 @@ impl TopicPublisher {
         self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
         self.rebootstrap_at = self.clock.monotonic() + REQUEST_TIMEOUT;
         self.update_window();
+        self.queue.records_max = self.request_size.rows();
         Ok(Transaction { started: self.clock.monotonic(), ..Transaction::default() })
     }
 
@@ -400,7 +401,8 @@ impl TopicPublisher {
         for (index, marker) in &open.markers {
             let value = serde_json::to_vec(marker).map_err(|error| Error::internal(error.to_string()))?;
             let key = self.shards[*index].key.clone();
-            let record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
+            let mut record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
+            record.headers = self.other_copies.marker_headers();
             self.send_marker(record.key(key.as_bytes()).payload(&value[..]))?;
         }
         // With records in flight, commit_transaction would wait for at least 100 ms. A flush wakes all threads of librdkafka, so it
@@ -430,6 +432,7 @@ impl TopicPublisher {
         }
         fail::point("publish.committed")?;
         debug!(topics = self.label, rows = open.rows, took = ?elapsed, "kafka: published");
+        self.request_size.on_success(open.rows as usize);
         for (index, marker) in open.markers {
             self.shards[index].marker = Some(marker);
             self.shards[index].remember(&self.ids, &progress);
@@ -447,6 +450,7 @@ impl TopicPublisher {
             return Err(Error::unavailable(error).within(format!("progress topic \"{}\"", self.progress)));
         }
         self.progress_end = self.progress_end.max(last + 1);
+        self.other_copies.on_own_markers(offset..last + 1);
         Ok(())
     }
 
@@ -535,18 +539,21 @@ impl TopicPublisher {
                 ErrorKind::Fenced,
                 "another process publishes this shard, or the broker has aborted a transaction that was open for too long",
             ),
-            Some(code @ Code::MessageSizeTooLarge) => {
-                match topic.as_ref().and_then(|topic| self.queue.read_limit(topic)) {
-                    Some(most) if most < batch_bytes => limit_lowered(most),
-                    None if batch_bytes > 1 => {
-                        self.disable_batching("the topic rejects batches as too large, and its limit is unknown")
-                    }
-                    _ => refusal(code).expect("a record that is too large stays so"),
+            Some(code @ Code::MessageSizeTooLarge)
+                if let Some(most) = topic.as_ref().and_then(|topic| self.queue.read_limit(topic)) =>
+            {
+                if most < batch_bytes {
+                    limit_lowered(most)
+                } else {
+                    refusal(code).expect("a record that is too large stays so")
                 }
             }
+            Some(code) if is_too_large(code) && self.queue.records_max > 1 => {
+                self.halve_requests("the broker refuses a batch as too large")
+            }
             // brokers without topic ids are so old that they may refuse a whole batch without saying for which record
-            Some(code) if is_about_records(code) && batch_bytes > 1 && self.ids[&self.progress] == NO_ID => {
-                self.disable_batching("the broker refuses some records, and does not say which")
+            Some(code) if is_about_records(code) && self.queue.records_max > 1 && self.ids[&self.progress] == NO_ID => {
+                self.halve_requests("the broker refuses some records, and does not say which")
             }
             code => code.and_then(refusal).unwrap_or_else(|| {
                 let reason = self.producer.context().monitor.reason().map(|reason| format!(": {reason}"));
@@ -560,10 +567,14 @@ impl TopicPublisher {
         failure.caused_by(error).within(topic.map_or_else(|| self.place(), |topic| place_of(&topic)))
     }
 
-    /// Makes later publishers send each record in a batch of its own, and returns an error with `reason`.
-    fn disable_batching(&self, reason: &str) -> Error {
-        self.unbatched.store(true, Ordering::Relaxed);
-        Error::unavailable(format!("{reason}: records are sent one by one from now on"))
+    /// Makes later transactions send smaller batches than the refused one, and returns an error with `reason`.
+    fn halve_requests(&self, reason: &str) -> Error {
+        // a single refused record may be followed by the report of a larger batch, so it is tried again alone
+        self.request_size.halve(self.producer.context().refused().len().clamp(2, self.queue.records_max));
+        Error::unavailable(format!(
+            "{reason}, so the limit for the records of a batch is now {}",
+            self.request_size.rows()
+        ))
     }
 
     /// Aborts the open transaction, which holds back readers, unless that takes too long.
@@ -602,7 +613,13 @@ impl GroupPublisher for TopicPublisher {
             return false;
         }
         let watermarks = self.producer.client().fetch_watermarks(&self.progress, self.partition, REQUEST_TIMEOUT);
-        watermarks.is_ok_and(|(_, end)| end < self.progress_end)
+        let Ok((_, end)) = watermarks else { return false };
+        self.other_copies.on_end_offset(end);
+        end < self.progress_end
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        self.other_copies.markers(&self.shards, &self.context)
     }
 
     fn refused(&self) -> Vec<(usize, RefusedRecords)> {
@@ -631,6 +648,10 @@ impl Publisher for TopicPublisher {
 
     fn has_lost_marker(&mut self) -> bool {
         GroupPublisher::has_lost_marker(self)
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        GroupPublisher::other_markers(self)
     }
 
     fn refused(&self) -> Option<RefusedRecords> {

@@ -27,13 +27,22 @@ pub(super) struct SendQueue {
     indexes: BTreeMap<String, usize>,
     /// The index of the last record's topic.
     current: usize,
+    /// A further limit for the records of a request, and so for those of a batch.
+    pub(super) records_max: usize,
     tuning: Tuning,
     context: Context,
 }
 
 impl SendQueue {
     pub(super) fn new(tuning: Tuning, context: &Context) -> Self {
-        SendQueue { topics: Vec::new(), indexes: BTreeMap::new(), current: 0, tuning, context: context.clone() }
+        SendQueue {
+            topics: Vec::new(),
+            indexes: BTreeMap::new(),
+            current: 0,
+            records_max: usize::MAX,
+            tuning,
+            context: context.clone(),
+        }
     }
 
     /// Appends `row` of `records`, whose row 0 has `first_number`, and which the sink with `destinations` has staged.
@@ -71,7 +80,7 @@ impl SendQueue {
     pub(super) fn send(&mut self, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<bool, Failure> {
         let mut was_ready = false;
         for queue in &mut self.topics {
-            let sent = queue.send(producer, slot);
+            let sent = queue.send(producer, slot, self.records_max);
             was_ready |=
                 sent.map_err(|(code, partition)| Failure { code, topic: queue.watch.topic.clone(), partition })?;
         }
@@ -138,14 +147,19 @@ impl TopicQueue {
         Ok(())
     }
 
-    fn send(&mut self, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<bool, (Code, i32)> {
+    fn send(
+        &mut self,
+        producer: &BaseProducer<Deliveries>,
+        slot: usize,
+        records_max: usize,
+    ) -> Result<bool, (Code, i32)> {
         let mut was_ready = false;
         for index in 0..self.partitions.len() {
             if !self.is_ready(index, producer.context()) {
                 continue;
             }
             let partition = index as i32;
-            match self.send_request(index, producer, slot) {
+            match self.send_request(index, producer, slot, records_max) {
                 Ok(()) => was_ready = true,
                 Err(Code::QueueFull) => return Ok(was_ready),
                 Err(Code::UnknownPartition) if self.may_learn_of(partition) => {
@@ -173,7 +187,13 @@ impl TopicQueue {
     }
 
     /// Hands over the first records of a partition, as many as fit into a request.
-    fn send_request(&mut self, index: usize, producer: &BaseProducer<Deliveries>, slot: usize) -> Result<(), Code> {
+    fn send_request(
+        &mut self,
+        index: usize,
+        producer: &BaseProducer<Deliveries>,
+        slot: usize,
+        records_max: usize,
+    ) -> Result<(), Code> {
         let Partition { runs, waiting_bytes, sent_bytes, token } = &mut self.partitions[index];
         let Tuning { request_bytes, request_records, .. } = self.tuning;
         let mut bytes = 0;
@@ -182,7 +202,7 @@ impl TopicQueue {
             let fits = |row: &&u32| {
                 bytes += records.bytes(**row as usize);
                 count += 1;
-                count == 1 || (bytes <= request_bytes && count <= request_records)
+                count == 1 || (bytes <= request_bytes && count <= request_records.min(records_max))
             };
             let fitting = rows.iter().take_while(fits).count();
             if fitting == 0 {

@@ -1,0 +1,134 @@
+//! Finds the markers that a second copy of the pipeline writes into a publisher's partition of the progress topic.
+//!
+//! Transactional ids and the keys of markers contain the incarnation, so two copies neither fence each other nor take each other's
+//! markers. They share only the progress topic. A publisher knows the offsets of its own markers, so it reads the partition only when
+//! that has other records, too. Markers from before the publisher was opened are not read, since they show no live copy.
+
+use super::KafkaSink;
+use super::history::ShardProgress;
+use crate::offsets::committed_reader;
+use crate::progress::{Marker, parse_key};
+use highwater_connector::{Context, ShardName};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Backoff, Epoch};
+use rdkafka::consumer::Consumer;
+use rdkafka::error::KafkaError;
+use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
+use rdkafka::{Message, Offset, TopicPartitionList};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::time::Duration;
+use tracing::debug;
+
+/// The pause after a read that has found no copy. Other shards or sinks may share the partition for good.
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: Duration::from_secs(300) };
+
+/// Limits of one read, during which nothing is published.
+const OFFSETS_MAX: i64 = 2000;
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The header in which a marker names its pipeline, if the name of the progress topic does not.
+const PIPELINE_HEADER: &str = "pipeline";
+
+/// See the module.
+pub(super) struct OtherCopies {
+    owner: ShardName,
+    /// The progress topic and its partition.
+    place: (String, i32),
+    /// True if the table names its progress topic, which pipelines of other names may then use, too.
+    has_header: bool,
+    /// The offsets that may have markers of others.
+    unread: Range<i64>,
+    pause: Duration,
+    next_read: Duration,
+    found: HashMap<ShardName, Epoch>,
+}
+
+impl OtherCopies {
+    /// Watches the partition at `place` from offset `end` on.
+    pub(super) fn new(sink: &KafkaSink, owner: &ShardName, place: (String, i32), end: i64) -> Self {
+        OtherCopies {
+            owner: owner.clone(),
+            place,
+            has_header: sink.progress_topic.is_some(),
+            unread: end..end,
+            pause: Duration::ZERO,
+            next_read: Duration::ZERO,
+            found: HashMap::new(),
+        }
+    }
+
+    /// The headers of this publisher's markers.
+    pub(super) fn marker_headers(&self) -> Option<OwnedHeaders> {
+        let header = Header { key: PIPELINE_HEADER, value: Some(&self.owner.pipeline) };
+        self.has_header.then(|| OwnedHeaders::new().insert(header))
+    }
+
+    /// Learns that this publisher's markers have these `offsets`. The end of their transaction takes one more.
+    pub(super) fn on_own_markers(&mut self, offsets: Range<i64>) {
+        if offsets.start <= self.unread.start {
+            self.unread.start = self.unread.start.max(offsets.end + 1);
+        }
+        self.on_end_offset(offsets.end + 1);
+    }
+
+    pub(super) fn on_end_offset(&mut self, end: i64) {
+        self.unread.end = self.unread.end.max(end);
+    }
+
+    /// The newest markers that other incarnations have written for the tables of `shards`.
+    pub(super) fn markers(&mut self, shards: &[ShardProgress], context: &Context) -> Vec<(ShardName, Epoch)> {
+        if !self.unread.is_empty() && context.clock.monotonic() >= self.next_read {
+            let found = self.read(shards, context).unwrap_or_else(|error| {
+                debug!(topic = self.place.0, %error, "kafka: cannot look for the markers of other pipelines now");
+                Vec::new()
+            });
+            self.unread.start = self.unread.end;
+            self.pause = if found.is_empty() { BACKOFF.after(self.pause) } else { Duration::ZERO };
+            self.next_read = context.clock.monotonic() + self.pause;
+            self.found.extend(found);
+        }
+        self.found.iter().map(|(name, epoch)| (name.clone(), *epoch)).collect()
+    }
+
+    fn read(&self, shards: &[ShardProgress], context: &Context) -> Result<Vec<(ShardName, Epoch)>> {
+        let failed = |error: KafkaError| Error::unavailable(error.to_string());
+        let consumer = committed_reader(&shards[0].destinations.producers.connection, context)?;
+        let (topic, partition) = &self.place;
+        let first = self.unread.start.max(self.unread.end - OFFSETS_MAX);
+        let mut assignment = TopicPartitionList::new();
+        assignment.add_partition_offset(topic, *partition, Offset::Offset(first)).map_err(failed)?;
+        consumer.assign(&assignment).map_err(failed)?;
+
+        let mut found = Vec::new();
+        let deadline = context.clock.monotonic() + READ_TIMEOUT;
+        while context.clock.monotonic() < deadline {
+            match consumer.poll(POLL_TIMEOUT) {
+                Some(Ok(record)) => found.extend(self.marker_of_copy(&record, shards)),
+                Some(Err(KafkaError::PartitionEOF(_))) => break,
+                Some(Err(error)) => return Err(failed(error)),
+                None => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// The marker in `record`, if another incarnation has written it for the table and the topic of one of `shards`.
+    fn marker_of_copy(&self, record: &BorrowedMessage, shards: &[ShardProgress]) -> Option<(ShardName, Epoch)> {
+        let (incarnation, table, shard) = parse_key(str::from_utf8(record.key()?).ok()?)?;
+        let names_pipeline = |header: Header<&[u8]>| {
+            header.key == PIPELINE_HEADER && header.value == Some(self.owner.pipeline.as_bytes())
+        };
+        let is_of_pipeline = !self.has_header || record.headers()?.iter().any(names_pipeline);
+        if !is_of_pipeline || incarnation == self.owner.incarnation {
+            return None;
+        }
+
+        let own = shards.iter().find(|own| parse_key(&own.key).is_some_and(|(_, own_table, _)| own_table == table))?;
+        let marker: Marker = serde_json::from_slice(record.payload()?).ok()?;
+        let name =
+            ShardName { incarnation: incarnation.to_owned(), table: table.to_owned(), shard, ..self.owner.clone() };
+        marker.topic.is_none_or(|topic| topic == own.topic().unwrap_or_default()).then_some((name, marker.epoch))
+    }
+}
