@@ -53,6 +53,8 @@ pub const ORPHAN_AGE: Micros = 72 * HOUR;
 /// Time between searches for such files, each of which lists the whole table.
 pub const ORPHAN_INTERVAL: Micros = 24 * HOUR;
 
+/// The beginning of the names of all markers.
+pub const MARKER_PREFIX: &str = "highwater/";
 /// The end of the name of the marker that counts the committers of a shard.
 pub const OWNER_SUFFIX: &str = "/owner";
 
@@ -137,6 +139,8 @@ pub trait TableLog<F>: Send {
     /// True if an attempt at the commit with `id` has succeeded, although [`TableLog::try_commit`] did not say so.
     fn has_commit(&mut self, id: &str) -> bool;
     fn marker(&self, name: &str) -> Option<i64>;
+    /// Markers of any pipeline: at least those of others that have moved since the table was opened.
+    fn known_markers(&self) -> Vec<(&str, i64)>;
     /// Makes `commit` the next version. False if another writer was first.
     fn try_commit(&mut self, commit: &Commit<F>) -> Result<bool>;
 

@@ -186,6 +186,16 @@ impl Storage {
         })
     }
 
+    /// Fails unless an object can be written at `key`, which nobody else may use. It stays there if the store allows no deletion.
+    pub fn probe(&self, key: &str, mut content: &[u8]) -> Result<()> {
+        let size = content.len() as u64;
+        self.upload(key, &mut content, size)?;
+        if let Err(error) = self.delete(key) {
+            tracing::debug!(%error, "the object that has tested the right to write cannot be deleted");
+        }
+        Ok(())
+    }
+
     fn upload_parts(
         &self,
         key: &str,

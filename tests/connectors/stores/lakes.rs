@@ -7,6 +7,7 @@ mod changelogs;
 mod evolution;
 mod following;
 mod maintenance;
+mod markers;
 mod ownership;
 mod pipelines;
 mod properties;
@@ -179,11 +180,21 @@ impl Run {
     }
 
     fn with_clock(table: &Definition, shards: usize, clock: Arc<dyn Clock>) -> Result<Run> {
+        Run::of_pipeline(table, ("p", "1"), shards, clock)
+    }
+
+    fn of_pipeline(
+        table: &Definition,
+        (pipeline, incarnation): (&str, &str),
+        shards: usize,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Run> {
         let declared = table.lake_table();
         let updating = table.0.get("write.upsert.enabled").is_none_or(|enabled| enabled == "true");
         let sink = Builtin::default().sink(&declared, &SinkInput::new(Arc::clone(&declared.schema), updating))?;
         let context = Context { clock, ..context() };
-        let name = |shard| ShardName { pipeline: "p".into(), incarnation: "1".into(), table: "t".into(), shard };
+        let name =
+            |shard| ShardName { pipeline: pipeline.into(), incarnation: incarnation.into(), table: "t".into(), shard };
         let committer = sink
             .staging()
             .unwrap()

@@ -29,6 +29,8 @@ struct Bucket {
     policy: Vec<(&'static str, &'static str)>,
     denies_lists_and_deletes: bool,
     ignores_conditions: bool,
+    /// If set, only keys that have this text may be written.
+    writable: Option<&'static str>,
 }
 
 /// A directory in a bucket whose objects can only be written and read.
@@ -36,6 +38,14 @@ struct Bucket {
 pub(super) fn without_lists_and_deletes() -> Definition {
     let (bucket, table) = Bucket::start();
     bucket.lock().unwrap().denies_lists_and_deletes = true;
+    table
+}
+
+/// A directory in a bucket that denies writing the objects whose path has `key`.
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+pub(super) fn denying_writes_of(key: &'static str) -> Definition {
+    let (bucket, table) = Bucket::start();
+    fail(&bucket, Method::PUT, key, (403, "AccessDenied"), usize::MAX);
     table
 }
 
@@ -86,7 +96,7 @@ impl Bucket {
         let is_sent = |(name, value): &(&str, &str)| {
             header(name) == Some(value) && header("authorization").is_some_and(|signature| signature.contains(name))
         };
-        let is_allowed = self.policy.iter().all(is_sent);
+        let is_allowed = self.policy.iter().all(is_sent) && self.writable.is_none_or(|part| key.contains(part));
         match (method.as_str(), self.objects.get(&key)) {
             _ if self.denies_lists_and_deletes && (key.is_empty() || method == Method::DELETE) => {
                 error((403, "AccessDenied"))
@@ -226,7 +236,7 @@ fn each_start_warns_of_a_checkpoint_store_without_conditional_writes() {
 fn a_conflict_or_a_lost_response_fences_no_publisher() {
     let (bucket, table) = Bucket::start();
     let conflict = (409, "ConditionalRequestConflict");
-    fail(&bucket, Method::PUT, "probe", conflict, 1);
+    fail(&bucket, Method::PUT, "markers/probe", conflict, 1);
     let mut publisher = table.with("sink.rolling.interval", "0s").publisher(1, 0).unwrap();
     fail(&bucket, Method::PUT, "markers", conflict, 1);
     publish(publisher.as_mut(), 1, 0..5).unwrap();
@@ -235,6 +245,41 @@ fn a_conflict_or_a_lost_response_fences_no_publisher() {
     bucket.lock().unwrap().fault = Some(lost);
     publish(publisher.as_mut(), 2, 5..10).unwrap();
     assert_ids(table.read(), 0..10);
+}
+
+#[test]
+fn a_publisher_is_not_opened_where_it_could_not_put_its_parts() {
+    let (bucket, table) = Bucket::start();
+    bucket.lock().unwrap().writable = Some("/.highwater/");
+    assert_refused(table.publisher(1, 0), "AccessDenied");
+    bucket.lock().unwrap().writable = None;
+    table.publisher(1, 0).unwrap();
+    assert!(bucket.lock().unwrap().objects.keys().all(|key| key.starts_with("t/.highwater/")));
+}
+
+#[test]
+fn a_second_copy_appends_its_parts_and_its_markers_are_found() {
+    let folder = tempfile::tempdir().unwrap();
+    for directory in [Bucket::start().1, server::local(&folder).files("json")] {
+        let table = directory.with("sink.append", "true").with("sink.rolling.interval", "0s");
+        let name = |pipeline: &str, incarnation: u64| ShardName {
+            pipeline: pipeline.into(),
+            incarnation: format!("{incarnation:016x}"),
+            table: "t".into(),
+            shard: 0,
+        };
+        let open = |name: ShardName| table.sink().unwrap().staging().unwrap().publisher(&name, &context()).unwrap();
+        let mut publishers = [name("p", 1), name("p", 2), name("another", 3)].map(open);
+        assert_eq!(publishers[0].other_markers(), []);
+        for epoch in 1..=2 {
+            for (index, publisher) in [0, 1, 2].into_iter().zip(&mut publishers).rev() {
+                let id = 3 * (epoch as i64 - 1) + index;
+                publish(publisher.as_mut(), epoch, id..id + 1).unwrap();
+            }
+            assert_eq!(publishers[0].other_markers(), [(name("p", 2), epoch)]);
+        }
+        assert_ids(table.read(), 0..6);
+    }
 }
 
 #[test]

@@ -14,7 +14,9 @@ use crate::file::partition::unescape;
 use crate::lake::columns::outdated_files;
 use crate::lake::evolution::{ALTER_ATTEMPTS_MAX, too_many_races};
 use crate::lake::fields::id_of;
-use crate::lake::{Commit, Consumer, Deleted, Positions, TableLayout, TableLog, Warnings, replaced, warn_of_rollback};
+use crate::lake::{
+    Commit, Consumer, Deleted, MARKER_PREFIX, Positions, TableLayout, TableLog, Warnings, replaced, warn_of_rollback,
+};
 use crate::storage::unique_token;
 use arrow::datatypes::{FieldRef, Fields, Schema, SchemaRef};
 use bytes::Bytes;
@@ -43,6 +45,8 @@ pub(super) struct DeltaLog {
     listing: Listing,
     /// The versions of the sink's `txn` actions, by `appId`.
     markers: BTreeMap<String, Option<i64>>,
+    /// Those of other Highwater sinks, from the commits since the table was opened.
+    other_markers: BTreeMap<String, i64>,
     /// The data files by their decoded path, once they are needed.
     files: Option<BTreeMap<String, TableFile>>,
     /// The commits whose outcome was unknown, by id, and whether the log has shown them since.
@@ -79,6 +83,7 @@ impl DeltaLog {
             version: snapshot.version(),
             listing: Listing::default(),
             markers: markers.iter().map(|name| (name.clone(), None)).collect(),
+            other_markers: BTreeMap::new(),
             files: None,
             doubtful: HashMap::new(),
             cleanup: Cleanup::new(&declaration.properties),
@@ -145,8 +150,11 @@ impl DeltaLog {
     fn advance(&mut self, version: Version, actions: Vec<Action>) {
         self.version = version;
         for Action { txn, commit_info, .. } in &actions {
-            if let Some(version) = txn["appId"].as_str().and_then(|id| self.markers.get_mut(id)) {
+            let id = txn["appId"].as_str().unwrap_or_default();
+            if let Some(version) = self.markers.get_mut(id) {
                 *version = txn["version"].as_i64();
+            } else if id.starts_with(MARKER_PREFIX) {
+                self.other_markers.extend(txn["version"].as_i64().map(|version| (id.to_owned(), version)));
             }
             if let Some(is_found) = commit_info["txnId"].as_str().and_then(|id| self.doubtful.get_mut(id)) {
                 *is_found = true;
@@ -223,6 +231,10 @@ impl TableLog<TableFile> for DeltaLog {
 
     fn marker(&self, name: &str) -> Option<i64> {
         *self.markers.get(name)?
+    }
+
+    fn known_markers(&self) -> Vec<(&str, i64)> {
+        self.other_markers.iter().map(|(name, version)| (name.as_str(), *version)).collect()
     }
 
     fn try_commit(&mut self, commit: &Commit<TableFile>) -> Result<bool> {

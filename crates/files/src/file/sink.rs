@@ -359,6 +359,10 @@ impl Staging for FileSink {
         self.continues_unmarked.store(self.is_at_least_once && !self.single(), Relaxed);
     }
 
+    fn watches_marker(&self) -> bool {
+        !self.single()
+    }
+
     fn waits_for_end(&self) -> bool {
         self.single() && !self.is_at_least_once
     }

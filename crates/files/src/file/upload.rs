@@ -19,6 +19,7 @@ use super::sink::Rolling;
 use crate::storage::Storage;
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type};
+use highwater_connector::ShardName;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
@@ -50,6 +51,10 @@ pub(crate) trait Destination: Send {
     /// True if the end of the input needs a commit even without rows.
     fn needs_commit(&self) -> bool {
         false
+    }
+    /// See [`Publisher::other_markers`](highwater_connector::Publisher::other_markers).
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        Vec::new()
     }
     /// The time without uploads after which [`Destination::maintain`] is called, if ever.
     fn maintenance_interval(&self) -> Option<Duration> {

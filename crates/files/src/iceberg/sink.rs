@@ -26,7 +26,7 @@ use crate::lake::evolution::{ALTER_ATTEMPTS_MAX, DeclaredTable, too_many_races};
 use crate::lake::parquet_file::field_id;
 use crate::lake::sink::{LakeSink, upsert_key};
 use crate::lake::{
-    Commit, Consumer, Deleted, Positions, TableFormat, TableLayout, TableLog, replaced, warn_of_rollback,
+    Commit, Consumer, Deleted, MARKER_PREFIX, Positions, TableFormat, TableLayout, TableLog, replaced, warn_of_rollback,
 };
 use crate::storage::unique_token;
 use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
@@ -286,6 +286,11 @@ impl TableLog<TableFile> for IcebergLog {
 
     fn marker(&self, name: &str) -> Option<i64> {
         self.metadata.property(name)
+    }
+
+    fn known_markers(&self) -> Vec<(&str, i64)> {
+        let names = self.metadata.properties.keys().filter(|name| name.starts_with(MARKER_PREFIX));
+        names.filter_map(|name| Some((name.as_str(), self.marker(name)?))).collect()
     }
 
     fn try_commit(&mut self, commit: &Commit<TableFile>) -> Result<bool> {

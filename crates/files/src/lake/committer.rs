@@ -7,8 +7,8 @@
 use super::columns::outdated_files;
 use super::current_layout::CurrentLayout;
 use super::upserts::Upserts;
-use super::writer::{Prepared, deleted_before_commit};
-use super::{Commit, DataFile, HOUR, OWNER_SUFFIX, TableFormat, TableLayout, TableLog, compaction};
+use super::writer::{Prepared, check_writable, deleted_before_commit};
+use super::{Commit, DataFile, HOUR, MARKER_PREFIX, OWNER_SUFFIX, TableFormat, TableLayout, TableLog, compaction};
 use crate::storage::unique_token;
 use arrow::datatypes::DataType;
 use highwater_connector::ShardName;
@@ -64,6 +64,19 @@ fn key_types<F>(log: &dyn TableLog<F>, key: &[usize]) -> Result<Vec<DataType>> {
     Ok(columns.table.fields().iter().map(|field| field.data_type().clone()).collect())
 }
 
+fn marker_name(ShardName { pipeline, incarnation, table, shard }: &ShardName) -> String {
+    format!("{MARKER_PREFIX}{pipeline}/{incarnation}/{table}/{shard}")
+}
+
+/// The shard of a [`marker_name`].
+fn shard_of(marker: &str) -> Option<ShardName> {
+    let (pipeline, rest) = marker.strip_prefix(MARKER_PREFIX)?.split_once('/')?;
+    let (incarnation, rest) = rest.split_once('/')?;
+    let (table, shard) = rest.rsplit_once('/')?;
+    let shard = shard.parse().ok()?;
+    Some(ShardName { pipeline: pipeline.into(), incarnation: incarnation.into(), table: table.into(), shard })
+}
+
 fn owner_marker(shard: &str) -> String {
     format!("{shard}{OWNER_SUFFIX}")
 }
@@ -78,10 +91,7 @@ impl<F: DataFile> TableCommitter<F> {
         target_bytes: impl FnOnce(&dyn TableLayout<F>) -> u64,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self> {
-        let name = |ShardName { pipeline, incarnation, table, shard }: &ShardName| {
-            format!("highwater/{pipeline}/{incarnation}/{table}/{shard}")
-        };
-        let names: Vec<String> = shards.iter().map(name).collect();
+        let names: Vec<String> = shards.iter().map(marker_name).collect();
         let markers: Vec<String> = names.iter().flat_map(|name| [name.clone(), owner_marker(name)]).collect();
         let log = table.open(&markers, clock)?;
         let key_columns = (!key.is_empty()).then(|| log.layout().columns().of_key(key)).transpose()?;
@@ -101,6 +111,8 @@ impl<F: DataFile> TableCommitter<F> {
             next_cleanup_warning: Duration::ZERO,
         };
         if !names.is_empty() {
+            // The sink counts as having worked long before its first data file is due.
+            check_writable(committer.layout().as_ref())?;
             committer.take_over(&names)?;
         }
         Ok(committer)
@@ -204,7 +216,9 @@ impl<F: DataFile> TableCommitter<F> {
             }
             let is_lost = |shard: &ShardMarkers| self.log.marker(&shard.name) < shard.published.map(u64::cast_signed);
             if self.shards.iter().any(is_lost) {
-                let error = Error::unavailable("the marker has moved backwards, so the table has lost commits");
+                // Repeating this commit cannot help. The next committer's markers tell whether a checkpoint still has the lost rows.
+                let error =
+                    Error::new(ErrorKind::Fenced, "the marker has moved backwards, so the table has lost commits");
                 return Err(self.log.locate(error));
             }
             let mut commit = Commit::new(id);
@@ -279,6 +293,16 @@ impl<F: DataFile> Committer for TableCommitter<F> {
         let prepared = prepared.map_err(|error| Error::internal(format!("a committable cannot be read: {error}")))?;
         let epochs: Vec<_> = committables.iter().map(|committable| (committable.shard, committable.epoch)).collect();
         self.commit_files(&prepared, &epochs)
+    }
+
+    /// Sends no request, since each commit reads the commits of others.
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        let Some(own) = self.shards.first().and_then(|shard| shard_of(&shard.name)) else { return Vec::new() };
+        let is_of_copy = |other: &ShardName| {
+            other.pipeline == own.pipeline && other.table == own.table && other.incarnation != own.incarnation
+        };
+        let markers = self.log.known_markers().into_iter();
+        markers.filter_map(|(name, epoch)| Some((shard_of(name).filter(is_of_copy)?, epoch.try_into().ok()?))).collect()
     }
 
     fn maintain(&mut self) -> Result<()> {

@@ -74,6 +74,13 @@ fn decode_keys(file: Bytes) -> Result<Vec<Key>, ParquetError> {
     Ok(keys)
 }
 
+/// Fails unless files can be written beside the data files. Like any temporary file, a probe that stays is deleted as an orphan.
+pub fn check_writable<F>(layout: &dyn TableLayout<F>) -> Result<()> {
+    let (storage, key) = layout.temporary_file(&unique_token())?;
+    let file = encode_keys(Vec::new()).map_err(|error| Error::internal(format!("an empty file: {error}")))?;
+    storage.probe(&key, &file)
+}
+
 /// The error for a file that someone has taken for an orphan.
 pub fn deleted_before_commit(path: &str) -> Error {
     Error::new(ErrorKind::Fenced, format!("file \"{path}\" was deleted before it was committed"))

@@ -3,6 +3,7 @@
 //! The name of a part ends with a token of its writer: the pipeline's incarnation, or a random one without checkpoints. So no
 //! part replaces another, and the name shows which parts an earlier pipeline has left.
 
+mod copies;
 mod markers;
 
 use super::append::log_appending;
@@ -132,6 +133,10 @@ impl Staging for ObjectSink {
         self.files.how()
     }
 
+    fn watches_marker(&self) -> bool {
+        !self.single()
+    }
+
     fn waits_for_end(&self) -> bool {
         self.single()
     }
@@ -148,7 +153,11 @@ impl Staging for ObjectSink {
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
         let target = self.target(shard.shard, context.workers, shard.incarnation.clone())?;
-        let files = MarkedFiles::take_over(target, &shard.table)?;
+        // The sink counts as having worked long before its first part is due, and a policy may allow only the hidden directory.
+        if shard.shard == 0 && !self.single() {
+            target.storage.probe(&target.key_of(&format!(".probe-{}", unique_token())), b"\n")?;
+        }
+        let files = MarkedFiles::take_over(target, shard)?;
         let published = files.published();
         Ok(Box::new(UploadPublisher::new(
             self.parts(Arc::new(StagedLayout(Arc::clone(&self.files))), context),

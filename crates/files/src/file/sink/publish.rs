@@ -149,6 +149,8 @@ pub(super) struct FilePublisher {
     has_pending_marker: bool,
     /// True after a step has failed halfway. The publisher can then do nothing more.
     broken: bool,
+    /// For each other incarnation with a marker: true if it is of the same pipeline and table.
+    is_copy: HashMap<String, bool>,
 }
 
 /// A temporary file that is being written.
@@ -177,6 +179,8 @@ impl FilePublisher {
         };
         let new = !root.exists();
         fs::create_dir_all(&metadata_dir).map_err(|error| unwritable(&metadata_dir, error))?;
+        // The sink counts as having worked long before it moves its first file there.
+        tempfile::tempfile_in(&root).map_err(|error| unwritable(&root, error))?;
         if new {
             sync(directory(&root))?;
         }
@@ -210,6 +214,7 @@ impl FilePublisher {
             full: false,
             has_pending_marker: true,
             broken: false,
+            is_copy: HashMap::new(),
         };
         match publisher.take_over().map_err(|error| publisher.or_fenced(error)) {
             Ok(()) => Ok(publisher),
@@ -643,6 +648,30 @@ impl Publisher for FilePublisher {
                 false => Ok(()),
             }
         })
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        // The markers of all shards are in one directory.
+        if self.shard.shard != 0 {
+            return Vec::new();
+        }
+        let mut newest: HashMap<ShardName, Epoch> = HashMap::new();
+        for MarkerName { path, incarnation, shard, epoch } in self.markers().unwrap_or_default() {
+            if incarnation == self.shard.incarnation {
+                continue;
+            }
+            if !self.is_copy.contains_key(&incarnation) {
+                // Its owner may just be replacing it.
+                let Ok(marker) = read_marker(&path) else { continue };
+                let is_copy = marker.pipeline == self.shard.pipeline && marker.table == self.shard.table;
+                self.is_copy.insert(incarnation.clone(), is_copy);
+            }
+            if self.is_copy[&incarnation] {
+                let known = newest.entry(ShardName { incarnation, shard, ..self.shard.clone() }).or_default();
+                *known = epoch.max(*known);
+            }
+        }
+        newest.into_iter().collect()
     }
 
     fn has_open_file(&self) -> bool {

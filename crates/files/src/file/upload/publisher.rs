@@ -1,7 +1,7 @@
 //! Publishes the rows of whole checkpoints to a destination that keeps a marker with each commit.
 
 use super::{Destination, Parts};
-use highwater_connector::Publisher;
+use highwater_connector::{Publisher, ShardName};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
@@ -68,6 +68,10 @@ impl Publisher for UploadPublisher {
             }
             if publisher.parts.is_due() { publisher.commit() } else { Ok(()) }
         })
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        self.destination.other_markers()
     }
 
     fn has_open_file(&self) -> bool {

@@ -13,10 +13,11 @@
 //! A single file is not staged. It has all rows of the input, whichever publisher uploads it.
 
 use super::Target;
+use super::copies::OtherCopies;
 use crate::file::upload::{Destination, Part};
 use crate::storage::unique_token;
 use bytes::Bytes;
-use highwater_connector::Sink;
+use highwater_connector::{ShardName, Sink};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::Epoch;
@@ -24,9 +25,12 @@ use serde::{Deserialize, Serialize};
 
 /// Content of a marker.
 #[derive(Default, Serialize, Deserialize)]
-struct Marker {
-    table: String,
-    epoch: Option<Epoch>,
+pub(super) struct Marker {
+    /// Empty in the markers of earlier releases.
+    #[serde(default)]
+    pub pipeline: String,
+    pub table: String,
+    pub epoch: Option<Epoch>,
     /// Names of staged parts, each with its final name.
     files: Vec<(String, String)>,
     /// Names of parts of earlier pipelines that are deleted.
@@ -50,26 +54,30 @@ pub(super) struct MarkedFiles {
     number: u64,
     /// Names of the parts that are staged for the next marker, each with its partition's directory.
     staged: Vec<(String, String)>,
+    other_copies: OtherCopies,
 }
 
 impl MarkedFiles {
     /// Fences the shard's earlier publisher, and completes its last commit.
-    pub fn take_over(target: Target, table: &str) -> Result<MarkedFiles> {
+    pub fn take_over(target: Target, shard: &ShardName) -> Result<MarkedFiles> {
         let (directory, name) = target.key.split_at(target.key.rfind('/').map_or(0, |slash| slash + 1));
         let dot = if name.is_empty() { "" } else { "." };
-        let hidden = format!("{directory}{dot}{name}.highwater/{}-{}", target.token, target.shard);
+        let all_shards = format!("{directory}{dot}{name}.highwater/");
+        let hidden = format!("{all_shards}{}-{}", target.token, target.shard);
         let mut files = MarkedFiles {
             target,
             markers: format!("{hidden}/markers/"),
             staging: format!("{hidden}/staged/"),
-            marker: Marker { table: table.to_owned(), ..Marker::default() },
+            marker: Marker { table: shard.table.clone(), ..Marker::default() },
             number: 0,
             staged: Vec::new(),
+            other_copies: OtherCopies::new(all_shards, shard),
         };
         match files.numbered(&files.markers)?.pop() {
             Some((number, key)) => (files.number, files.marker) = (number, files.read(&key)?),
             None => files.check_first_use()?,
         }
+        files.marker.pipeline.clone_from(&shard.pipeline);
         files.marker.offset = files.marker.offset.max(files.target.number_after_others()?);
         files.append()?;
         files.recover()?;
@@ -182,6 +190,10 @@ impl Destination for MarkedFiles {
             self.target.storage.rename(&format!("{}{staged}", self.staging), &self.target.key_of(name))?;
         }
         self.target.delete(&self.marker.remove)
+    }
+
+    fn other_markers(&mut self) -> Vec<(ShardName, Epoch)> {
+        self.other_copies.markers(&self.target.storage, self.number)
     }
 
     fn needs_commit(&self) -> bool {
