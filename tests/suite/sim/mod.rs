@@ -52,6 +52,9 @@ const REGRESSIONS: &str = include_str!("regressions.txt");
 /// Steps within which a run comes to its end once nothing goes wrong any more.
 const CALM_STEPS: u64 = 60_000;
 
+/// Further steps for each transaction. A seed may allow so few rows in one that they need more than [`CALM_STEPS`].
+const TRANSACTION_STEPS: u64 = 50;
+
 /// How often the oracles look.
 const LOOK_EVERY: u64 = 500;
 
@@ -294,6 +297,7 @@ fn simulate(seed: u64, world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdR
     let mut current = definition.start(&target, lives, workers, rng);
     let mut replaced: Vec<Generation> = Vec::new();
     let calm_at = rng.random_range(500..12_000);
+    let steps_max = calm_at + CALM_STEPS + TRANSACTION_STEPS * (expected.len() / definition.records_max) as u64;
     let mut asked_to_stop = false;
     let mut steps = 0;
     loop {
@@ -301,8 +305,9 @@ fn simulate(seed: u64, world: &Arc<World>, pipeline: &mut StdRng, rng: &mut StdR
         if steps == calm_at {
             world.calm_down();
         }
-        if steps > calm_at + CALM_STEPS {
-            return Err("it comes to no end".into());
+        if steps > steps_max {
+            let (rows, size) = (expected.len(), definition.records_max);
+            return Err(format!("it comes to no end, with {rows} rows in transactions of {size}"));
         }
         world.tick(rng);
         target.tick(rng);
