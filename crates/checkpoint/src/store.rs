@@ -6,12 +6,14 @@
 
 mod concurrent;
 mod faults;
+mod latency;
 mod memory;
 mod objects;
 
 pub use concurrent::chunks_within;
 pub(crate) use concurrent::map_concurrently;
 pub use faults::{Fault, Faults, Operation};
+pub use latency::Latency;
 
 use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
@@ -40,6 +42,7 @@ pub struct Store {
     root: String,
     location: Arc<str>,
     retry_policy: RetryPolicy,
+    latency: Arc<Latency>,
 }
 
 /// Result of [`Store::create`].
@@ -171,7 +174,13 @@ impl Store {
     /// A store in memory that takes the times of its objects from `clock`.
     pub fn in_memory_by(pipeline: &str, clock: Arc<dyn Clock>) -> Store {
         let backend = Arc::new(memory::Memory::new(clock));
-        let all = Store { backend, root: String::new(), location: "memory".into(), retry_policy: RetryPolicy::MEMORY };
+        let all = Store {
+            backend,
+            root: String::new(),
+            location: "memory".into(),
+            retry_policy: RetryPolicy::MEMORY,
+            latency: Arc::default(),
+        };
         all.below(pipeline)
     }
 
@@ -197,6 +206,7 @@ impl Store {
             root: String::new(),
             location: location.trim_end_matches('/').into(),
             retry_policy: retries,
+            latency: Arc::default(),
         })
     }
 
@@ -217,6 +227,11 @@ impl Store {
     /// Location for messages, including the pipeline's folder.
     pub fn location(&self) -> &str {
         &self.location
+    }
+
+    /// The latency that this store and its clones observe.
+    pub fn latency(&self) -> Arc<Latency> {
+        Arc::clone(&self.latency)
     }
 
     /// Creates `path` with `bytes`, or returns the bytes that another process has put there.
@@ -246,7 +261,7 @@ impl Store {
             let rest = chunks.iter().try_fold(existing, |rest, chunk| rest.strip_prefix(&chunk[..]));
             rest.is_some_and(<[u8]>::is_empty)
         };
-        self.retry_at("create", path, |full_path| match self.backend.create(full_path, chunks) {
+        let create = |full_path: &str| match self.backend.create(full_path, chunks) {
             Ok(()) => Ok(Created::New),
             Err(BackendError::Exists) => match self.backend.get(full_path, OBJECT_BYTES_MAX)? {
                 Some(existing) if is_own(&existing) => Ok(Created::New),
@@ -257,7 +272,8 @@ impl Store {
                 ))),
             },
             Err(other) => Err(other),
-        })
+        };
+        self.latency.measure(chunks.iter().map(Bytes::len).sum(), || self.retry_at("create", path, create))
     }
 
     /// Creates an object at a path that no other process writes.

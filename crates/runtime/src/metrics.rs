@@ -16,6 +16,7 @@ pub mod usage;
 
 use arrow::datatypes::SchemaRef;
 use facts::{BusyShare, CheckpointFacts, DeliveryFacts, Publishing, RecentWindow, Release, Retry};
+use highwater_checkpoint::store::Latency;
 use highwater_connector::Sink;
 use highwater_connector::table_status::TableStatus;
 use highwater_core::time::{Clock, Epoch, Micros, Watermark};
@@ -64,6 +65,8 @@ pub struct Metrics {
     checkpoint_interval: Option<Duration>,
     /// The error of sweeps that keep failing.
     sweep_error: Mutex<Option<Retry>>,
+    /// Set if the run has a checkpoint store.
+    pub(crate) store_latency: OnceLock<Arc<Latency>>,
     /// Number of epochs in the checkpoint with which the run began.
     restored: AtomicU64,
     /// The tables that planning has set aside, and those whose copies are to be repaired.
@@ -431,6 +434,7 @@ impl Metrics {
             recent_checkpoints: Mutex::default(),
             checkpoint_interval: facts::checkpoint_interval(plan),
             sweep_error: Mutex::default(),
+            store_latency: OnceLock::new(),
             restored: AtomicU64::new(0),
             set_aside: tables::report_planned(plan, first),
             repairs: Mutex::default(),

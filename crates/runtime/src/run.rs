@@ -143,6 +143,9 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
     let budget = Budget::of(&plan.settings, count, &environment.offload)?;
     let recovery = environment.recovery(&plan)?;
     let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
+    if let Recovery::Checkpoints(options) = &recovery {
+        metrics.store_latency.get_or_init(|| options.store.latency());
+    }
     let watch = |limit| Watchdog::start(limit, &plan, count.max(1), &budget, &control, &metrics);
     let watchdog = plan.settings.memory_limit.map(watch).transpose()?;
     let view_planner = plan.view_planner;

@@ -84,6 +84,11 @@ impl Views {
         self.view_store.ended() || self.control.failed()
     }
 
+    /// The error with which the pipeline has failed, if it has.
+    pub fn failure(&self) -> Option<Error> {
+        self.control.error()
+    }
+
     /// Runs a SELECT over the views, all of them as of the last complete epoch.
     ///
     /// The SQL is that of pipelines, with the same meaning. But the rows are finite here, so ORDER BY and LIMIT may also be

@@ -157,7 +157,7 @@ impl AdminState {
         let _guard = SetOnDrop(Arc::clone(&canceled));
         blocking(move || {
             let _permit = permit;
-            work(&self.views, &canceled)
+            work(&self.views, &canceled).map_err(|error| unless_failed(&self.views, error))
         })
         .await
     }
@@ -171,6 +171,13 @@ impl AdminState {
             .route("/changes", post(subscriptions::lines))
             .with_state(self)
     }
+}
+
+/// The `error` of a query, unless the pipeline has failed. A client would take the pipeline's error for a mistake in its query.
+fn unless_failed(views: &Views, error: Error) -> Error {
+    let Some(failure) = views.failure() else { return error };
+    Error::unavailable(format!("the pipeline is ending after an error: {failure}"))
+        .help("repeat the query when the pipeline runs again; `highwater why` shows its state")
 }
 
 /// The path of the admin socket of process `process`, if that of process 0 is `first`.
@@ -439,6 +446,26 @@ mod tests {
     use highwater_core::time::SystemClock;
     use highwater_runtime::{self as runtime, Workers};
     use highwater_sql::{self as sql, Text};
+
+    #[test]
+    fn the_views_of_a_failing_pipeline_are_unavailable() {
+        let sql = "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
+            CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM numbers;";
+        let plan = sql::plan(Text { name: "total", sql }, &[], &Builtin::default()).unwrap();
+        let running = runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default())).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("door");
+        serve(&path, AdminState::new(running.views(), STALL_MAX).routes()).unwrap();
+        running.control().fail(Error::data("Divide by zero"));
+        running.wait().1.unwrap_err();
+
+        let query = Request::post("/query").header(CONTENT_TYPE, "application/json");
+        let query = query.body(Body::from(r#"{"sql": "SELECT * FROM total"}"#));
+        for request in [query, Request::get("/subscribe?sql=total").body(Body::empty())] {
+            let response = local_runtime().unwrap().block_on(send_request(&path, request.unwrap())).unwrap();
+            assert_eq!(response.status(), 503);
+        }
+    }
 
     #[test]
     fn stalled_subscriber_is_disconnected_without_blocking() {

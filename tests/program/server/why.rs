@@ -146,6 +146,21 @@ fn a_store_that_cannot_be_used() {
 }
 
 #[test]
+fn a_process_that_has_exited_is_not_running_although_the_store_cannot_record_that() {
+    let machine = Machine::new(&[("in.jsonl", "{\"n\":0}\n")]);
+    machine.submit("copy", COPY, &[]);
+    machine.wait_for_copies(1);
+    let process = machine.process();
+    // the process must not create the store's directory again
+    kill(process, Signal::SIGSTOP).unwrap();
+    fs::rename(machine.path("state/store"), machine.path("state/away")).unwrap();
+    fs::write(machine.path("state/store"), "a file where a directory should be").unwrap();
+    kill(process, Signal::SIGKILL).unwrap();
+    machine.explains("copy", "store_unavailable", "state/store");
+    wait_for("status", || machine.ask(&["ls"]).contains("restarting").then_some(()));
+}
+
+#[test]
 fn a_process_that_dies_again_and_again() {
     let machine = Machine::with(&[("in.jsonl", "{\"n\":0}\n")], &[], &[("HIGHWATER_FAIL", "commit.begin@1:error")]);
     machine.submit("copy", COPY, &[]);

@@ -40,6 +40,9 @@ pub struct Facts {
     /// The error of sweeps that keep failing.
     #[serde(default)]
     pub sweep_error: Option<Retry>,
+    /// Seconds that the checkpoint store takes for a small write at present, in the process for which it is slowest.
+    #[serde(default)]
+    pub store_latency: Option<f64>,
     /// The processing time, if it stands still because the clock is behind it.
     #[serde(default)]
     pub held_processing_time: Option<Micros>,
@@ -592,6 +595,7 @@ impl Metrics {
             checkpoints: recent.iter().cloned().collect(),
             checkpoint_interval: self.checkpoint_interval.map(|interval| interval.as_secs_f64()),
             sweep_error: self.sweep_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            store_latency: self.store_latency.get().and_then(|latency| Some(latency.of_writes()?.as_secs_f64())),
             held_processing_time: (self.processing_time_lead() >= REPORTED_LEAD)
                 .then(|| self.processing_time.load(Relaxed)),
             is_backfilling: self.is_backfilling.load(Relaxed),
@@ -650,6 +654,7 @@ impl Facts {
             all.cpu_seconds = all.cpu_seconds.zip(other.cpu_seconds).map(|(sum, more)| sum + more);
             all.memory_bytes = all.memory_bytes.zip(other.memory_bytes).map(|(sum, more)| sum + more);
             all.counts_delivery &= other.counts_delivery;
+            all.store_latency = all.store_latency.into_iter().chain(other.store_latency).reduce(f64::max);
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);
             all.locks.extend(other.locks);

@@ -3,7 +3,7 @@
 //! Clients never block the pipeline. A subscriber of the API that leaves pending events unread for too long is disconnected, and its
 //! buffered changes are dropped.
 
-use super::{AdminState, SubscriptionQuery, arrow_stream};
+use super::{AdminState, SubscriptionQuery, arrow_stream, unless_failed};
 use crate::http::{Failure, JsonRequest, Parameters, blocking, failure, to_json};
 use crate::model::rows::{columns_of, diff_of, rows_json};
 use crate::problem::Problem;
@@ -132,7 +132,8 @@ async fn subscribe(admin: AdminState, sql: String) -> Result<(Batch, impl Stream
         ));
         failure(&error.help("close one, or query the view instead"), StatusCode::TOO_MANY_REQUESTS)
     })?;
-    let subscription = blocking(move || views.subscribe(&sql)).await?.in_batches();
+    let open = move || views.subscribe(&sql).map_err(|error| unless_failed(&views, error));
+    let subscription = blocking(open).await?.in_batches();
     let no_rows = Batch::new_empty(subscription.schema());
     let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
     let (report_end, end) = oneshot::channel();

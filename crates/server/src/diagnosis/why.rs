@@ -15,6 +15,7 @@ mod accounting;
 mod dropped;
 mod sinks;
 mod startup;
+mod store;
 mod tables;
 
 pub use crate::model::cause::{Cause, Detail, Health, Reason};
@@ -221,6 +222,7 @@ impl Analyzer<'_> {
         if causes.is_empty() && self.0.epoch.is_none() && self.0.splits.is_empty() {
             causes.push(self.opening(name));
         }
+        self.blame_slow_store(&mut causes);
         // a cause that holds up all tables is nearer than one that holds up some
         let first_harmless = causes.iter().position(|cause| !is_harmful(cause)).unwrap_or(causes.len());
         causes.splice(first_harmless..first_harmless, self.tables_behind());

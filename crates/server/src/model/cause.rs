@@ -68,6 +68,8 @@ pub enum Detail {
     OtherCopy,
     /// Rows that the target of a sink refuses are left out
     SkippedRows,
+    /// The checkpoint store takes seconds for each write
+    SlowStore,
     /// A kind that a later version has added
     #[serde(other)]
     Other,
@@ -88,7 +90,7 @@ pub enum Reason {
     Restarting,
     /// The process begins or ends, or its node does not answer
     NoAnswer,
-    /// The server cannot read or write the store
+    /// The server cannot read or write the store, or the store is too slow for the checkpoints
     StoreUnavailable,
     /// The leader sends no heartbeats, and no other node has taken over yet
     NoLeader,

@@ -26,6 +26,12 @@ impl Server {
             .collect()
     }
 
+    /// True if the process of the pipeline's open attempt on this node has exited, and the store keeps that from being recorded.
+    pub(crate) fn has_unrecorded_end(&self, name: &Name, pipeline: &Pipeline) -> bool {
+        let Some(open) = pipeline.open().filter(|_| self.store_failure(name).is_some()) else { return false };
+        open.index_of(&self.me().node.name).is_some() && !self.admin_socket(name, open.number).exists()
+    }
+
     fn store_failure(&self, name: &Name) -> Option<Cause> {
         let errors = lock(&self.store_errors);
         let Retry { error, since } = errors.get(&Some(name.clone())).or(errors.get(&None))?;

@@ -71,7 +71,10 @@ impl Server {
 
     /// Summary of `pipeline`.
     pub(crate) fn summary(&self, state: &State, name: &Name, pipeline: &Pipeline) -> Summary {
-        let status = Status::of(state, pipeline);
+        let status = match Status::of(state, pipeline) {
+            Status::Running if self.has_unrecorded_end(name, pipeline) => Status::Restarting,
+            status => status,
+        };
         let recorded = pipeline.spec.as_ref().expect("a listed pipeline has a desired state");
         let last = pipeline.last();
         let end = last.and_then(|last| last.end.as_ref());

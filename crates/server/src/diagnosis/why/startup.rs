@@ -2,7 +2,7 @@
 
 use super::{Analyzer, Cause, Detail, Reason, sum};
 use crate::cluster::record::FollowerPhase;
-use crate::cluster::state::Pipeline;
+use crate::cluster::state::{Attempt, Pipeline};
 use crate::model::view::Summary;
 use highwater_core::batch::format_bytes;
 use highwater_core::time::Micros;
@@ -12,18 +12,35 @@ use highwater_runtime::metrics::startup::Startup;
 /// Time for which a restarted process must work before the previous error counts as gone. A sink that is still stuck is reported by then.
 const PROBATION: Micros = 10_000_000;
 
+/// A pipeline keeps restarting if so many attempts in a row have failed within this time, even if each has committed a checkpoint.
+const LOOP_FAILURES: usize = 3;
+const LOOP_TIME: Micros = 15 * 60_000_000;
+
 /// The error that the running attempt of `pipeline` retries, while its `facts` do not yet show that the error is gone.
-pub(crate) fn previous_error(pipeline: &Pipeline, facts: Option<&Facts>) -> Option<Cause> {
+pub(crate) fn previous_error(pipeline: &Pipeline, facts: Option<&Facts>, now: Micros) -> Option<Cause> {
     let open = pipeline.open()?;
     let previous = pipeline.attempts.iter().rev().nth(1).filter(|previous| previous.spec == open.spec)?;
     let (_, ended_at, end) = previous.end.as_ref()?;
     let error = end.error.as_ref()?;
-    let has_worked = facts.is_some_and(|facts| facts.ready_since.is_some_and(|since| facts.at - since >= PROBATION));
+    let has_just_failed = |attempt: &&Attempt| {
+        attempt.spec == open.spec
+            && attempt.end.as_ref().is_some_and(|(_, at, end)| end.error.is_some() && now - at < LOOP_TIME)
+    };
+    let failures = pipeline.attempts.iter().rev().skip(1).take_while(has_just_failed).count();
+    let is_loop = failures >= LOOP_FAILURES;
+
+    // an error such as a full disk returns only after about the same time as before
+    let probation = if is_loop { PROBATION.max(2 * (ended_at - previous.at)) } else { PROBATION };
+    let has_worked = facts.is_some_and(|facts| facts.ready_since.is_some_and(|since| facts.at - since >= probation));
     // a single crash says nothing about the next attempt, but a refusal or a repeated failure does
-    if has_worked || !(end.is_refusal() || end.pause_ms > 0) {
+    if has_worked || !(is_loop || end.is_refusal() || end.pause_ms > 0) {
         return None;
     }
-    let text = format!("it has just started again after an error: {}", error.detail);
+    let text = if is_loop {
+        format!("it keeps restarting, and the last of {failures} errors in a row was: {}", error.detail)
+    } else {
+        format!("it has just started again after an error: {}", error.detail)
+    };
     let help = error.help.as_deref().unwrap_or("it retries by itself");
     Some(Cause::new(Reason::Restarting, text).detail(Detail::Retrying).since(*ended_at).help(help))
 }

@@ -1,8 +1,12 @@
 //! Tests of the diagnosis. Each starts from the facts of a healthy pipeline and introduces a fault.
 
 use super::*;
+use crate::cluster::record::{Ended, Outcome};
+use crate::cluster::state::{Attempt, Pipeline};
 use crate::diagnosis::start_times::StartTimes;
+use crate::problem::Problem;
 use highwater_connector::delay::{Delay, DelayKind};
+use highwater_core::error::Error;
 use highwater_runtime::metrics::facts::{CheckpointFacts, OpenTransaction, Retry, RowCounts};
 use highwater_runtime::metrics::startup::Startup;
 
@@ -213,6 +217,51 @@ fn a_lag_that_keeps_growing_is_not_healthy() {
         facts.steps[1].role = Role::Lookup;
     };
     assert_eq!(check(behind_lookup, &[Reason::SlowLookup])[0].step, Some(1));
+}
+
+#[test]
+fn a_slow_store_is_named_if_it_delays_checkpoints() {
+    let slow = |interval: f64, latency: f64| {
+        move |facts: &mut Facts| {
+            facts.checkpoint_interval = Some(interval);
+            facts.store_latency = Some(latency);
+            facts.checkpoints[0].confirmed = NOON - 11 * SECOND;
+        }
+    };
+    let causes = check(slow(10.0, 3.0), &[Reason::StoreUnavailable]);
+    assert_eq!((causes[0].detail, causes[0].health), (Some(Detail::SlowStore), Health::Unhealthy));
+    assert!(causes[0].text.contains("a small write takes 3s"), "{causes:?}");
+    assert_eq!(check(slow(60.0, 3.0), &[Reason::WaitsForCheckpoint])[0].detail, None);
+    assert_eq!(check(slow(1.0, 0.5), &[Reason::WaitsForCheckpoint])[0].detail, None);
+}
+
+#[test]
+fn a_pipeline_that_keeps_restarting_has_its_last_error_named() {
+    // Each attempt lives for 20 seconds, and restarts without a pause because it has committed a checkpoint.
+    let after = |failures: i64, uptime: Micros| {
+        let error = Some(Problem::of(&Error::unavailable("state cannot be written to /var/tmp")));
+        let end = Ended {
+            how: Outcome::Failed,
+            error,
+            checkpoint: None,
+            restart: true,
+            pause_ms: 0,
+            restarts: Default::default(),
+        };
+        let start = |number: i64| NOON - uptime - (failures - number) * 20 * SECOND;
+        let attempt = |number: i64| Attempt {
+            at: start(number),
+            end: (number < failures).then(|| (0, start(number + 1), end.clone())),
+            ..Attempt::default()
+        };
+        let pipeline = Pipeline { attempts: (0..=failures).map(attempt).collect(), ..Pipeline::default() };
+        let facts = Facts { ready_since: Some(NOON - uptime), ..healthy() };
+        previous_error(&pipeline, (uptime > 0).then_some(&facts), NOON).map(|cause| cause.text)
+    };
+    let text = "it keeps restarting, and the last of 3 errors in a row was: state cannot be written to /var/tmp";
+    assert_eq!(after(3, 0).as_deref(), Some(text));
+    assert_eq!(after(3, 19 * SECOND).as_deref(), Some(text));
+    assert_eq!([after(1, 0), after(3, 40 * SECOND)], [None, None]);
 }
 
 #[test]
