@@ -40,6 +40,7 @@ pub mod savepoint;
 pub mod schemas;
 pub mod seal;
 pub mod sink_keys;
+pub mod skipped;
 pub mod spilled;
 pub mod sstable;
 pub mod starts;

@@ -15,10 +15,10 @@ use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
-use crate::markers;
 use crate::savepoint::pinned_objects;
 use crate::starts;
 use crate::store::{Entry, Store, map_concurrently};
+use crate::{markers, skipped};
 use highwater_core::error::Result;
 use highwater_core::fail;
 use highwater_core::time::Micros;
@@ -149,9 +149,10 @@ fn unneeded_among(
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {
-            let is_kept = ["log/", "gaps/", "gc/", "pins/", "repairs/", "reservations/", "schemas/", "worked/"]
-                .iter()
-                .any(|folder| entry.path.starts_with(folder));
+            let is_kept =
+                ["log/", "gaps/", "gc/", "pins/", "repairs/", "reservations/", "schemas/", "skipped/", "worked/"]
+                    .iter()
+                    .any(|folder| entry.path.starts_with(folder));
             let is_kept = is_kept || (needed.has_unchecked_markers && entry.path.starts_with(markers::FOLDER));
             !is_kept && !needed.paths.contains(&entry.path) && !starts::is_current(&entry.path, log)
         }
@@ -192,6 +193,7 @@ pub fn is_state(path: &str) -> bool {
             "reservations",
             "savepoints",
             "schemas",
+            skipped::FOLDER,
             "starts",
             "worked",
         ]

@@ -28,6 +28,14 @@ pub trait Destination: Send + Sync {
     fn delay(&self, _clock: &dyn Clock) -> Option<Delay> {
         None
     }
+    /// See [`Staging::message_column`].
+    fn message_column(&self) -> Option<&str> {
+        None
+    }
+    /// See [`Staging::acknowledgements`].
+    fn acknowledgements(&self) -> u64 {
+        0
+    }
 }
 
 /// A connection that writes records. It is not used again after an error or a refusal.
@@ -101,6 +109,14 @@ impl Staging for IdempotentSink {
 
     fn records(&self) -> SchemaRef {
         Arc::clone(&self.records)
+    }
+
+    fn message_column(&self) -> Option<&str> {
+        self.destination.message_column()
+    }
+
+    fn acknowledgements(&self) -> u64 {
+        self.destination.acknowledgements()
     }
 
     fn stager(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {

@@ -729,6 +729,15 @@ pub trait Staging: Send + Sync {
     fn expect_target(&self) {}
     /// The columns of the staged records. They hold everything that is written outside.
     fn records(&self) -> SchemaRef;
+    /// The column of the records that holds an encoded message, if they have one. A dead letter then has that message.
+    fn message_column(&self) -> Option<&str> {
+        None
+    }
+    /// A number that grows whenever the target acknowledges a request of this process. By it a stop tells a long call of
+    /// [`Publisher::publish`] from one that hangs. Called from another thread, so it must neither wait nor do I/O.
+    fn acknowledgements(&self) -> u64 {
+        0
+    }
     /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.
     /// Sources open further ones to try rows out, and drop their records.
     fn stager(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Stager>>;

@@ -301,6 +301,10 @@ impl Staging for KafkaSink {
         true
     }
 
+    fn message_column(&self) -> Option<&str> {
+        Some("value")
+    }
+
     /// A successor with another prefix fences this run's transactional ids only once.
     fn needs_generation_check(&self) -> bool {
         true

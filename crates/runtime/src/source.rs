@@ -33,6 +33,7 @@ pub(crate) mod row_builder;
 mod sampler;
 pub(crate) mod shared;
 mod sink_backlogs;
+mod skipped_records;
 pub(crate) mod snapshots;
 mod spool;
 pub(crate) mod start_positions;
@@ -52,6 +53,7 @@ use alignment::Alignment;
 use bootstrap::{Backlog, awaited_tables, log_wait};
 use commits::{CommitReader, has_whole_commits};
 use footprint::Footprint;
+use highwater_connector::bad::dead_letters;
 use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
@@ -69,6 +71,7 @@ use row_builder::{BadRecordCounter, RowBuilder};
 use sampler::Sampler;
 use shared::Sources;
 use sink_backlogs::SinkBacklogs;
+use skipped_records::SkippedLetters;
 use spool::Spool;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -504,6 +507,8 @@ impl Reader {
             }
         }
 
+        self.emit_skipped_records(outbox)?;
+
         // A source that has ended does not wait for the order to close its last epoch.
         self.forget_finished();
         if self.ended() {
@@ -543,6 +548,21 @@ impl Reader {
         }
         let has_order = inbox.front().is_some_and(|order| !self.must_finish_commit(order));
         Ok(if read || has_order || self.ended() { Turn::Again } else { Turn::Pause })
+    }
+
+    /// Emits the dead letters of the records that sinks have skipped since the last turn.
+    fn emit_skipped_records(&self, outbox: &mut Vec<Event>) -> Result<()> {
+        if !self.step.bad.dead_letters {
+            return Ok(());
+        }
+        let letters = self.sources.skipped_letters.get_or_init(|| SkippedLetters::new(&self.local).map(RefCell::new));
+        let Some(letters) = letters else { return Ok(()) };
+        let refused =
+            letters.borrow_mut().take(&self.step.table, self.epoch, &self.sources.acknowledgements, &self.local)?;
+        if !refused.is_empty() {
+            outbox.push(Event::DeadLetters(dead_letters(&self.step.table, &refused)?));
+        }
+        Ok(())
     }
 
     /// True if `order` would end the epoch inside a commit of a lake table, and has to wait.

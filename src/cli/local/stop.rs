@@ -4,12 +4,14 @@
 //! record in the log. So it works from any machine that reaches the store, and needs no open port.
 
 use super::definition::Definition;
+use super::run::progress::waiting_rows_text;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::pipelines;
-use crate::cli::{print_data, print_line};
+use crate::cli::{print_data, print_line, print_note};
 use clap::Args;
 use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
+use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
@@ -24,6 +26,9 @@ use std::time::Duration;
 
 /// Interval at which requests and responses are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time after which a stop says what it waits for.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 /// A running pipeline looks for requests in a bucket only after so many intervals: each look costs money.
 const BUCKET_INTERVALS: u32 = 24;
@@ -75,6 +80,7 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
     }
     StopRequest { drain: arguments.drain }.send(&store, generation)?;
     let clock = SystemClock::default();
+    let mut waiting = None;
     let stopped = loop {
         log.refresh()?;
         let end = log.records().iter().find_map(|(_, record)| match record {
@@ -89,12 +95,27 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
                 Error::unavailable("a new generation has begun meanwhile").help("stop the new generation"),
             ));
         }
+        // The store learns nothing of the progress after the last checkpoint.
+        let last = log.latest_checkpoint().filter(|last| last.stopped && last.generation == generation);
+        if let Some(last) = last.filter(|_| waiting.is_none() && clock.monotonic() >= PATIENCE) {
+            let rows = Manifest::read(&store, &last.manifest_ref())?.waiting.iter().map(|rows| rows.rows).sum();
+            if *waiting.insert(rows) > 0 {
+                print_note(format!(
+                    "at checkpoint {}, {} for the targets of its sinks",
+                    last.epoch,
+                    waiting_rows_text(rows)
+                ));
+            }
+        }
         if clock.monotonic() >= arguments.timeout {
             let waited = humantime::format_duration(arguments.timeout);
-            return Err(within(Error::unavailable(format!("generation {generation} has not stopped within {waited}")))
-                .help(
-                    "is it still running? a run that has died leaves only its last checkpoint, and needs no stopping",
-                ));
+            let help = if waiting > Some(0) {
+                "it goes on writing the rows that wait; its own progress line and metrics show how many are left"
+            } else {
+                "is it still running? a run that has died leaves only its last checkpoint, and needs no stopping"
+            };
+            let error = Error::unavailable(format!("generation {generation} has not stopped within {waited}"));
+            return Err(within(error).help(help));
         }
         std::thread::sleep(POLL_INTERVAL);
     };

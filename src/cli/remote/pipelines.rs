@@ -3,7 +3,9 @@
 use super::accounts::tables_text;
 use super::client::{Client, OLDER_SERVER, ServerArguments};
 use super::effects::warn_of_outdated;
+use crate::cli::local::run::progress::waiting_rows_text;
 use crate::cli::local::tables::{Table, table};
+use crate::cli::print_note;
 use crate::cli::wrapping::fit_to_stdout;
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
@@ -28,6 +30,9 @@ const LIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which a stopping pipeline is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval at which a stop shows the rows that it waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which `rm --drop-state` waits until the pipeline has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -404,10 +409,20 @@ pub fn stop(client: &Client, name: &str, options: &StopOptions, timeout: Duratio
 fn stop_and_wait(client: &Client, name: &str, options: &StopOptions, timeout: Duration) -> Result<Details> {
     let _: Summary = client.send(Method::POST, &["pipelines", name, "stop"], options)?;
     let clock = SystemClock::default();
+    let mut next_note = PROGRESS_INTERVAL;
+    let mut last_rows = 0;
     loop {
         let details: Details = client.get(&["pipelines", name])?;
         if has_ended(&details.summary) {
             return Ok(details);
+        }
+        if clock.monotonic() >= next_note {
+            next_note = clock.monotonic() + PROGRESS_INTERVAL;
+            let live = client.get_all::<Live>(&[["pipelines", name, "live"]], PROGRESS_INTERVAL).pop().flatten();
+            let rows = live.and_then(|live| live.delivery).map_or(0, |delivery| delivery.waiting_rows);
+            if rows > 0 && std::mem::replace(&mut last_rows, rows) != rows {
+                print_note(format!("{name}: {} for the targets of its sinks", waiting_rows_text(rows)));
+            }
         }
         if clock.monotonic() >= timeout {
             let waited = humantime::format_duration(timeout);

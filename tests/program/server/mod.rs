@@ -1,6 +1,7 @@
 //! `highwater server`: what is submitted to it runs until somebody stops it, whatever dies meanwhile.
 
 mod accounts;
+mod backlogs;
 mod commands;
 mod container;
 mod diff;

@@ -176,3 +176,35 @@ fn the_advice_after_a_version_with_refused_rows_loses_none() {
     machine.ask(&["stop", "copy"]);
     assert_eq!(*taken.lock().unwrap(), [0, 1]);
 }
+
+#[test]
+fn rows_that_a_target_refuses_are_counted_and_become_dead_letters_when_they_are_skipped() {
+    let taken = Arc::<Mutex<Vec<u64>>>::default();
+    let address = serve_small_numbers(Arc::clone(&taken));
+    let broker = broker_with(&[("letters", PARTITIONS)]);
+    let at = broker.address();
+    let definition = format!(
+        "SET 'checkpoint_interval' = '100 ms';
+         CREATE TABLE letters (record STRING, reason STRING) WITH ({});
+         CREATE TABLE numbers (n BIGINT)
+         WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true', 'on_error' = '{DEAD_LETTERS}');
+         CREATE TABLE service (n BIGINT) WITH ('connector' = 'http', 'url' = 'http://{address}/', 'format' = 'json');
+         INSERT INTO service SELECT n FROM numbers;",
+        topic(&at, "letters")
+    );
+    let machine = Machine::new(&[]);
+    machine.append(999..1001);
+    machine.submit("copy", &definition, &["--workers", "2"]);
+    machine.wait_for_status("copy", "failed");
+
+    machine.ask(&["start", "copy", "--skip-refused"]);
+    values(&at, "letters", "", 1);
+    machine.append(1001..1002);
+    let letters = values(&at, "letters", "", 2);
+    let mut records = Vec::from_iter(letters.iter().map(|letter| letter["record"].as_str().unwrap().trim()));
+    records.sort_unstable();
+    assert_eq!(records, [r#"{"n":1000}"#, r#"{"n":1001}"#]);
+    assert!(letters[0]["reason"].as_str().unwrap().contains("422"), "{letters:?}");
+    wait_for("count", || machine.ask(&["why", "copy"]).contains("has skipped 2 rows").then_some(()));
+    assert!(taken.lock().unwrap().contains(&999));
+}

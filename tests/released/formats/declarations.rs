@@ -34,6 +34,8 @@ const SOURCES: &[(&str, &str)] = &[
     ("feed", "checkpoint/src/feed.rs"),
     ("gaps", "checkpoint/src/gaps.rs"),
     ("gaps", "connector/src/table_status.rs"),
+    ("markers", "checkpoint/src/markers.rs"),
+    ("skipped", "checkpoint/src/skipped.rs"),
     ("pins", "checkpoint/src/pins.rs"),
     ("repairs", "checkpoint/src/repairs.rs"),
     ("reservations", "checkpoint/src/reservations.rs"),

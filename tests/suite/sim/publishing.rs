@@ -93,3 +93,33 @@ fn leftovers_are_not_dropped_for_a_marker_that_is_ahead_of_the_store() {
         assert!(error.to_string().contains("checkpoint 1000000 is already published"), "{error}");
     }
 }
+
+#[test]
+fn a_marker_of_a_lost_future_is_refused_even_after_the_checkpoints_have_passed_it() {
+    let rng = &mut StdRng::seed_from_u64(3);
+    let lake = Lake::new(&World::new(Swarm { target: 1.0, ..Swarm::default() }));
+    let database = Database::new(&World::new(Swarm { target: 1.0, ..Swarm::default() }));
+    let targets: [(_, Arc<dyn Target>); 2] = [(Arc::clone(&lake.tables), lake), (Arc::clone(&database.0), database)];
+    for (tables, target) in targets {
+        let definition = copying(&target, rng);
+        let last_epoch = || Log::read(target.world().store()).unwrap().last_epoch();
+        let mut first = definition.start(&target, 1, 2, rng);
+        run_until(&mut first, &target, rng, |_| last_epoch().is_some());
+        first.kill();
+
+        // The second run never reaches the target.
+        let marker = last_epoch().unwrap() + 3;
+        tables.set_marker(0, marker);
+        let mut second = definition.start(&target, 2, 2, rng);
+        run_until(&mut second, &target, rng, |_| last_epoch() > Some(marker));
+        second.kill();
+
+        target.world().calm_down();
+        for life in [3, 4] {
+            let mut next = definition.start(&target, life, 2, rng);
+            run_until(&mut next, &target, rng, |run| run.end().is_some());
+            let error = next.end().unwrap().expect_err("the marker is refused");
+            assert!(error.to_string().contains(&format!("checkpoint {marker} is already published")), "{error}");
+        }
+    }
+}

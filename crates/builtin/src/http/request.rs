@@ -25,6 +25,7 @@ use reqwest::{Method, Response, StatusCode, Url, redirect};
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::warn;
@@ -115,6 +116,8 @@ pub(super) struct Endpoint {
     pub(super) is_json: bool,
     /// The number of the last acknowledged request, by series and queue.
     pub(super) acknowledged: Mutex<HashMap<(u64, u64), u64>>,
+    /// The number of all acknowledged requests.
+    pub(super) acknowledgements: AtomicU64,
     pub(super) parts: Parts,
     pub(super) pause: Pause,
 }
@@ -270,6 +273,7 @@ impl RequestWriter {
 
         let key = request.idempotency_key(is_divided.then_some(&part));
         let Answer::Refused(status, content) = self.send(&request, key, &part).await? else {
+            self.endpoint.acknowledgements.fetch_add(1, Relaxed);
             return Ok(parts.on_success(id, &part));
         };
 

@@ -26,6 +26,7 @@ use rand::{Rng, SeedableRng};
 use reqwest::Method;
 use reqwest::header::{self, HeaderName};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// `insert-method`: the method of requests.
@@ -143,6 +144,7 @@ fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endp
         retry_codes: statuses(options, &RETRY_CODES)?,
         is_json: content_type(format) == JSON,
         acknowledged: Default::default(),
+        acknowledgements: Default::default(),
         parts: Parts::new(options.whole(&BATCH_SIZE)?),
         pause: Pause::default(),
     })
@@ -192,6 +194,14 @@ impl Destination for HttpTable {
 
     fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
         self.endpoint.pause.delay(clock)
+    }
+
+    fn message_column(&self) -> Option<&str> {
+        Some("body")
+    }
+
+    fn acknowledgements(&self) -> u64 {
+        self.endpoint.acknowledgements.load(Ordering::Relaxed)
     }
 }
 

@@ -21,4 +21,5 @@ pub(super) mod machine;
 pub(super) mod operator;
 mod other_copies;
 pub(super) mod read_ahead;
+mod skipped;
 pub(super) mod target;

@@ -14,6 +14,7 @@ use crate::metrics::StepCounters;
 use crate::state::step_checkpoint::{SharedOutbox, Staged};
 use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::{Publisher, Sink};
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch};
 use highwater_plan::StepId;
@@ -39,7 +40,8 @@ pub(super) fn publish_shards(commits: Stream<'_, Epoch, Commits>, id: StepId, si
                 outbox,
                 in_progress: None,
                 lockstep: inheritance.is_resharded.then(|| (Rc::clone(&of_all_shards), inheritance.first)),
-                watches_marker: sink.staging().is_some_and(|staging| staging.watches_marker()),
+                sink: Arc::clone(&sink),
+                acknowledgements: 0,
             };
             Driver::new(adapter, target, &[(id, shard)], setup, inheritance)
         };
@@ -102,7 +104,9 @@ struct ShardAdapter {
     in_progress: Option<Epoch>,
     /// After keys have moved between shards: the progress of all shards, and the first epoch of the run. Up to that epoch they go together.
     lockstep: Option<(Rc<DeliveryQueue>, Epoch)>,
-    watches_marker: bool,
+    sink: Arc<dyn Sink>,
+    /// The sink's count when it was last asked.
+    acknowledgements: u64,
 }
 
 impl Adapter for ShardAdapter {
@@ -139,7 +143,12 @@ impl Adapter for ShardAdapter {
     }
 
     fn check_interval(&self) -> Option<Duration> {
-        self.watches_marker.then_some(MARKER_CHECK_INTERVAL)
+        self.sink.staging()?.watches_marker().then_some(MARKER_CHECK_INTERVAL)
+    }
+
+    fn take_has_advanced(&mut self) -> bool {
+        let count = self.sink.staging().map_or(0, |staging| staging.acknowledgements());
+        std::mem::replace(&mut self.acknowledgements, count) != count
     }
 }
 
@@ -182,6 +191,17 @@ impl Target for ShardTarget {
         self.publisher = Some(publisher);
         Ok((Progress { remainder, visible, has_checked: staged.is_some(), ..ledger.progress(self.delivered) }, None))
     }
+
+    fn read_refused<T>(
+        &self,
+        staged: Option<&Staged>,
+        (_, epoch): (usize, Epoch),
+        ledger: &Ledger,
+        read: impl FnOnce(&mut dyn Iterator<Item = Result<Batch>>) -> T,
+    ) -> T {
+        let refused = self.kept.iter().chain(staged).find(|staged| staged.epoch == epoch);
+        read(&mut refused.into_iter().flat_map(|staged| self.records(staged, ledger)))
+    }
 }
 
 impl ShardTarget {
@@ -215,7 +235,7 @@ impl ShardTarget {
         task.end.map_or(Ok(()), |end| publisher.finish(end == End::InputEnded))
     }
 
-    /// Gives the publisher the records of `staged`, unless it has published them already. Stored objects are read as it asks for more.
+    /// Gives the publisher the records of `staged`, unless it has published them already.
     fn publish_staged(&self, publisher: &mut dyn Publisher, staged: &Staged, ledger: &Ledger) -> Result<()> {
         if publisher.published() >= Some(staged.epoch) {
             return Ok(());
@@ -223,15 +243,19 @@ impl ShardTarget {
         let shard = ledger.names[0].shard;
         let _span =
             tracing::debug_span!("publish checkpoint", step = ledger.step(0), shard, epoch = staged.epoch).entered();
-        let read = |(index, object): (usize, &ObjectRef)| {
+        publisher.publish(staged.epoch, &mut self.records(staged, ledger))
+    }
+
+    /// The records of `staged`. Stored objects are read as more are asked for.
+    fn records<'a>(&'a self, staged: &'a Staged, ledger: &'a Ledger) -> impl Iterator<Item = Result<Batch>> {
+        let read = |(index, object): (usize, &'a ObjectRef)| {
             let later = self.inherited.iter().filter(|later| later.epoch > staged.epoch);
             match ledger.read_records(0, object, staged.objects().skip(index + 1).chain(later)) {
                 Ok(records) => records.into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
             }
         };
-        let in_memory = staged.records.iter().flatten().cloned().map(Ok);
-        publisher.publish(staged.epoch, &mut staged.objects().enumerate().flat_map(read).chain(in_memory))
+        staged.objects().enumerate().flat_map(read).chain(staged.records.iter().flatten().cloned().map(Ok))
     }
 }
 

@@ -7,6 +7,7 @@ use super::bootstrap::Bootstrap;
 use super::inboxes::Inboxes;
 use super::logs::Logs;
 use super::poison_row::LastRead;
+use super::skipped_records::SkippedLetters;
 use crate::steps::async_calls::BusyTimes;
 use crate::steps::async_lookup::pacing::LookupRoom;
 use highwater_checkpoint::feed::BatchOrigin;
@@ -46,6 +47,8 @@ pub struct Sources {
     pub absent: Rc<AbsentTables>,
     /// In a follower, the stored input of the epochs that are being replayed, by epoch and table.
     pub stored_inputs: RefCell<BTreeMap<(Epoch, String), StoredBatches>>,
+    /// Made when the first source with dead letters asks for the records that sinks have skipped.
+    pub skipped_letters: OnceCell<Option<RefCell<SkippedLetters>>>,
     /// The rows that they read last, if there are checkpoints. If the worker panics, these are the suspects.
     pub last_read: LastRead,
 }

@@ -255,6 +255,11 @@ pub fn short_duration(seconds: f64) -> String {
     }
 }
 
+/// So many `rows` as the subject of a clause: `1,200 rows wait`.
+pub fn waiting_rows_text(rows: u64) -> String {
+    format!("{} {}", count(rows), if rows == 1 { "row waits" } else { "rows wait" })
+}
+
 /// Formats `1234567` as `1,234,567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();

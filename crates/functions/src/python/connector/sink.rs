@@ -26,6 +26,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 /// A batch ends at about this size, which search engines and most other services take in one request.
@@ -128,6 +129,10 @@ impl Staging for PythonSink {
 
     fn records(&self) -> SchemaRef {
         Arc::clone(&self.target.records)
+    }
+
+    fn acknowledgements(&self) -> u64 {
+        self.target.acknowledgements.load(Ordering::Relaxed)
     }
 
     fn stager(&self, _shard: usize, _shards: usize, _: &Context) -> Result<Box<dyn Stager>> {

@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub struct Target {
     /// For each series, the first row of the last batch that was written. An attempt continues after it, so a service that limits its
     /// rate cannot keep a checkpoint from ever being written.
     written: Mutex<HashMap<u64, u64>>,
+    /// The number of batches and parts that were written.
+    pub acknowledgements: AtomicU64,
     pub parts: Parts,
     pub pause: Pause,
 }
@@ -53,6 +56,7 @@ impl Target {
             format,
             idle: Mutex::default(),
             written: Mutex::default(),
+            acknowledgements: AtomicU64::new(0),
             parts,
             pause: Pause::default(),
         }
@@ -159,6 +163,7 @@ impl Writer {
                 };
                 let arguments = json!({ "series": format!("{series:016x}"), "number": format!("{first_row}{suffix}") });
                 verdict = self.call(&request, &arguments, &part)?;
+                target.acknowledgements.fetch_add(u64::from(verdict.is_none()), Relaxed);
             }
 
             let reasons = match verdict {

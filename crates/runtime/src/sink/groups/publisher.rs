@@ -8,6 +8,7 @@ use crate::sink::publisher::target::{Outcome, Target};
 use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::repairs::Repair;
 use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
+use highwater_core::batch::Batch;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::time::Epoch;
 use std::sync::Arc;
@@ -59,6 +60,17 @@ impl Target for GroupTarget {
         let unpublished = StoredBacklog::new(&ledger.store, &self.shards, &self.outputs, &ledger.published).pending();
         let visible = unpublished.first().map_or(self.delivered, |(epoch, _)| epoch.checked_sub(1));
         Ok((Progress { remainder, visible, ..ledger.progress(self.delivered) }, None))
+    }
+
+    fn read_refused<T>(
+        &self,
+        _: Option<&Outputs>,
+        (shard, epoch): (usize, Epoch),
+        ledger: &Ledger,
+        read: impl FnOnce(&mut dyn Iterator<Item = Result<Batch>>) -> T,
+    ) -> T {
+        let backlog = StoredBacklog::new(&ledger.store, &self.shards, &self.outputs, &ledger.published);
+        read(&mut backlog.records(epoch, shard))
     }
 }
 

@@ -4,12 +4,14 @@ use super::lineage::Lineage;
 use super::machine::{Failure, Progress, Refusal, check_history, check_not_ahead, count_records, within_table};
 use super::other_copies::OtherCopies;
 use super::read_ahead::ReadAhead;
+use super::skipped::{source_with_dead_letters, texts_of};
 use crate::context::local::Local;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{SinkState, StoredTarget, Targets};
 use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{ObjectRef, Section};
 use highwater_checkpoint::savepoint;
+use highwater_checkpoint::skipped::SkippedRecords;
 use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, RefusedRecords, ShardName, Staging};
 use highwater_core::batch::Batch;
@@ -212,6 +214,31 @@ impl Ledger {
             refusal.savepoint = savepoint::before_recent_change(&log, first.epoch).map(str::to_owned);
         }
         failure
+    }
+
+    /// True if the records that `shard` skips are to become dead letters.
+    pub(super) fn has_dead_letters(&self, shard: usize) -> bool {
+        source_with_dead_letters(&self.plan, self.steps[shard]).is_some()
+    }
+
+    /// Stores those `records` of a checkpoint that the target of `shard` has `refused` with `error`, for their dead letters.
+    pub(super) fn keep_skipped(
+        &self,
+        shard: usize,
+        refused: &RefusedRecords,
+        error: &Error,
+        records: impl Iterator<Item = Result<Batch>>,
+    ) -> Result<()> {
+        let (table, number) = (&self.sink(shard).table, self.names[shard].shard);
+        let skipped = SkippedRecords {
+            source: source_with_dead_letters(&self.plan, self.steps[shard]).unwrap_or_default().to_owned(),
+            place: format!("table \"{table}\", checkpoint {}, shard {number}", refused.epoch),
+            reason: error.to_string(),
+            records: texts_of(records, &refused.numbers, self.staging(shard)?)?,
+        };
+        let path = format!("{}/{}", self.store.location(), skipped.store(&self.store)?);
+        info!(table, path, "the refused records become dead letters; if the input has ended, they stay in this file");
+        Ok(())
     }
 
     /// Skips refused records, and appends an audit record to the pipeline's log. A later run ignores it, and retries the records.

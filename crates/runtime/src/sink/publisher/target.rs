@@ -2,6 +2,9 @@
 
 use super::ledger::Ledger;
 use super::machine::{Failure, Job, Progress, Task};
+use highwater_core::batch::Batch;
+use highwater_core::error::Result;
+use highwater_core::time::Epoch;
 
 /// The result of an attempt. A success may come with a notice for the next operator.
 pub type Outcome<Notice> = Result<(Progress, Option<Notice>), Failure>;
@@ -16,6 +19,17 @@ pub trait Target: Send {
     /// Makes one attempt at `task`. After a failure the next attempt gets the same `piece`, in which this one may note how far it has
     /// come. Whenever it opens the target, it has to [check the markers](Ledger::check_markers).
     fn attempt(&mut self, task: Task, piece: Option<&mut Self::Piece>, ledger: &mut Ledger) -> Outcome<Self::Notice>;
+
+    /// Calls `read` with the records of checkpoint `epoch` of the ledger's `shard`, after an attempt with `piece` has refused some of them.
+    fn read_refused<T>(
+        &self,
+        _piece: Option<&Self::Piece>,
+        _shard_and_epoch: (usize, Epoch),
+        _ledger: &Ledger,
+        read: impl FnOnce(&mut dyn Iterator<Item = Result<Batch>>) -> T,
+    ) -> T {
+        read(&mut std::iter::empty())
+    }
 }
 
 /// Returns a function that attempts the machine's jobs at `target`.
@@ -27,7 +41,15 @@ pub fn attempts<T: Target>(
     move |Job { task, piece, leave_out }| {
         ledger.committed = ledger.committed.max(task.committed);
         let mut piece = piece.or(unfinished.take());
-        let recorded = leave_out.map_or(Ok(()), |refusal| ledger.leave_out(*refusal));
+        let recorded = leave_out.map_or(Ok(()), |refusal| {
+            for (shard, refused) in refusal.records.iter().filter(|(shard, _)| ledger.has_dead_letters(*shard)) {
+                let keep = |records: &mut dyn Iterator<Item = _>| {
+                    ledger.keep_skipped(*shard, refused, &refusal.error, records)
+                };
+                target.read_refused(piece.as_ref(), (*shard, refused.epoch), &ledger, keep)?;
+            }
+            ledger.leave_out(*refusal)
+        });
         let outcome = recorded.map_err(Failure::from).and_then(|()| target.attempt(task, piece.as_mut(), &mut ledger));
         match outcome {
             Ok((progress, notice)) => Ok((ledger.with_findings(progress), notice)),

@@ -1,0 +1,51 @@
+//! Keeps the records that a publisher leaves out, if their source has a table for dead letters.
+
+use arrow::array::{Array, AsArray, StringArray};
+use arrow::datatypes::DataType;
+use highwater_connector::Staging;
+use highwater_core::batch::{Batch, WEIGHT};
+use highwater_core::error::Result;
+use highwater_format::json::objects_of;
+use highwater_plan::{Action, Plan, StepId};
+use std::collections::BTreeSet;
+
+/// The table whose dead letters get the records that `sink` skips. Dead letters themselves have none.
+pub fn source_with_dead_letters(plan: &Plan, sink: StepId) -> Option<&str> {
+    let mut sources = plan.sources_of(sink).into_iter().filter(|_| !plan.is_behind_dead_letters(sink));
+    sources.find_map(|id| match &plan.steps[id].action {
+        Action::Source(step) if step.bad.dead_letters => Some(step.table.as_str()),
+        _ => None,
+    })
+}
+
+/// The texts of those `records` of a checkpoint that have these `numbers`.
+pub fn texts_of(
+    records: impl Iterator<Item = Result<Batch>>,
+    numbers: &BTreeSet<u64>,
+    staging: &dyn Staging,
+) -> Result<Vec<(u64, Option<String>)>> {
+    let mut texts = Vec::new();
+    let mut first = 0;
+    for batch in records {
+        let batch = batch?;
+        let end = first + batch.num_rows() as u64;
+        let text = |number: &u64| (*number, text_of(&batch.slice((number - first) as usize, 1), staging));
+        texts.extend(numbers.range(first..end).map(text));
+        first = end;
+    }
+    Ok(texts)
+}
+
+/// The message of a single `record`, or else its columns as a JSON object.
+fn text_of(record: &Batch, staging: &dyn Staging) -> Option<String> {
+    if let Some(message) = staging.message_column().and_then(|name| record.column_by_name(name)) {
+        let text = arrow::compute::cast(message, &DataType::Utf8).ok()?;
+        let text: &StringArray = text.as_string();
+        if text.is_valid(0) {
+            return Some(text.value(0).to_owned());
+        }
+    }
+    let fields = record.schema_ref().fields().iter().enumerate();
+    let shown = fields.filter(|(_, field)| field.name() != WEIGHT && !field.name().starts_with('$'));
+    objects_of(&record.project(&Vec::from_iter(shown.map(|(index, _)| index))).ok()?).ok()?.pop()
+}
