@@ -18,7 +18,7 @@ tests:
       # a lake's rows wait for an hour by design, and one of its commits is slow
       - { series: 'highwater_sink_waiting_seconds{pipeline="healthy",step="sink lake"}', values: 1800+60x30 }
       - { series: 'highwater_sink_overdue_seconds{pipeline="healthy",step="sink lake"}', values: 0x28 70 130 }
-      - { series: 'highwater_sink_overdue_seconds{pipeline="stale",step="sink hook"}', values: 0+40x30 }
+      - { series: 'highwater_sink_overdue_seconds{pipeline="stale",step="sink hook"}', values: 0+40x26 stale 1120+40x2 }
       - { series: 'highwater_sink_skipped_rows_total{pipeline="healthy",step="sink hook"}', values: 0x5 3x24 }
       - { series: 'highwater_sink_skipped_rows_total{pipeline="skipping",step="sink hook"}', values: 1x25 2x4 }
       - { series: 'highwater_sink_skipped_rows_total{pipeline="skipped-at-once",step="sink hook"}', values: _x26 1x4 }

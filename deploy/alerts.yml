@@ -87,7 +87,8 @@ groups:
           description: "`highwater why {{ $labels.pipeline }}` names the step that is slow."
       - alert: HighwaterSinkStale
         # Unlike the age of the oldest row, this metric leaves out the checkpoint interval and the time in an open file.
-        expr: max by (pipeline, step) (highwater_sink_overdue_seconds) > 60
+        # The range bridges restarts, during which it is absent.
+        expr: max by (pipeline, step) (last_over_time(highwater_sink_overdue_seconds[2m])) > 60
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -34,6 +34,8 @@ enum Read {
     Gauge(fn(&StepCounters, i64) -> Option<f64>),
     /// A counter in the account of a sink's rows.
     Delivery(fn(DeliveryFacts) -> u64),
+    /// A gauge of the rows that wait for a sink's target. The second argument is the wall clock.
+    Waiting(fn(DeliveryFacts, Micros) -> f64),
     /// See [`Pipeline::overdue_seconds`].
     Overdue,
 }
@@ -205,13 +207,13 @@ const STEPS: [Series; 30] = [
         name: "sink_waiting_rows",
         about: "Rows that have reached the sink, and are not visible in the target yet",
         of: &[Role::Sink],
-        read: Read::Gauge(|cells, _| Some(cells.delivery().waiting_rows as f64)),
+        read: Read::Waiting(|delivery, _| delivery.waiting_rows as f64),
     },
     Series {
         name: "sink_waiting_seconds",
         about: "Time since the oldest waiting row reached the sink",
         of: &[Role::Sink],
-        read: Read::Gauge(|cells, wall| Some(cells.delivery().waiting_seconds(wall))),
+        read: Read::Waiting(|delivery, wall| delivery.waiting_seconds(wall)),
     },
     Series {
         name: "sink_overdue_seconds",
@@ -298,7 +300,7 @@ impl Collector for Pipeline {
         for series in &STEPS {
             let metric = match series.read {
                 Read::Count(_) | Read::Time(_) | Read::Delivery(_) => MetricType::Counter,
-                Read::Gauge(_) | Read::Overdue => MetricType::Gauge,
+                Read::Gauge(_) | Read::Waiting(_) | Read::Overdue => MetricType::Gauge,
             };
             let mut family = encoder.encode_descriptor(series.name, series.about, None, metric)?;
             for step in self.0.steps.iter().filter(|step| series.of.contains(&step.role)) {
@@ -311,6 +313,9 @@ impl Collector for Pipeline {
                         Read::Time(cell) => count(&mut one, &(cell(cells).load(Relaxed) as f64 / 1e9))?,
                         Read::Gauge(gauge) => gauge(cells, wall).map_or(Ok(()), |value| one.encode_gauge(&value))?,
                         Read::Delivery(rows) => count(&mut one, &rows(cells.delivery()))?,
+                        // The rows that an earlier run has left are known only after the restore.
+                        Read::Waiting(_) | Read::Overdue if self.0.is_starting(self.0.first + place) => {}
+                        Read::Waiting(gauge) => one.encode_gauge(&gauge(cells.delivery(), wall))?,
                         Read::Overdue => one.encode_gauge(&self.overdue_seconds(step, cells.delivery(), wall))?,
                     }
                 }

@@ -33,6 +33,11 @@ impl Metrics {
         lock(&self.startups).insert(worker, phase);
     }
 
+    /// True while `worker` restores its checkpoint.
+    pub(super) fn is_starting(&self, worker: usize) -> bool {
+        lock(&self.startups).contains_key(&worker)
+    }
+
     /// Records that `worker` works on new rows from now on. The time of the restore does not count against its steps.
     pub(crate) fn finish_startup(&self, worker: usize) {
         let now = self.clock.monotonic();

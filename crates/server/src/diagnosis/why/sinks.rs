@@ -56,13 +56,19 @@ impl Analyzer<'_> {
         let behind = self.steps().filter(|(_, step)| self.is_behind(step));
         let mut behind = Vec::from_iter(behind.map(|(id, step)| (id, step, step.delivery())));
         behind.sort_by_key(|(_, _, delivery)| delivery.untaken_since);
+        // The advice is given once, and not for a sink that has a more specific cause.
+        let is_only_slow = |id: usize, step: &StepFacts| {
+            self.delay(id).is_none() && step.workers.iter().all(|worker| worker.retry.is_none())
+        };
+        let advised = behind.iter().find(|(id, step, _)| is_only_slow(*id, step)).map(|(id, ..)| *id);
         let cause = |(id, step, delivery): (usize, &StepFacts, DeliveryFacts)| {
             let rows = if delivery.waiting_rows == 1 { "row waits" } else { "rows wait" };
             let age = seconds(delivery.waiting_seconds(self.0.at));
             let text = format!("{} is {age} behind: {} {rows} for its target", step.name, delivery.waiting_rows);
             let help = "speed up the target, or send it more at a time; a new version takes the waiting rows over. \
                         The sources pause when the backlog reaches 'sink_backlog'";
-            let cause = Cause::new(Reason::SlowSink, text).detail(Detail::Backlog).step(id).help(help);
+            let cause = Cause::new(Reason::SlowSink, text).detail(Detail::Backlog).step(id);
+            let cause = if advised == Some(id) { cause.help(help) } else { cause };
             delivery.untaken_since.into_iter().fold(cause, Cause::since)
         };
         behind.into_iter().take(SINKS_MAX).map(cause).collect()
