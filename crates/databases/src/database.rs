@@ -21,7 +21,6 @@ pub(crate) mod sink;
 pub(crate) mod sql_lookup;
 mod tables;
 pub(crate) mod tls;
-pub(crate) mod watch;
 mod widening;
 mod write;
 mod writer;

@@ -1,11 +1,12 @@
 //! What the sink of SQL databases needs from each of them: descriptions of tables, statements for rows, and a marker row for each shard.
 
+pub(crate) mod watch;
+
 use super::alter::Alterer;
 use super::creation::Creation;
 use super::mapping::Mapping;
 use super::narrow::advise_widening;
 use super::rounding::refuse_rounding;
-use super::watch::{Activity, Lock};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::request_size::RequestSize;
 use highwater_core::batch::Batch;
@@ -13,6 +14,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use watch::{Activity, Lock};
 
 /// Name of the table with the markers, if the definition names none.
 pub const PROGRESS: &str = "highwater_progress";
@@ -121,7 +123,7 @@ pub struct Definition {
 impl Definition {
     /// Refuses `rows` that the columns of `target` cannot hold.
     pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
-        target.mapping.check(rows, |error, column| advise_widening(error, target, column))?;
+        target.mapping.check(rows, |error, column| advise_widening(error, &target.name, &target.mapping, column))?;
         if self.is_copy.load(Ordering::Relaxed) { refuse_rounding(&target.mapping, rows) } else { Ok(()) }
     }
 

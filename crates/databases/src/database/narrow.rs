@@ -1,6 +1,5 @@
 //! Finds the columns that do not hold all values of their declared types, and the types that would.
 
-use super::connection::Target;
 use super::mapping::{Mapping, Storage};
 use super::rounding::second_digits;
 use arrow::datatypes::DataType;
@@ -84,17 +83,17 @@ pub fn wider_type(mapping: &Mapping, index: usize) -> Option<String> {
     }
 }
 
-/// The statement that gives the columns with these indexes these `types`.
-pub fn retype_statement(target: &Target, types: &[(usize, String)]) -> String {
-    let Mapping { columns, dialect, .. } = &target.mapping;
+/// The statement that gives the columns of `table` with these indexes these `types`.
+pub fn retype_statement(table: &str, mapping: &Mapping, types: &[(usize, String)]) -> String {
+    let Mapping { columns, dialect, .. } = mapping;
     let clauses = types.iter().map(|(index, type_name)| (dialect.retype_clause)(&columns[*index], type_name));
-    format!("ALTER TABLE {} {}", target.name, Vec::from_iter(clauses).join(", "))
+    format!("ALTER TABLE {table} {}", Vec::from_iter(clauses).join(", "))
 }
 
 /// Adds the statement that widens `column` to the `error` about a value that does not fit it.
-pub fn advise_widening(error: Error, target: &Target, column: usize) -> Error {
-    let Some(wider) = wider_type(&target.mapping, column) else { return error };
-    let statement = retype_statement(target, &[(column, wider)]);
+pub fn advise_widening(error: Error, table: &str, mapping: &Mapping, column: usize) -> Error {
+    let Some(wider) = wider_type(mapping, column) else { return error };
+    let statement = retype_statement(table, mapping, &[(column, wider)]);
     error.help(format!("widen the column, which keeps all rows: {statement}")).caused_by(NarrowColumn)
 }
 

@@ -9,9 +9,9 @@
 //! | A checkpoint is too large for the server | The markers move with the last of several transactions. | Each transaction records how many rows are written. |
 
 use super::connection::Connect;
+use super::connection::watch::Watch;
 use super::markers::{Marker, Markers, PARTIAL};
 use super::records::{Origin, Records, conform};
-use super::watch::Watch;
 use super::write::TableWriter;
 use super::writer::Writer;
 use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};

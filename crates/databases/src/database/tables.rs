@@ -1,7 +1,7 @@
 //! What the sinks of one database share in a process: the descriptions of their tables, connections, threads, and the watch for locks.
 
+use super::connection::watch::Watch;
 use super::connection::{Connect, Connection, Definition, Target};
-use super::watch::Watch;
 use super::widening::follow_definitions;
 use highwater_connector::threads::{SharedThread, ThreadPool};
 use highwater_core::batch::Batch;

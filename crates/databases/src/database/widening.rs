@@ -98,7 +98,7 @@ fn widen(table: &Definition, creation: &Creation, target: &Target) -> Result<boo
     let types =
         Vec::from_iter(plain.filter_map(|index| Some((index, wanted_wider(mapping, index, creation)?.to_owned()))));
     let Some(alterer) = table.alterer.as_ref().filter(|_| !types.is_empty()) else { return Ok(false) };
-    let statement = retype_statement(target, &types);
+    let statement = retype_statement(&target.name, &target.mapping, &types);
     info!("the table follows its definition: {statement}");
     match (alterer.connect)().and_then(|mut ddl| ddl.run(&statement)) {
         Ok(()) => Ok(true),
@@ -130,7 +130,7 @@ fn warn_of_narrow_columns(table: &Definition, target: &Target, place: &str) {
         warn!(
             "{place}: {}, so some values would be rounded or refused; to keep all of them, run: {}",
             Vec::from_iter(types.iter().map(describe)).join(", "),
-            retype_statement(target, &types)
+            retype_statement(&target.name, &target.mapping, &types)
         );
     }
 }

@@ -3,9 +3,9 @@
 //! Rows are collected until there are enough for a request, which then has the statements of many tables. Only if the server refuses
 //! such a request are its tables [written one by one](super::write).
 
+use super::connection::watch::{Watch, Watched};
 use super::connection::{Connection, Definition, Write};
 use super::records::Records;
-use super::watch::{Watch, Watched};
 use super::write::{TableWriter, attempt};
 use highwater_connector::groups::REPUBLISH_PAUSE;
 use highwater_core::batch::bytes_of;

@@ -1,9 +1,10 @@
 //! MySQL's statements that alter a copy.
 
+use super::TABLE_NAME;
 use super::catalog::quoted;
 use super::server::Server;
 use super::session::Session;
-use super::{TABLE_NAME, ddl};
+use super::target::type_of;
 use crate::database::alter::{ALTER_TIMEOUT, Alterer, Ddl, ExistingColumn};
 use crate::database::creation::Creation;
 use highwater_connector::Table;
@@ -11,7 +12,7 @@ use highwater_core::error::Result;
 
 /// The means to create and alter `table`, if its sink may.
 pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
-    let Some(wanted) = Creation::of(table, ddl::type_of)? else { return Ok(None) };
+    let Some(wanted) = Creation::of(table, type_of)? else { return Ok(None) };
     let server = Server::read(&table.options)?;
     let table = table.options.required(&TABLE_NAME)?.to_owned();
     let name = table.clone();

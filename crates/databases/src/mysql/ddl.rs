@@ -28,9 +28,6 @@ AND character_set_name <> 'utf8mb4'";
 /// The collation that tells all texts apart, also by blanks at their end, as MySQL or MariaDB calls it.
 const EXACT_COLLATION: &str = "SELECT collation_name FROM information_schema.collations WHERE collation_name IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin') ORDER BY 1 DESC";
 
-/// The characters that the columns of a key have together: 3072 bytes.
-const KEY_CHARACTERS: usize = 768;
-
 /// The longest name of a table or a column.
 const NAME_CHARACTERS: usize = 64;
 
@@ -100,32 +97,6 @@ fn type_for(column: &Column) -> DataType {
         (Storage::Scalar(data_type), _) => data_type.clone(),
         _ => T::Utf8,
     }
-}
-
-/// The server's type for a column of `data_type`. A key must have a length.
-pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
-    use DataType as T;
-    let is_key = key_columns > 0;
-    match data_type {
-        T::Decimal128(precision, scale) => return format!("decimal({precision}, {scale})"),
-        T::Boolean => "boolean",
-        T::Int8 => "tinyint",
-        T::Int16 | T::UInt8 => "smallint",
-        T::Int32 | T::UInt16 => "int",
-        T::Int64 | T::UInt32 => "bigint",
-        T::UInt64 => "bigint unsigned",
-        T::Float32 => "float",
-        T::Float64 => "double",
-        T::Binary if is_key => "varbinary(255)",
-        T::Binary => "longblob",
-        T::Date32 => "date",
-        T::Time32(_) | T::Time64(_) => "time(6)",
-        T::Timestamp(..) => "datetime(6)",
-        nested if nested.is_nested() => "json",
-        _ if is_key => return format!("varchar({})", (KEY_CHARACTERS / key_columns).min(255)),
-        _ => "longtext",
-    }
-    .into()
 }
 
 /// Refuses the names that the server cannot give to `table` or its columns.

@@ -4,7 +4,7 @@
 //! further privileges. So each query here may fail, and then less is known.
 
 use super::session::Session;
-use crate::database::watch::{Holder, Lock};
+use crate::database::connection::watch::{Holder, Lock};
 use highwater_core::error::Result;
 
 const STATE: &str = "SELECT id, state FROM information_schema.processlist WHERE id = {id}";

@@ -8,6 +8,7 @@ use super::server::{RESPONSE_TIMEOUT, Server};
 use super::session::{LOCK_WAIT_TIMEOUT, SEVERAL_ROWS, Session, code};
 use super::target::{NOTICES_DELETIONS, column_names, comments, for_sinks};
 use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
+use crate::database::connection::watch::{Activity, Lock};
 use crate::database::connection::{
     CANCEL_TIMEOUT, Change, Connection, Definition, MarkerRow, PROGRESS, STATEMENT_TIMEOUT, Target, Violation, Write,
 };
@@ -15,7 +16,6 @@ use crate::database::creation::Creation;
 use crate::database::mapping::{Mapping, Storage};
 use crate::database::rounding::second_digits;
 use crate::database::sink::{HasRows, TableSink};
-use crate::database::watch::{Activity, Lock};
 use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
 use mysql::Value;

@@ -16,7 +16,7 @@ const MYSQL: Dialect = Dialect {
     has_booleans: false,
     second_digits: 0,
     first_unsupported,
-    type_of: super::ddl::type_of,
+    type_of,
     widest_number: "decimal(65, 30)",
     retype_clause: |column, type_name| {
         let not_null = if column.is_not_null { " NOT NULL" } else { "" };
@@ -24,6 +24,35 @@ const MYSQL: Dialect = Dialect {
         format!("MODIFY {} {type_name}{not_null}{default}", quoted(&column.name))
     },
 };
+
+/// The characters that the columns of a key have together: 3072 bytes.
+const KEY_CHARACTERS: usize = 768;
+
+/// The server's type for a column of `data_type`. A key must have a length.
+pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
+    use DataType as T;
+    let is_key = key_columns > 0;
+    match data_type {
+        T::Decimal128(precision, scale) => return format!("decimal({precision}, {scale})"),
+        T::Boolean => "boolean",
+        T::Int8 => "tinyint",
+        T::Int16 | T::UInt8 => "smallint",
+        T::Int32 | T::UInt16 => "int",
+        T::Int64 | T::UInt32 => "bigint",
+        T::UInt64 => "bigint unsigned",
+        T::Float32 => "float",
+        T::Float64 => "double",
+        T::Binary if is_key => "varbinary(255)",
+        T::Binary => "longblob",
+        T::Date32 => "date",
+        T::Time32(_) | T::Time64(_) => "time(6)",
+        T::Timestamp(..) => "datetime(6)",
+        nested if nested.is_nested() => "json",
+        _ if is_key => return format!("varchar({})", (KEY_CHARACTERS / key_columns).min(255)),
+        _ => "longtext",
+    }
+    .into()
+}
 
 /// MariaDB shows the text NULL as the default of a nullable column that has none.
 const COLUMNS: &str = "\

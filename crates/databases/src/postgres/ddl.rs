@@ -89,31 +89,6 @@ fn type_for(storage: &Storage, base: &str) -> DataType {
     }
 }
 
-/// The server's type for a column of `data_type`.
-pub(super) fn type_of(data_type: &DataType, _key_columns: usize) -> String {
-    use DataType as T;
-    match data_type {
-        T::Boolean => "boolean".into(),
-        T::Int8 | T::Int16 | T::UInt8 => "smallint".into(),
-        T::Int32 | T::UInt16 => "integer".into(),
-        T::Int64 | T::UInt32 => "bigint".into(),
-        T::UInt64 => "numeric(20)".into(),
-        T::Decimal128(precision, scale) => format!("numeric({precision}, {scale})"),
-        T::Float32 => "real".into(),
-        T::Float64 => "double precision".into(),
-        T::Binary => "bytea".into(),
-        T::Date32 => "date".into(),
-        T::Time32(_) | T::Time64(_) => "time".into(),
-        T::Timestamp(_, None) => "timestamp".into(),
-        T::Timestamp(_, Some(_)) => "timestamptz".into(),
-        T::List(item) if !item.data_type().is_nested() && *item.data_type() != T::Binary => {
-            type_of(item.data_type(), 0) + "[]"
-        }
-        nested if nested.is_nested() => "jsonb".into(),
-        _ => "text".into(),
-    }
-}
-
 /// Refuses the names that the server cannot give to table `name` or its columns.
 pub(super) fn check_names(name: &TableName, creation: &Creation) -> Result<()> {
     let mut names = name.schema().into_iter().chain([name.table()]).chain(creation.names());

@@ -1,7 +1,7 @@
 //! Finds the session whose lock a sink waits for.
 
 use super::server::Client;
-use crate::database::watch::{Holder, Lock};
+use crate::database::connection::watch::{Holder, Lock};
 use highwater_core::error::Result;
 
 /// The head of the queue in which process `{pid}` waits. The start of another role's transaction is NULL without `pg_read_all_stats`.

@@ -7,11 +7,11 @@ use super::target::{
     read_description,
 };
 use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
+use crate::database::connection::watch::{Activity, Lock};
 use crate::database::connection::{
     Change, Connection, Definition, MarkerRow, STATEMENT_TIMEOUT, Target, Violation, Write,
 };
 use crate::database::sink::{HasRows, TableSink};
-use crate::database::watch::{Activity, Lock};
 use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
 use std::collections::HashMap;

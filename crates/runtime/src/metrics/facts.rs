@@ -3,6 +3,8 @@
 //!
 //! Each process collects the facts of its own workers. [`Facts::merged`] combines those of all processes.
 
+pub use super::account::DeliveryFacts;
+
 use super::account::Account;
 use super::drops::DropSeries;
 use super::lag_trend::LagTrend;
@@ -218,43 +220,6 @@ pub struct WorkerFacts {
     /// Of a sink: the rows that its target has, and those that wait for it.
     #[serde(default)]
     pub delivery: DeliveryFacts,
-}
-
-/// The account of a sink's rows. Each row that reaches the sink is waiting at first, and then delivered or skipped.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeliveryFacts {
-    /// Rows that readers of the target cannot see yet, those that earlier runs have left included.
-    pub waiting_rows: u64,
-    /// Time at which the oldest of them reached the sink.
-    pub waiting_since: Option<Micros>,
-    /// The same for the rows that wait only for the target, and not for a checkpoint or for their file to be completed.
-    #[serde(default)]
-    pub untaken_since: Option<Micros>,
-    /// Rows that have become visible in the target during this run.
-    pub delivered_rows: u64,
-    /// Rows that the target has refused, and that were left out during this run.
-    pub skipped_rows: u64,
-    /// Time at which another pipeline of the same name was last seen writing the target, if that was recent.
-    pub other_copy_seen: Option<Micros>,
-}
-
-impl DeliveryFacts {
-    /// The account of two parts of a sink together.
-    pub fn merged(self, other: DeliveryFacts) -> DeliveryFacts {
-        DeliveryFacts {
-            waiting_rows: self.waiting_rows + other.waiting_rows,
-            waiting_since: self.waiting_since.into_iter().chain(other.waiting_since).min(),
-            untaken_since: self.untaken_since.into_iter().chain(other.untaken_since).min(),
-            delivered_rows: self.delivered_rows + other.delivered_rows,
-            skipped_rows: self.skipped_rows + other.skipped_rows,
-            other_copy_seen: self.other_copy_seen.max(other.other_copy_seen),
-        }
-    }
-
-    /// The age of the oldest waiting row at the time `now`, in seconds; 0 if none waits.
-    pub fn waiting_seconds(&self, now: Micros) -> f64 {
-        self.waiting_since.map_or(0.0, |since| now.saturating_sub(since).max(0) as f64 / 1e6)
-    }
 }
 
 /// The rows that came to a step in some time.

@@ -2,7 +2,7 @@
 
 use super::groups::members::{Member, group_member_of, published_groups};
 use super::groups::operator::publish_group;
-use super::publisher::operator::Setup;
+use super::publisher::setup::Setup;
 use super::shard::publish_shards;
 use super::shared_commits::{publish_together, shared_commits_of};
 use super::staging::Staging;

@@ -21,5 +21,6 @@ pub(super) mod machine;
 pub(super) mod operator;
 mod other_copies;
 pub(super) mod read_ahead;
+pub(super) mod setup;
 mod skipped;
 pub(super) mod target;

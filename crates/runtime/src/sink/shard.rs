@@ -5,7 +5,8 @@
 use super::publisher::driver::{Adapter, Driver};
 use super::publisher::ledger::{Ledger, ShardId, shards_of};
 use super::publisher::machine::{End, MARKER_CHECK_INTERVAL, Progress, Remainder, Task};
-use super::publisher::operator::{Setup, operator, watch};
+use super::publisher::operator::{operator, watch};
+use super::publisher::setup::Setup;
 use super::publisher::target::{Outcome, Target};
 use crate::checkpointing::Commits;
 use crate::context::deliveries::DeliveryQueue;

@@ -3,7 +3,6 @@
 //! The name of a part ends with a token of its writer: the pipeline's incarnation, or a random one without checkpoints. So no
 //! part replaces another, and the name shows which parts an earlier pipeline has left.
 
-mod copies;
 mod markers;
 
 use super::append::log_appending;

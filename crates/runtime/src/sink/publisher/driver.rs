@@ -2,7 +2,7 @@
 
 use super::ledger::{Origin, ShardId};
 use super::machine::{Action, End, Job, Machine, Progress, Rules};
-use super::operator::{Receipt, Receipts, Setup};
+use super::setup::Setup;
 use super::target::{Outcome, Target, attempts};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
@@ -13,6 +13,7 @@ use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros};
 use highwater_plan::StepId;
 use highwater_start::inheritance::Inheritance;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
@@ -65,6 +66,18 @@ pub enum Turn {
     WhenWoken,
     Never,
 }
+
+/// A publisher's message to a worker that has staged rows for it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Receipt {
+    /// Readers see the checkpoints up to this one.
+    Visible(Epoch),
+    /// So many rows of this sink were left out.
+    Skipped(StepId, u64),
+}
+
+/// Receipts, each with the number of the worker that it is sent to.
+pub type Receipts = Vec<(u64, Receipt)>;
 
 /// The messages of a turn.
 pub struct Outputs<N> {

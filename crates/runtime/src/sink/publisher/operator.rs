@@ -1,22 +1,16 @@
 //! The operator that runs a worker's publishers of one sink or group, and the one after it, which learns how far those of all workers are.
 
-use super::driver::{Adapter, Driver, Notice, Outputs, Turn};
+use super::driver::{Adapter, Driver, Notice, Outputs, Receipt, Receipts, Turn};
+use super::setup::Setup;
 use crate::checkpointing::Commits;
-use crate::context::checkpoints::Checkpoints;
 use crate::context::deliveries::DeliveryQueue;
-use crate::context::local::Local;
 use crate::epochs::least;
-use crate::metrics::account::Arrivals;
 use crate::state::step_checkpoint::SharedOutbox;
 use crate::steps::poller::Poller;
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
 use highwater_start::inheritance::Inheritance;
-use serde::{Deserialize, Serialize};
-use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Waker;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
@@ -24,49 +18,6 @@ use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::operators::{Capability, Exchange};
-
-/// The things from which the publishers of a worker are built.
-pub struct Setup {
-    pub local: Local,
-    pub checkpoints: Arc<Checkpoints>,
-    /// The outbox of each exactly-once sink of which the worker has a shard.
-    pub outboxes: BTreeMap<StepId, SharedOutbox>,
-    inheritance: OnceCell<Rc<Inheritance>>,
-}
-
-impl Setup {
-    pub fn new(local: &Local, checkpoints: &Arc<Checkpoints>, outboxes: BTreeMap<StepId, SharedOutbox>) -> Rc<Self> {
-        let checkpoints = Arc::clone(checkpoints);
-        Rc::new(Setup { local: local.clone(), checkpoints, outboxes, inheritance: OnceCell::new() })
-    }
-
-    /// `None` in a follower, until it takes over. The first answer also enters the inherited rows into this worker's accounts.
-    pub fn inheritance(&self) -> Option<&Inheritance> {
-        if self.inheritance.get().is_none() {
-            let Local { mode, plan, worker, context, .. } = &self.local;
-            let inheritance = mode.inheritance(context.workers)?;
-            let ids = BTreeMap::from_iter(plan.sinks().map(|(id, _)| (&plan.steps[id].name, id)));
-            for rows in inheritance.waiting.iter().filter(|rows| rows.shard as usize % context.workers == *worker) {
-                let arrivals = Arrivals { rows: rows.rows, since: rows.since };
-                ids.get(&rows.step).inspect(|id| self.local.counters(**id).account().insert(rows.epoch, arrivals));
-            }
-            _ = self.inheritance.set(inheritance);
-        }
-        self.inheritance.get().map(Rc::as_ref)
-    }
-}
-
-/// A publisher's message to a worker that has staged rows for it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Receipt {
-    /// Readers see the checkpoints up to this one.
-    Visible(Epoch),
-    /// So many rows of this sink were left out.
-    Skipped(StepId, u64),
-}
-
-/// Receipts, each with the number of the worker that it is sent to.
-pub type Receipts = Vec<(u64, Receipt)>;
 
 /// The outputs of [`operator`].
 pub struct Published<'scope, A: Adapter> {

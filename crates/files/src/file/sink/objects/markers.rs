@@ -12,11 +12,13 @@
 //!
 //! A single file is not staged. It has all rows of the input, whichever publisher uploads it.
 
+mod copies;
+
 use super::Target;
-use super::copies::OtherCopies;
 use crate::file::upload::{Destination, Part};
 use crate::storage::unique_token;
 use bytes::Bytes;
+use copies::OtherCopies;
 use highwater_connector::{ShardName, Sink};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
@@ -25,12 +27,12 @@ use serde::{Deserialize, Serialize};
 
 /// Content of a marker.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Marker {
+struct Marker {
     /// Empty in the markers of earlier releases.
     #[serde(default)]
-    pub pipeline: String,
-    pub table: String,
-    pub epoch: Option<Epoch>,
+    pipeline: String,
+    table: String,
+    epoch: Option<Epoch>,
     /// Names of staged parts, each with its final name.
     files: Vec<(String, String)>,
     /// Names of parts of earlier pipelines that are deleted.

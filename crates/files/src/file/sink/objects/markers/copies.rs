@@ -2,7 +2,7 @@
 //!
 //! Requests cost money, so the hidden directory is listed at most once for each marker of this publisher, and only new markers are read.
 
-use super::markers::Marker;
+use super::Marker;
 use crate::storage::Storage;
 use highwater_connector::ShardName;
 use highwater_core::error::Result;

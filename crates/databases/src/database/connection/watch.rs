@@ -3,7 +3,7 @@
 //! A thread looks at the operations that are under way. Only for one that has lasted some seconds does it open a connection of its own, and
 //! ask the server whether that session waits for a lock. It also interrupts a statement whose client cannot do so itself.
 
-use super::connection::{Connect, Connection, Definition, STATEMENT_TIMEOUT};
+use super::{Connect, Connection, Definition, STATEMENT_TIMEOUT};
 use highwater_connector::delay::{Delay, DelayKind};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -85,7 +85,7 @@ impl Activity {
     }
 
     /// Runs a `request` with rows. Also returns the time that it has taken, unless it has waited for a lock.
-    pub(super) fn timed<T>(&self, request: impl FnOnce() -> T) -> (T, Option<Duration>) {
+    pub(crate) fn timed<T>(&self, request: impl FnOnce() -> T) -> (T, Option<Duration>) {
         if let Some(operation) = &mut *lock(&self.operation) {
             operation.request_since = Some(operation.clock.monotonic());
             operation.has_waited = false;
@@ -139,7 +139,7 @@ impl Activity {
 }
 
 /// The watch over the connections to one database. Its thread ends with it.
-pub(super) struct Watch {
+pub(crate) struct Watch {
     connect: Connect,
     /// The connections that have an operation.
     busy: Mutex<Vec<Arc<Activity>>>,
@@ -147,7 +147,7 @@ pub(super) struct Watch {
 }
 
 /// An operation is watched until this is dropped.
-pub(super) struct Watched {
+pub(crate) struct Watched {
     watch: Arc<Watch>,
     activity: Arc<Activity>,
 }
