@@ -193,6 +193,24 @@ def test_a_sink_heeds_retry_after_and_gets_smaller_batches_after_a_timeout(proje
     assert times[1] >= times[0] + 2
 
 
+def test_a_sink_that_is_written_at_least_once_can_skip_refused_rows(project):
+    project.write(
+        "own.py",
+        """
+        import highwater_sql
+        def write(batch):
+            if refused := {index: "odd" for index, row in enumerate(batch) if row["n"] % 2}:
+                raise highwater_sql.RefusedRowsError(refused)
+            with open("rows", "a") as file:
+                print(*(row["n"] for row in batch), file=file)
+        """,
+    )
+    sink = "CREATE TABLE o WITH ('connector' = 'python', 'sink' = 'own.py:write', 'delivery' = 'at-least-once') AS SELECT * FROM t;"
+    project.write("p.sql", CHECKPOINTS + project.table("n INT", [{"n": n} for n in range(5)]) + sink)
+    done = project.run(*RUN, "--workers=1", "--skip-refused")
+    assert done.returncode == 0 and project.lines("rows") == ["0", "2", "4"], done.stderr
+
+
 def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, monkeypatch):
     project.write(
         "own.py",

@@ -16,7 +16,7 @@ pub struct SkippedRecords {
     pub place: String,
     /// The target's reason.
     pub reason: String,
-    /// The number of each among the records of its checkpoint, and its text if it has one.
+    /// A number that is unique at that place for each, and its text if it has one.
     pub records: Vec<(u64, Option<String>)>,
 }
 

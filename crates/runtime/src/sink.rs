@@ -13,6 +13,7 @@ pub(crate) mod refused_rows;
 mod row_check;
 mod shard;
 mod shared_commits;
+mod skipped;
 mod staging;
 pub(crate) mod tap;
 pub(crate) mod unpublished;
@@ -55,7 +56,12 @@ pub fn sink<'scope>(
     let target = Arc::clone(&step.sink);
     let place = format!("table \"{}\"", step.table);
     let mut unopened = writes.then_some(move |local: &Local| {
-        target.open(number, count, &local.context).map_err(|error| local.control.fail(error.within(place))).ok()
+        let opened = target.open(number, count, &local.context);
+        let mut shard = opened.map_err(|error| local.control.fail(error.within(&place))).ok()?;
+        if local.beginning().skip_refused {
+            shard.skip_refused(skipped::on_skip(local, site.id, format!("{place}, shard {number}")));
+        }
+        Some(shard)
     });
     // Opening a shard may fence the primary's, or truncate its file.
     let mut open_when_live = move |local: &Local| unopened.take_if(|_| !local.is_following())?(local);

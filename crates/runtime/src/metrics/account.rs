@@ -80,6 +80,12 @@ impl Account {
         self.delivered += self.open.take().map_or(0, |open| open.rows);
     }
 
+    /// Counts a row that an at-least-once sink leaves out.
+    pub fn skip_unflushed(&mut self) {
+        self.skipped += 1;
+        self.open.iter_mut().for_each(|open| open.rows = open.rows.saturating_sub(1));
+    }
+
     /// Assigns the rows since the last checkpoint to the checkpoint `epoch`, and returns them.
     pub fn seal(&mut self, epoch: Epoch) -> Option<Arrivals> {
         let arrivals = self.open.take()?;

@@ -22,5 +22,4 @@ pub(super) mod operator;
 mod other_copies;
 pub(super) mod read_ahead;
 pub(super) mod setup;
-mod skipped;
 pub(super) mod target;

@@ -1,4 +1,4 @@
-//! Makes dead letters of the committed records that a sink has [skipped](highwater_checkpoint::skipped).
+//! Makes dead letters of the records that a sink has [skipped](highwater_checkpoint::skipped).
 //!
 //! Their epochs are long over, so their source emits them in its open one, on worker 0. They are deleted from the store once that is
 //! committed. After a crash in between they become dead letters again.
@@ -7,7 +7,6 @@ use super::acknowledgements::Acknowledgements;
 use crate::context::local::Local;
 use crate::process::io_thread::IoThread;
 use highwater_checkpoint::skipped::SkippedRecords;
-use highwater_connector::Delivery;
 use highwater_connector::bad::{Origin, Refused};
 use highwater_connector::threads::SharedThread;
 use highwater_core::error::Result;
@@ -38,8 +37,7 @@ pub struct SkippedLetters {
 impl SkippedLetters {
     /// `None` unless the worker of `local` emits such letters.
     pub(super) fn new(local: &Local) -> Option<Self> {
-        let has_publishers = local.plan.sinks().any(|(_, sink)| sink.delivery == Delivery::ExactlyOnce);
-        let checkpoints = local.mode.checkpoints_to().filter(|_| local.worker == 0 && has_publishers)?;
+        let checkpoints = local.mode.checkpoints_to().filter(|_| local.worker == 0)?;
         let store = checkpoints.store.clone();
         let mut fetched = HashSet::new();
         let work = move |job| match job {
