@@ -6,12 +6,13 @@
 
 use super::KafkaSink;
 use super::history::ShardProgress;
+use crate::client::ClientMonitor;
 use crate::offsets::committed_reader;
 use crate::progress::{Marker, parse_key};
 use highwater_connector::{Context, ShardName};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Backoff, Epoch};
-use rdkafka::consumer::Consumer;
+use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
 use rdkafka::{Message, Offset, TopicPartitionList};
@@ -23,9 +24,12 @@ use tracing::debug;
 /// The pause after a read that has found no copy. Other shards or sinks may share the partition for good.
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: Duration::from_secs(300) };
 
-/// Limits of one read, during which nothing is published.
+/// Limits of one read.
 const OFFSETS_MAX: i64 = 2000;
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time for which one call reads, since nothing is published meanwhile. A login may take longer, so the next call goes on.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The header in which a marker names its pipeline, if the name of the progress topic does not.
@@ -40,9 +44,17 @@ pub(super) struct OtherCopies {
     has_header: bool,
     /// The offsets that may have markers of others.
     unread: Range<i64>,
+    read: Option<Read>,
     pause: Duration,
     next_read: Duration,
     found: HashMap<ShardName, Epoch>,
+}
+
+/// A read of the partition that has not reached its end.
+struct Read {
+    consumer: BaseConsumer<ClientMonitor>,
+    deadline: Duration,
+    has_found: bool,
 }
 
 impl OtherCopies {
@@ -53,6 +65,7 @@ impl OtherCopies {
             place,
             has_header: sink.progress_topic.is_some(),
             unread: end..end,
+            read: None,
             pause: Duration::ZERO,
             next_read: Duration::ZERO,
             found: HashMap::new(),
@@ -79,39 +92,54 @@ impl OtherCopies {
 
     /// The newest markers that other incarnations have written for the tables of `shards`.
     pub(super) fn markers(&mut self, shards: &[ShardProgress], context: &Context) -> Vec<(ShardName, Epoch)> {
-        if !self.unread.is_empty() && context.clock.monotonic() >= self.next_read {
-            let found = self.read(shards, context).unwrap_or_else(|error| {
+        let is_due = !self.unread.is_empty() && context.clock.monotonic() >= self.next_read;
+        if self.read.is_some() || is_due {
+            let is_complete = self.continue_read(shards, context).unwrap_or_else(|error| {
                 debug!(topic = self.place.0, %error, "kafka: cannot look for the markers of other pipelines now");
-                Vec::new()
+                true
             });
-            self.unread.start = self.unread.end;
-            self.pause = if found.is_empty() { BACKOFF.after(self.pause) } else { Duration::ZERO };
-            self.next_read = context.clock.monotonic() + self.pause;
-            self.found.extend(found);
+            if is_complete {
+                let has_found = self.read.take().is_some_and(|read| read.has_found);
+                self.unread.start = self.unread.end;
+                self.pause = if has_found { Duration::ZERO } else { BACKOFF.after(self.pause) };
+                self.next_read = context.clock.monotonic() + self.pause;
+            }
         }
         self.found.iter().map(|(name, epoch)| (name.clone(), *epoch)).collect()
     }
 
-    fn read(&self, shards: &[ShardProgress], context: &Context) -> Result<Vec<(ShardName, Epoch)>> {
-        let failed = |error: KafkaError| Error::unavailable(error.to_string());
-        let consumer = committed_reader(&shards[0].destinations.producers.connection, context)?;
+    fn begin_read(&self, context: &Context, shard: &ShardProgress) -> Result<Read> {
+        let consumer = committed_reader(&shard.destinations.producers.connection, context)?;
         let (topic, partition) = &self.place;
         let first = self.unread.start.max(self.unread.end - OFFSETS_MAX);
         let mut assignment = TopicPartitionList::new();
         assignment.add_partition_offset(topic, *partition, Offset::Offset(first)).map_err(failed)?;
         consumer.assign(&assignment).map_err(failed)?;
+        Ok(Read { consumer, deadline: context.clock.monotonic() + READ_TIMEOUT, has_found: false })
+    }
 
-        let mut found = Vec::new();
-        let deadline = context.clock.monotonic() + READ_TIMEOUT;
-        while context.clock.monotonic() < deadline {
-            match consumer.poll(POLL_TIMEOUT) {
-                Some(Ok(record)) => found.extend(self.marker_of_copy(&record, shards)),
-                Some(Err(KafkaError::PartitionEOF(_))) => break,
+    /// Reads for a while. Returns true at the end of the partition.
+    fn continue_read(&mut self, shards: &[ShardProgress], context: &Context) -> Result<bool> {
+        let mut read = self.read.take().map_or_else(|| self.begin_read(context, &shards[0]), Ok)?;
+        let until = context.clock.monotonic() + CALL_TIMEOUT;
+        let mut is_complete = false;
+        while !is_complete && context.clock.monotonic() < until {
+            match read.consumer.poll(POLL_TIMEOUT) {
+                Some(Ok(record)) => {
+                    let marker = self.marker_of_copy(&record, shards);
+                    read.has_found |= marker.is_some();
+                    self.found.extend(marker);
+                }
+                Some(Err(KafkaError::PartitionEOF(_))) => is_complete = true,
                 Some(Err(error)) => return Err(failed(error)),
                 None => {}
             }
         }
-        Ok(found)
+        if !is_complete && until > read.deadline {
+            return Err(Error::unavailable("the end of the partition was not reached in time"));
+        }
+        self.read = Some(read);
+        Ok(is_complete)
     }
 
     /// The marker in `record`, if another incarnation has written it for the table and the topic of one of `shards`.
@@ -131,4 +159,8 @@ impl OtherCopies {
             ShardName { incarnation: incarnation.to_owned(), table: table.to_owned(), shard, ..self.owner.clone() };
         marker.topic.is_none_or(|topic| topic == own.topic().unwrap_or_default()).then_some((name, marker.epoch))
     }
+}
+
+fn failed(error: KafkaError) -> Error {
+    Error::unavailable(error.to_string())
 }
