@@ -138,6 +138,8 @@ pub struct StepCounters {
     splits: Mutex<Vec<SplitProgress>>,
     /// For sources only: the time until which they count as slowed for memory, in nanoseconds of the monotonic clock.
     slowed_until: AtomicU64,
+    /// For sources only: the sink whose backlog keeps them from reading.
+    paused_by: Mutex<Option<StepId>>,
     /// For sinks: the error after which writing is retried, until it succeeds.
     retry: Mutex<Option<Retry>>,
     publishing: Mutex<Publishing>,
@@ -242,6 +244,11 @@ impl StepCounters {
     /// Records that a source reads less than it could at the monotonic time `now`, because memory is short.
     pub(crate) fn slowed_for_memory(&self, now: Duration) {
         self.slowed_until.store((now + SLOWED_FOR).as_nanos() as u64, Relaxed);
+    }
+
+    /// Records that a source does not read because of the backlog of `sink`; `None` once it does.
+    pub(crate) fn set_paused_by(&self, sink: Option<StepId>) {
+        *self.paused_by.lock().unwrap_or_else(PoisonError::into_inner) = sink;
     }
 
     /// Records that the step retries after `error`, at wall clock time `now`; `None` once it has succeeded.

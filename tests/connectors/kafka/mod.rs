@@ -414,6 +414,13 @@ fn an_unbounded_read_goes_on_and_knows_when_it_has_caught_up(bootstrap: &str) {
     produce_texts(bootstrap, &topic, 0, &["e"]);
     eventually("one row at a time, with its place", || matches!(split.poll(1).unwrap(), Polled::Rows { .. }));
     assert_eq!(split.place(0), format!("topic \"{topic}\", partition 0, offset 4"));
+
+    // These fill the consumer's queue, so that it fetches no more.
+    let long = "x".repeat(1000);
+    for round in 1..=2 {
+        produce_texts(bootstrap, &topic, 0, &[long.as_str(); 5000]);
+        eventually("the lag grows while it is not read", || split.lag_rows() == Some(round * 5000));
+    }
 }
 
 fn transactional(bootstrap: &str) -> BaseProducer {

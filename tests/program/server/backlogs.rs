@@ -124,6 +124,7 @@ fn a_source_pauses_while_the_backlog_is_too_long() {
     machine.append(300..400);
     std::thread::sleep(Duration::from_secs(2));
     machine.wait_for_backlog(300);
+    assert!(machine.ask(&["why", "p"]).contains("table \"numbers\" is paused until"));
     service.speed_up();
     wait_for("rows", || (service.distinct() == 400).then_some(()));
     assert_eq!(service.numbers().len(), 400);

@@ -57,6 +57,10 @@ pub(super) struct Buffer {
     pub(super) next: i64,
     /// The highest end of the partition that a broker has reported.
     high: Option<i64>,
+    /// The end that a request has found while the partition was not being read. It only serves to report the lag.
+    pub(super) listed_end: Option<i64>,
+    /// True if its split has asked for records since the last [`Buffer::take_is_neglected`].
+    pub(super) was_polled: bool,
     /// True if the broker has nothing to give at the moment, whatever the lag: it is down, or a transaction is open.
     pub(super) is_drained: bool,
     record_bytes: usize,
@@ -77,6 +81,8 @@ impl Buffer {
             bytes: 0,
             next: range.start,
             high: None,
+            listed_end: None,
+            was_polled: false,
             is_drained: false,
             record_bytes: MESSAGE_OVERHEAD_BYTES,
             watermark: Watermark::NONE,
@@ -92,6 +98,13 @@ impl Buffer {
     pub(super) fn high(&mut self) -> Option<i64> {
         self.high = self.high.max(self.assignment.as_ref().and_then(PartitionQueue::watermarks).map(|(_, high)| high));
         self.high
+    }
+
+    /// True if it has records that its split has not asked for since the last call. Fetching soon stops then, and with it the news of the
+    /// partition's end.
+    pub(super) fn take_is_neglected(&mut self) -> bool {
+        let has_records = !self.chunks.is_empty() || self.high() > Some(self.next);
+        !std::mem::take(&mut self.was_polled) && has_records && self.end.is_none()
     }
 
     pub(super) fn has_response(&self) -> bool {

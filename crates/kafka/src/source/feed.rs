@@ -11,6 +11,7 @@ use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
 use rdkafka::consumer::Consumer;
+use rdkafka::{Offset, TopicPartitionList};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Waker;
@@ -37,8 +38,12 @@ impl Fetcher {
                 let unused = lock(&fetcher.prefetch).take_unused();
                 let consumer = Arc::clone(lock(&fetcher.prefetch).live_consumer());
                 let topics: Vec<_> = lock(&fetcher.topics).iter().filter_map(Weak::upgrade).collect();
+                let neglected = lock(&fetcher.prefetch).take_neglected();
                 drop((fetcher, unused));
                 watch::check(&topics, &consumer, clock.as_ref());
+                let ends = list_ends(&neglected, &consumer);
+                let Some(fetcher) = weak.upgrade() else { return };
+                ends.iter().for_each(|(partition, end)| lock(&fetcher.prefetch).set_listed_end(partition, *end));
             }
         };
         std::thread::Builder::new().name("topic watch".into()).spawn(run).map_err(|error| {
@@ -46,6 +51,23 @@ impl Fetcher {
         })?;
         Ok(fetcher)
     }
+}
+
+/// Asks for the ends of `partitions`, so that the lag of a paused source goes on growing. Those without a response are left out.
+fn list_ends(partitions: &[(String, i32)], consumer: &SharedConsumer) -> Vec<((String, i32), i64)> {
+    if partitions.is_empty() {
+        return Vec::new();
+    }
+    let mut requested = TopicPartitionList::with_capacity(partitions.len());
+    for (topic, partition) in partitions {
+        _ = requested.add_partition_offset(topic, *partition, Offset::End);
+    }
+    let Ok(found) = consumer.offsets_for_times(requested, watch::INTERVAL) else { return Vec::new() };
+    let ends = found.elements().into_iter().filter_map(|entry| match entry.offset() {
+        Offset::Offset(end) => Some(((entry.topic().to_owned(), entry.partition()), end)),
+        _ => None,
+    });
+    ends.collect()
 }
 
 /// Whether the last that a broker has said about a partition is up to date.
@@ -126,6 +148,12 @@ impl Feed {
     /// The offset after the partition's last record; none before the first response.
     pub(super) fn high(&self) -> Option<i64> {
         self.prefetch().buffers[self.index].high()
+    }
+
+    /// As [`Feed::high`], but it also advances while nothing is fetched.
+    pub(super) fn latest_end(&self) -> Option<i64> {
+        let buffer = &mut self.prefetch().buffers[self.index];
+        buffer.high().max(buffer.listed_end)
     }
 
     pub(super) fn is_queued(&self) -> bool {

@@ -189,6 +189,7 @@ impl Prefetch {
     pub(super) fn take(&mut self, index: usize, watermark: Watermark) -> Result<Option<Chunk>> {
         self.maintain()?;
         (self.buffers[index].watermark, self.buffers[index].polled_at) = (watermark, self.now);
+        self.buffers[index].was_polled = true;
         self.receive_live()?;
         self.receive_turn(index)?;
         self.choose_consumer(index)?;
@@ -244,6 +245,18 @@ impl Prefetch {
         let now = self.last_maintenance;
         let unused = self.backlog_consumers.extract_if(|_, of| of.turns == 0 && now > of.used_at + UNUSED_TIMEOUT);
         unused.map(|(_, consumer)| consumer.discarded).collect()
+    }
+
+    /// The partitions whose splits have left records unread since the last call.
+    pub(super) fn take_neglected(&mut self) -> Vec<(String, i32)> {
+        let neglected = |buffer: &mut Buffer| buffer.take_is_neglected().then(|| buffer.partition.clone());
+        self.buffers.iter_mut().filter_map(neglected).collect()
+    }
+
+    pub(super) fn set_listed_end(&mut self, partition: &(String, i32), end: i64) {
+        if let Some(index) = self.indexes.get(partition) {
+            self.buffers[*index].listed_end = Some(end);
+        }
     }
 
     fn maintain(&mut self) -> Result<()> {

@@ -266,7 +266,7 @@ impl Split for KafkaSplit {
     }
 
     fn lag_rows(&self) -> Option<u64> {
-        let high = self.feed.high()?;
+        let high = self.feed.latest_end()?;
         let end = self.range.end.map_or(high, |end| end.min(high));
         Some(u64::try_from(end - self.position).unwrap_or(0))
     }

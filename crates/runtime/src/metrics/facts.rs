@@ -187,6 +187,9 @@ pub struct WorkerFacts {
     /// True if a source reads less than it could, because memory is short.
     #[serde(default)]
     pub is_slowed_for_memory: bool,
+    /// Of a source that is paused: the sink whose backlog has reached its limit.
+    #[serde(default)]
+    pub paused_by: Option<StepId>,
     /// Lag of a source, in rows.
     pub lag: Option<u64>,
     /// Seconds for which that lag has been growing.
@@ -476,6 +479,7 @@ impl StepCounters {
             recent: self.recent_rows(),
             dropping: self.dropping(now),
             is_slowed_for_memory: now < Duration::from_nanos(read(&self.slowed_until)),
+            paused_by: *lock(&self.paused_by),
             lag: self.lag(),
             lag_growth: self.lag_growth(now),
             state_rows: (role == Role::View).then(|| self.held_rows()),

@@ -107,7 +107,8 @@ impl Reader {
     /// The number of rows that the backlogs of the sinks allow. The end of an epoch that `is_awaited`, or a stop, may need any number.
     fn room_in_sinks(&mut self, is_awaited: bool) -> usize {
         let Some(backlogs) = &mut self.sink_backlogs else { return usize::MAX };
-        let room = backlogs.room(self.local.context.clock.monotonic());
+        let Some((room, sink)) = backlogs.room(self.local.context.clock.monotonic()) else { return usize::MAX };
+        self.counters.set_paused_by((room == 0).then_some(sink));
         if is_awaited || (self.local.control.stopping() && self.delays_stop()) { usize::MAX } else { room }
     }
 

@@ -39,9 +39,9 @@ impl SinkBacklogs {
         self.0.iter_mut().for_each(|backlog| backlog.record(epoch, rows));
     }
 
-    /// The number of rows that the source may read at the time `now`.
-    pub fn room(&mut self, now: Duration) -> usize {
-        self.0.iter_mut().map(|backlog| backlog.room(now)).min().unwrap_or(usize::MAX)
+    /// The number of rows that the source may read at the time `now`, and the sink that allows no more.
+    pub fn room(&mut self, now: Duration) -> Option<(usize, StepId)> {
+        self.0.iter_mut().map(|backlog| (backlog.room(now), backlog.queue.sinks[0])).min()
     }
 }
 

@@ -191,6 +191,7 @@ impl Analyzer<'_> {
             return causes;
         }
         let mut slow = self.backlogs();
+        slow.extend(self.paused_source());
         let slow_steps = self.slow().into_iter().filter(|cause| slow.iter().all(|known| known.step != cause.step));
         slow.extend(Vec::from_iter(self.memory_pressure().into_iter().chain(slow_steps)));
         let is_backpressured = !slow.is_empty();

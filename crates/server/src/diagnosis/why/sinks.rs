@@ -1,6 +1,6 @@
 //! Diagnoses why rows that have reached a sink are not yet visible in its target.
 
-use super::{Analyzer, Cause, Detail, Reason, STALL_SECONDS, seconds};
+use super::{Analyzer, Cause, Detail, Reason, STALL_SECONDS, seconds, sum};
 use highwater_connector::delay::DelayKind;
 use highwater_core::time::Micros;
 use highwater_runtime::metrics::Role;
@@ -65,13 +65,26 @@ impl Analyzer<'_> {
             let rows = if delivery.waiting_rows == 1 { "row waits" } else { "rows wait" };
             let age = seconds(delivery.waiting_seconds(self.0.at));
             let text = format!("{} is {age} behind: {} {rows} for its target", step.name, delivery.waiting_rows);
-            let help = "speed up the target, or send it more at a time; a new version takes the waiting rows over. \
-                        The sources pause when the backlog reaches 'sink_backlog'";
+            let help = "speed up the target, or send it more at a time; a new version takes the waiting rows over";
             let cause = Cause::new(Reason::SlowSink, text).detail(Detail::Backlog).step(id);
             let cause = if advised == Some(id) { cause.help(help) } else { cause };
             delivery.untaken_since.into_iter().fold(cause, Cause::since)
         };
         behind.into_iter().take(SINKS_MAX).map(cause).collect()
+    }
+
+    /// The first source that is paused for the backlog of a sink. The others have the same remedy.
+    pub(super) fn paused_source(&self) -> Option<Cause> {
+        self.steps().find_map(|(id, step)| {
+            let sink = self.0.steps.get(step.workers.iter().find_map(|worker| worker.paused_by)?)?;
+            let unread = match sum(step, |worker| worker.lag.unwrap_or_default()) {
+                0 | 1 => String::new(),
+                rows => format!("; {rows} rows are unread"),
+            };
+            let text = format!("table \"{}\" is paused until {} catches up{unread}", self.0.table(id), sink.name);
+            let help = "its other sinks and views wait, too; a longer 'sink_backlog' lets them go on, and keeps more rows in checkpoints";
+            Some(Cause::new(Reason::SlowSink, text).detail(Detail::Backlog).step(id).help(help))
+        })
     }
 
     /// Sinks whose targets another copy of the pipeline writes, too.
