@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 from system import ROOT, TIMEOUT_SECONDS, DrillError, run, wait_until
 
@@ -64,7 +64,13 @@ class Brokers:
             self.script("stop", "--kill")
 
     def restart(self, node: int) -> None:
+        self.stop(node)
+        self.start_again(node)
+
+    def stop(self, node: int) -> None:
         self.script("stop", "--node", node)
+
+    def start_again(self, node: int) -> None:
         self.script("restart-node", "--node", node)
         wait_until(f"broker {node} is in sync and leads partitions", self.is_balanced)
 
@@ -80,18 +86,26 @@ class Brokers:
     def create_topic(self, topic: str, partitions: int, config: dict[str, str]) -> None:
         complete(self.admin.create_topics([NewTopic(topic, partitions, config=config)]))
 
+    def configure_topic(self, topic: str, name: str, value: int) -> None:
+        entry = ConfigEntry(name, str(value), incremental_operation=AlterConfigOpType.SET)
+        complete(self.admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]))
+
     def grow_topic(self, topic: str, partitions: int) -> None:
         complete(self.admin.create_partitions([NewPartitions(topic, partitions)]))
 
-    def set_produce_quota(self, user: str, bytes_per_second: int | None) -> None:
-        """Sets or removes a user's quota on each broker. librdkafka lacks AlterClientQuotas, so this encodes version 0 of it."""
+    def set_produce_quota(self, user: str, bytes_per_second: int | None, *, client: str | None = None) -> None:
+        """Sets or removes the quota of a user, or of one of its clients, on each broker.
+
+        librdkafka lacks AlterClientQuotas, so this encodes version 0 of it.
+        """
 
         def string(text: str) -> bytes:
             return struct.pack(">h", len(text)) + text.encode()
 
         one_element = struct.pack(">i", 1)
         header = struct.pack(">hhi", 49, 0, 1) + string("drill")
-        entity = one_element + string("user") + string(user)
+        names = {"user": user, "client-id": client} if client else {"user": user}
+        entity = struct.pack(">i", len(names)) + b"".join(string(kind) + string(name) for kind, name in names.items())
         change = one_element + string("producer_byte_rate") + struct.pack(">d?", bytes_per_second or 0, bytes_per_second is None)
         validate_only = struct.pack("?", False)
         request = header + one_element + entity + change + validate_only

@@ -2,11 +2,13 @@
 
 import os
 import subprocess
+import xml.etree.ElementTree as ET
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlencode
 
-from system import ROOT, DrillError
+from system import HTTP, ROOT, DrillError
 
 STORE = "s3://highwater/drill"
 
@@ -28,3 +30,16 @@ def serve_bucket(folder: Path) -> Iterator[dict[str, str]]:
             "AWS_ACCESS_KEY_ID": "key",
             "AWS_SECRET_ACCESS_KEY": "secret",
         }
+
+
+def count_stored_bytes(bucket: dict[str, str], pipeline: str) -> int:
+    """The size of a pipeline's folder in the store. Anyone may list this bucket."""
+    query = {"list-type": "2", "prefix": f"drill/{pipeline}/"}
+    total = 0
+    while True:
+        with HTTP.open(f"{bucket['AWS_ENDPOINT_URL']}/highwater?{urlencode(query)}", timeout=30) as response:
+            page = ET.parse(response)
+        total += sum(int(size.text or 0) for size in page.iterfind("{*}Contents/{*}Size"))
+        if not (token := page.findtext("{*}NextContinuationToken")):
+            return total
+        query["continuation-token"] = token

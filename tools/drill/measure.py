@@ -4,20 +4,19 @@ from dataclasses import dataclass
 
 import dashboard
 from events import Event
+from freshness import Summary
 from on_call import OnCall
-from pipelines import Row
+from pipelines import WrongRows
 from rig import Rig
-
-# The description of each wrong row, by pipeline and key.
-WrongRows = dict[tuple[str, Row], str]
 
 
 @dataclass(frozen=True)
 class Result:
     interventions: list[str]
     wrong_rows: WrongRows
-    longest_pause_seconds: float
+    longest_pause_seconds: float | None
     peak_memory_bytes: int
+    summaries: list[Summary]
 
 
 def measure(rig: Rig, event: Event, already_wrong: WrongRows) -> Result:
@@ -32,11 +31,11 @@ def measure(rig: Rig, event: Event, already_wrong: WrongRows) -> Result:
     rig.feed.set_probing(True)
     on_call.wait_for_output()
 
-    wrong_rows = compare(rig, on_call, already_wrong)
+    wrong_rows = on_call.wrong_rows | (compare(rig, on_call, already_wrong) if rig.outputs else {})
     wrong_answers = {("dashboard", key): description for key, description in rig.dashboard.wrong_answers().items()}
     wrong_rows |= {key: description for key, description in wrong_answers.items() if key not in already_wrong}
-    pause = max(output.longest_pause_seconds for output in rig.outputs.values())
-    return Result(on_call.interventions, wrong_rows, pause, rig.peak_memory_bytes)
+    pause = max((output.longest_pause_seconds for output in rig.outputs.values()), default=None)
+    return Result(on_call.interventions, wrong_rows, pause, rig.peak_memory_bytes, on_call.summaries)
 
 
 def compare(rig: Rig, on_call: OnCall, already_wrong: WrongRows) -> WrongRows:

@@ -5,6 +5,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from freshness import Summary
+from pipelines import WrongRows
 from rig import Rig
 from system import becomes_true
 
@@ -16,6 +18,9 @@ class OnCall:
     def __init__(self, rig: Rig) -> None:
         self.rig = rig
         self.interventions: list[str] = []
+        # What an event has found in targets of its own.
+        self.wrong_rows: WrongRows = {}
+        self.summaries: list[Summary] = []
         self.starts: Counter[str] = Counter()
         # The pipelines that fail again whenever they are started. Nothing waits for them.
         self.abandoned: set[str] = set()
@@ -23,7 +28,7 @@ class OnCall:
     def record(self, intervention: str) -> None:
         self.interventions.append(intervention)
         log.warning("%s", intervention)
-        for name in self.rig.outputs:
+        for name in self.rig.statuses():
             log.info("why %s: %s", name, self.rig.get(f"pipelines/{name}/why"))
 
     def start_failed_pipelines(self) -> None:
@@ -37,15 +42,15 @@ class OnCall:
             self.record(f"started {name}, which had failed: {status['error']['detail']}")
             self.rig.command("start", name)
 
-    def watch(self, condition: Callable[[], object]) -> bool:
-        """Waits for a condition, and starts failed pipelines meanwhile. Returns false if the patience runs out."""
+    def watch(self, condition: Callable[[], object], seconds: float | None = None) -> bool:
+        """Waits for a condition, and starts failed pipelines meanwhile. Returns false if `seconds` or the patience run out."""
 
         def check() -> object:
             self.rig.raise_thread_errors()
             self.start_failed_pipelines()
             return condition()
 
-        return becomes_true(check, self.rig.options.patience)
+        return becomes_true(check, self.rig.options.patience if seconds is None else seconds)
 
     def restart_stragglers(self, complaint: str, find_stragglers: Callable[[], set[str]]) -> None:
         """Waits until `find_stragglers` names no pipeline, and restarts those that take too long."""

@@ -12,6 +12,8 @@ from database import changed_lines
 from feed import TOPIC, Order
 
 Row = tuple[object, ...]
+# The description of each wrong row, by pipeline or target, and key.
+WrongRows = dict[tuple[str, Row], str]
 Recomputation = Callable[[list[Order]], Iterable[Row]]
 
 # Kafka's default for `max.message.bytes`. The sinks skip larger rows.
@@ -38,10 +40,8 @@ class Pipeline:
     def topic(self) -> str:
         return f"shop.out.{self.name}"
 
-    def definition(self, properties: dict[str, str], database_url: str) -> str:
-        kafka = "'connector' = 'kafka', 'format' = 'json'" + "".join(
-            f",\n  'properties.{name}' = '{value}'" for name, value in properties.items()
-        )
+    def definition(self, kafka_options: dict[str, str], database_url: str) -> str:
+        kafka = ",\n  ".join(f"'{name}' = '{value}'" for name, value in kafka_options.items())
         columns = [f"{name} {'STRING' if name == 'note' else 'BIGINT'}" for name in self.columns]
         if self.is_upsert:
             columns.append(f"PRIMARY KEY ({', '.join(self.columns[: self.key_length])}) NOT ENFORCED")

@@ -3,6 +3,9 @@
 import json
 import os
 import random
+import shutil
+import sys
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +21,7 @@ from feed import Feed
 from outputs import Output
 from pipelines import PIPELINES, Pipeline
 from servers import PORTS_PER_SERVER, Server
-from system import find_free_ports, repeating, wait_until
+from system import ROOT, find_free_ports, repeating, wait_until
 
 
 @dataclass(frozen=True)
@@ -31,18 +34,30 @@ class Options:
     backlog: int
     memory_limit: str
     patience: int
+    dead_seconds: int
     port: int | None
     keep: bool
 
 
+def install_python_package(folder: Path) -> Path:
+    """Installs the checkout's highwater_sql for the Python sink, and returns its directory. pip would pack the program into it."""
+    packages = folder / "packages"
+    shutil.copytree(ROOT / "python/highwater_sql", packages / "highwater_sql")
+    metadata = packages / "highwater_sql-0.dist-info/METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text("Name: highwater-sql\nVersion: 0\n")
+    return packages
+
+
 class Rig:
-    def __init__(self, options: Options, folder: Path, cleanup: ExitStack) -> None:
+    def __init__(self, options: Options, folder: Path, cleanup: ExitStack, *, has_standing_pipelines: bool) -> None:
         self.options = options
         self.folder = folder
         self.random = random.Random(options.seed)
         port = options.port or find_free_ports(4 * PORTS_PER_SERVER)
 
-        env = {"PATH": os.environ["PATH"], "HOME": str(folder), **cleanup.enter_context(serve_bucket(folder))}
+        self.bucket = cleanup.enter_context(serve_bucket(folder))
+        env = {"PATH": os.environ["PATH"], "HOME": str(folder), "PYTHONPATH": str(install_python_package(folder)), **self.bucket}
         self.brokers = Brokers(folder / "kafka", port)
         cleanup.callback(self.brokers.kill)
         self.brokers.start()
@@ -50,6 +65,7 @@ class Rig:
         acls.grant(self.brokers)
 
         flags = ["--secrets", str(self.credentials.folder), "--slots", "3", "--memory-limit", options.memory_limit]
+        flags += ["--python", sys.executable]
         program = options.program.resolve()
         self.servers = [Server(name, program, folder, port + n * PORTS_PER_SERVER, env, flags) for n, name in enumerate("abc", start=1)]
         for server in self.servers:
@@ -60,12 +76,14 @@ class Rig:
 
         self.feed = Feed(self.brokers, options.seed, options.rate, options.partitions)
         self.database = Database(self.feed)
-        self.outputs = {pipeline.name: Output(self.brokers, pipeline) for pipeline in PIPELINES}
+        self.outputs = {pipeline.name: Output(self.brokers, pipeline) for pipeline in PIPELINES if has_standing_pipelines}
         self.dashboard = Dashboard(self.servers, self.feed, options.seed)
         self.peak_memory_bytes = 0
-        tasks = [(self.feed.send_due_orders, 1.0), (self.database.apply_new_orders, 1.0), (self.sample_memory, 0.5)]
-        tasks.extend((output.read, 0.25) for output in self.outputs.values())
-        tasks.extend((reader.refresh, 2.0) for reader in self.dashboard.readers)
+        tasks: list[tuple[Callable[[], None], float]] = [(self.sample_memory, 0.5)]
+        if has_standing_pipelines:
+            tasks.extend([(self.feed.send_due_orders, 1.0), (self.database.apply_new_orders, 1.0)])
+            tasks.extend((output.read, 0.25) for output in self.outputs.values())
+            tasks.extend((reader.refresh, 2.0) for reader in self.dashboard.readers)
         self.threads = [cleanup.enter_context(repeating(*task)) for task in tasks]
 
     def sample_memory(self) -> None:
@@ -90,10 +108,13 @@ class Rig:
     def statuses(self) -> dict[str, Any]:
         return {status["name"]: status for status in self.get("pipelines") or []}
 
-    def write_definition(self, pipeline: Pipeline) -> Path:
+    def kafka_options(self) -> dict[str, str]:
         properties = {"bootstrap.servers": ",".join(self.brokers.tls_addresses), **self.credentials.properties(as_references=True)}
+        return {"connector": "kafka", "format": "json", **{f"properties.{name}": value for name, value in properties.items()}}
+
+    def write_definition(self, pipeline: Pipeline) -> Path:
         file = self.folder / f"{pipeline.name}.sql"
-        file.write_text(pipeline.definition(properties, self.database.url))
+        file.write_text(pipeline.definition(self.kafka_options(), self.database.url))
         return file
 
     def dry_run(self, pipeline: Pipeline) -> Any:

@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import urllib.request
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -10,10 +9,9 @@ from typing import Any
 import psutil
 
 from bucket import STORE
-from system import DrillError, run, wait_until
+from system import HTTP, DrillError, run, wait_until
 
 PORTS_PER_SERVER = 10
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Server:
@@ -76,6 +74,10 @@ class Server:
     def get(self, path: str) -> Any:
         with HTTP.open(f"{self.url}/api/v1/{path}", timeout=30) as response:
             return json.load(response)
+
+    def metrics(self) -> str:
+        with HTTP.open(f"{self.url}/metrics", timeout=30) as response:
+            return str(response.read().decode())
 
     def command(self, *arguments: object) -> str:
         return run(self.program, *arguments, "--server", self.url, cwd=self.folder, env=self.env)
