@@ -41,6 +41,12 @@ impl Deliveries {
         slow.filter(|queue| queue.sinks.iter().all(|id| eligible(*id))).flat_map(|queue| queue.sinks.clone()).collect()
     }
 
+    /// True if a checkpoint that was committed by the time `until` still waits at the time `now`, but too briefly to make its sink slow.
+    pub fn may_prove_slow(&self, until: Duration, now: Duration) -> bool {
+        let is_young = |since: Duration| since <= until && now < since + SLOW_AFTER;
+        self.queues.borrow().iter().any(|queue| queue.waiting_since().is_some_and(is_young))
+    }
+
     pub fn leave(&self, sinks: &BTreeSet<StepId>) {
         self.left.borrow_mut().clone_from(sinks);
     }

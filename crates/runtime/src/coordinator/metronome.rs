@@ -117,6 +117,8 @@ pub(super) struct Metronome {
     stop_condition: StopCondition,
     /// When `epoch` has begun, by the monotonic clock.
     ticked_at: Duration,
+    /// When the request to stop was first seen.
+    stopping_since: Option<Duration>,
     /// The epochs that have ended and that the sinks have not finished, each with the time of its end.
     in_flight: VecDeque<(Epoch, Duration)>,
     /// The time that the last finished epoch has taken from its end through the sinks.
@@ -141,6 +143,7 @@ impl Metronome {
             schedule: CheckpointSchedule::new(local),
             stop_condition: StopCondition::default(),
             ticked_at: local.context.clock.monotonic(),
+            stopping_since: None,
             in_flight: VecDeque::new(),
             latency: Duration::ZERO,
         })
@@ -171,7 +174,11 @@ impl Metronome {
         self.admit_follower();
         self.assign_splits()?;
         self.on_finished(unfinished);
-        if self.local.control.stopping() && self.stop_condition.is_met(self.epoch, &self.local, &self.coordinator) {
+        let is_undecided = self.awaits_targets();
+        if self.local.control.stopping()
+            && !is_undecided
+            && self.stop_condition.is_met(self.epoch, &self.local, &self.coordinator)
+        {
             self.broadcast(Order::Stop { drain: self.local.control.draining(), left: self.sinks_to_leave() });
             return Ok(Next::Never);
         }
@@ -188,7 +195,17 @@ impl Metronome {
         // The sources of other workers cannot wake the metronome when they run out of memory. All else that it waits for can.
         let in_flight = &self.local.budget.in_flight;
         let is_filling = in_flight.used() > in_flight.limit() / 16;
-        Ok(if is_filling { Next::Poll(until_tick) } else { Next::Rest(until_tick) })
+        Ok(if is_filling || is_undecided { Next::Poll(until_tick) } else { Next::Rest(until_tick) })
+    }
+
+    /// True while a stop for a successor has to wait until each target has either taken its checkpoints or proven slow.
+    fn awaits_targets(&mut self) -> bool {
+        let Local { control, deliveries, .. } = &self.local;
+        if !control.stopping() || control.draining() || lock(&control.handover().successor).is_none() {
+            return false;
+        }
+        let now = self.now();
+        deliveries.may_prove_slow(*self.stopping_since.get_or_insert(now), now)
     }
 
     /// The slow sinks whose backlog the successor of this run can publish, if one is announced.
