@@ -12,7 +12,7 @@ use highwater_connector::request_size::RequestSize;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use watch::{Activity, Lock};
 
@@ -114,6 +114,8 @@ pub struct Definition {
     pub alterer: Option<Alterer>,
     /// The number of rows that the table takes in one request.
     pub request_size: RequestSize,
+    /// The number of requests that it has taken, or that were halved. Either shows that a long transaction is advancing.
+    pub answers: AtomicU64,
     /// True for the copy of a mirror.
     pub is_copy: AtomicBool,
     /// True if an earlier run has written the table.

@@ -71,6 +71,7 @@ impl TableSink {
             creation: alterer.as_ref().map(|alterer| Arc::clone(&alterer.wanted)),
             alterer,
             request_size: RequestSize::new(usize::MAX),
+            answers: 0.into(),
             is_copy: false.into(),
             is_resumed: false.into(),
         };
@@ -160,6 +161,10 @@ impl Staging for TableSink {
 
     fn watches_marker(&self) -> bool {
         true
+    }
+
+    fn acknowledgements(&self) -> u64 {
+        self.definition.answers.load(Ordering::Relaxed)
     }
 
     fn expect_target(&self) {

@@ -26,6 +26,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::info;
 
@@ -386,6 +387,9 @@ pub(super) fn attempt(
 
     let rows = writes.iter().map(|write| write.rows.num_rows()).sum();
     let is_cancelled = applied.as_ref().is_err_and(|error| connection.is_cancelled(error));
+    if let Some(table) = table.filter(|_| applied.is_ok() || (is_cancelled && took.is_some())) {
+        table.answers.fetch_add(1, Ordering::Relaxed);
+    }
     if let Some((table, took)) = table.zip(took) {
         let size = &table.request_size;
         if is_cancelled || took >= SLOW_REQUEST {

@@ -65,6 +65,8 @@ pub(crate) struct Account {
     /// The skipped rows that are still among the `sealed` ones.
     skipped_sealed: u64,
     other_copy_seen: Option<Micros>,
+    /// True until the rows that an earlier run has left are entered. A follower learns them when it takes over.
+    pub is_incomplete: bool,
 }
 
 impl Account {

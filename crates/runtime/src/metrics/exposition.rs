@@ -313,8 +313,9 @@ impl Collector for Pipeline {
                         Read::Time(cell) => count(&mut one, &(cell(cells).load(Relaxed) as f64 / 1e9))?,
                         Read::Gauge(gauge) => gauge(cells, wall).map_or(Ok(()), |value| one.encode_gauge(&value))?,
                         Read::Delivery(rows) => count(&mut one, &rows(cells.delivery()))?,
-                        // The rows that an earlier run has left are known only after the restore.
-                        Read::Waiting(_) | Read::Overdue if self.0.is_starting(self.0.first + place) => {}
+                        // The rows that an earlier run has left are known only after the restore, or the takeover.
+                        Read::Waiting(_) | Read::Overdue
+                            if self.0.is_starting(self.0.first + place) || cells.account().is_incomplete => {}
                         Read::Waiting(gauge) => one.encode_gauge(&gauge(cells.delivery(), wall))?,
                         Read::Overdue => one.encode_gauge(&self.overdue_seconds(step, cells.delivery(), wall))?,
                     }

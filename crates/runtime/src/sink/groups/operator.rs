@@ -45,6 +45,7 @@ pub fn publish_group(
             has_new_outputs: true,
             delivered: None,
             first_untaken: None,
+            acknowledgements: 0,
         };
         adapter.measure_backlog();
         vec![Driver::new(adapter, GroupTarget::new(Arc::clone(&shards)), &shards.ids(), setup, inheritance)]
@@ -65,6 +66,8 @@ struct GroupAdapter {
     has_new_outputs: bool,
     delivered: Option<Epoch>,
     first_untaken: Option<Epoch>,
+    /// The sum of the members' acknowledgements at the last turn.
+    acknowledgements: u64,
 }
 
 impl Adapter for GroupAdapter {
@@ -97,7 +100,10 @@ impl Adapter for GroupAdapter {
     }
 
     fn take_has_advanced(&mut self) -> bool {
-        self.shards.has_advanced.swap(false, Ordering::Relaxed)
+        let stagings = self.shards.members.iter().filter_map(|member| member.sink.staging());
+        let count = stagings.map(|staging| staging.acknowledgements()).sum();
+        let has_read = self.shards.has_advanced.swap(false, Ordering::Relaxed);
+        std::mem::replace(&mut self.acknowledgements, count) != count || has_read
     }
 }
 

@@ -80,7 +80,8 @@ impl GroupTarget {
             shards,
             outputs: Outputs::default(),
             delivered: None,
-            merged_bytes: MERGED_BYTES_MAX,
+            // The first transaction shows how fast the target is.
+            merged_bytes: 1,
             publisher: None,
         }
     }

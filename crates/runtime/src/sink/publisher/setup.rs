@@ -4,6 +4,7 @@ use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::metrics::account::Arrivals;
 use crate::state::step_checkpoint::SharedOutbox;
+use highwater_connector::Delivery;
 use highwater_plan::StepId;
 use highwater_start::inheritance::Inheritance;
 use std::cell::OnceCell;
@@ -23,7 +24,14 @@ pub struct Setup {
 impl Setup {
     pub fn new(local: &Local, checkpoints: &Arc<Checkpoints>, outboxes: BTreeMap<StepId, SharedOutbox>) -> Rc<Self> {
         let checkpoints = Arc::clone(checkpoints);
-        Rc::new(Setup { local: local.clone(), checkpoints, outboxes, inheritance: OnceCell::new() })
+        let setup = Setup { local: local.clone(), checkpoints, outboxes, inheritance: OnceCell::new() };
+        setup.set_accounts_incomplete(true);
+        Rc::new(setup)
+    }
+
+    fn set_accounts_incomplete(&self, is_incomplete: bool) {
+        let staged = self.local.plan.sinks().filter(|(_, sink)| sink.delivery == Delivery::ExactlyOnce);
+        staged.for_each(|(id, _)| self.local.counters(id).account().is_incomplete = is_incomplete);
     }
 
     /// `None` in a follower, until it takes over. The first answer also enters the inherited rows into this worker's accounts.
@@ -36,6 +44,7 @@ impl Setup {
                 let arrivals = Arrivals { rows: rows.rows, since: rows.since };
                 ids.get(&rows.step).inspect(|id| self.local.counters(**id).account().insert(rows.epoch, arrivals));
             }
+            self.set_accounts_incomplete(false);
             _ = self.inheritance.set(inheritance);
         }
         self.inheritance.get().map(Rc::as_ref)
