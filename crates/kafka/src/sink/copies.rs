@@ -131,8 +131,8 @@ impl OtherCopies {
                     self.found.extend(marker);
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => is_complete = true,
-                Some(Err(error)) => return Err(failed(error)),
-                None => {}
+                // The consumer's group is never joined, so a user who may not describe it can read all the same.
+                Some(Err(_)) | None => read.consumer.context().check()?,
             }
         }
         if !is_complete && until > read.deadline {
