@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Limit for committed records in memory that wait to be published, in bytes. Above it a sink accepts no further epoch.
+/// Limit for committed records that wait to be published, in bytes. Above it a sink accepts no further epoch.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// Limit for the number of parts that are being written. Above it a sink accepts no further epoch.
@@ -110,8 +110,7 @@ impl StepCheckpointer {
         let Some(outbox) = &self.outbox else { return Ok(false) };
         let mut outbox = outbox.borrow_mut();
         outbox.collect()?;
-        let is_full = outbox.is_backlog_full || outbox.committed_bytes > outbox.waiting_bytes_max();
-        Ok((is_full && !is_stopping) || outbox.parts.in_flight() > PARTS_MAX)
+        Ok((outbox.is_full() && !is_stopping) || outbox.parts.in_flight() > PARTS_MAX)
     }
 }
 
@@ -126,6 +125,8 @@ pub struct Outbox {
     waiting: VecDeque<Staged>,
     /// Memory of records whose checkpoint is committed, in bytes.
     committed_bytes: usize,
+    /// The memory that further committed records took before they were left to the store.
+    evicted_bytes: usize,
     /// Memory of the records that the sink still holds for the next checkpoint, in bytes.
     open_bytes: usize,
     memory: Reservation,
@@ -168,6 +169,8 @@ pub struct Staged {
     due: usize,
     committed: bool,
     bytes: usize,
+    /// The memory that its records took, if they were evicted.
+    evicted_bytes: usize,
     /// The rows from which the records were made.
     arrivals: Option<Arrivals>,
 }
@@ -179,6 +182,7 @@ impl Outbox {
             shard,
             waiting: VecDeque::new(),
             committed_bytes: 0,
+            evicted_bytes: 0,
             open_bytes: 0,
             memory,
             published: BTreeMap::new(),
@@ -202,6 +206,12 @@ impl Outbox {
 
     fn waiting_bytes_max(&self) -> usize {
         WAITING_BYTES_MAX.min(self.memory.fair_share() as usize / 2)
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_backlog_full
+            || self.committed_bytes > self.waiting_bytes_max()
+            || self.committed_bytes + self.evicted_bytes > WAITING_BYTES_MAX
     }
 
     /// The memory of the cached parts, and of the checkpoints that are not published yet.
@@ -296,11 +306,17 @@ impl Outbox {
         }
     }
 
-    /// Records that all checkpoints up to `epoch` are committed.
+    /// Records that all checkpoints up to `epoch` are committed. A long backlog is left to the store, so that a small memory limit does not
+    /// stop checkpoints.
     pub fn committed(&mut self, epoch: Epoch) {
+        let cached_max = self.waiting_bytes_max() / 2;
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch <= epoch && !staged.committed) {
             staged.committed = true;
+            if self.committed_bytes > 0 && self.committed_bytes + staged.bytes > cached_max && staged.is_stored() {
+                *staged = Staged { bytes: 0, evicted_bytes: staged.bytes, ..staged.kept() };
+            }
             self.committed_bytes += staged.bytes;
+            self.evicted_bytes += staged.evicted_bytes;
         }
     }
 
@@ -316,7 +332,9 @@ impl Outbox {
 
     /// The next committed checkpoint to publish, unless it is after `epoch`.
     pub fn next_until(&mut self, epoch: Epoch) -> Option<Staged> {
-        self.waiting.pop_front_if(|staged| staged.committed && staged.epoch <= epoch)
+        let staged = self.waiting.pop_front_if(|staged| staged.committed && staged.epoch <= epoch)?;
+        self.evicted_bytes -= staged.evicted_bytes;
+        Some(staged)
     }
 
     /// Records that this many bytes of records, which [`Outbox::next_until`] returned, are no longer in memory.
@@ -386,4 +404,38 @@ fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
     let of_shard =
         |section: &SectionInfo| section.kind == SectionKind::Output && section.step == step && section.table == shard;
     object.sections.iter().any(of_shard)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::process::budget::Budget;
+    use crate::process::io_thread::Offload;
+    use arrow::array::{ArrayRef, Int64Array};
+    use highwater_plan::Settings;
+
+    #[test]
+    fn a_backlog_beyond_the_memory_budget_is_left_to_the_store() {
+        let offload = Offload::Inline(Arc::new(|| 0));
+        let settings = Settings { memory_limit: Some(256 << 20), ..Settings::default() };
+        let budget = Budget::of(&settings, 1, &offload).unwrap();
+        let parts = IoThread::start("parts", &offload, |_| Ok(ObjectRef::default())).unwrap();
+        let mut outbox = Outbox::new(0, Arc::new(StepCounters::new()), parts, usize::MAX, budget.staged.reserve());
+        let records = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![0; 1 << 16])) as ArrayRef)]).unwrap();
+
+        let mut checkpoints = 0;
+        while !outbox.is_full() {
+            outbox.stage(checkpoints, vec![records.clone()]);
+            outbox.stored(&ObjectRef { epoch: checkpoints, ..ObjectRef::default() });
+            outbox.committed(checkpoints);
+            checkpoints += 1;
+        }
+        assert_eq!(checkpoints as usize, WAITING_BYTES_MAX / memory_of(&[records]) + 1);
+        assert!(outbox.held_bytes() < 32 << 20);
+
+        // Each checkpoint is read either from memory or from the store.
+        let sources = |staged: Staged| staged.objects().count() + usize::from(staged.records.is_some());
+        let taken = Vec::from_iter(std::iter::from_fn(|| outbox.next_until(Epoch::MAX)).map(sources));
+        assert_eq!((taken, outbox.evicted_bytes), (vec![1; checkpoints as usize], 0));
+    }
 }
