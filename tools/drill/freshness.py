@@ -80,7 +80,9 @@ def compare(samples: list[Sample], produced_at: list[float]) -> Freshness | None
         ages = [age(other.first_missing, sample.at) - unread_seconds(other.first_missing, sample.at) for other in (before, sample, after)]
         # A row that has been read is committed only with the next checkpoint.
         later = samples[min(bisect_left(samples, sample.at + TOLERANCE_SECONDS, key=lambda other: other.at), len(samples) - 1)]
-        rows = (before.read - after.delivered, min(later.read, after.produced) - before.delivered)
+        # The rows of a checkpoint count as waiting until the target has the last of them.
+        complete = max((other.read for other in samples if other.read <= before.first_missing), default=0)
+        rows = (before.read - after.delivered, min(later.read, after.produced) - complete)
         # If the target has moved on meanwhile, the report may be of the later state.
         row = after.first_missing
         found.append(
