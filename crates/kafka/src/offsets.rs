@@ -97,9 +97,14 @@ pub(crate) fn offsets(
         return Ok(BTreeMap::new());
     }
     let found = consumer.offsets_for_times(requested, REQUEST_TIMEOUT).map_err(failed)?;
-    let known = found.elements().into_iter().filter_map(|entry| match entry.offset() {
-        Offset::Offset(offset) => Some((entry.partition(), offset)),
+    Ok(known_offsets(&found).into_iter().map(|((_, partition), offset)| (partition, offset)).collect())
+}
+
+/// The offsets in a ListOffsets `response`, by topic and partition. Partitions without one are left out.
+pub(crate) fn known_offsets(response: &TopicPartitionList) -> Vec<((String, i32), i64)> {
+    let known = response.elements().into_iter().filter_map(|entry| match entry.offset() {
+        Offset::Offset(offset) => Some(((entry.topic().to_owned(), entry.partition()), offset)),
         _ => None,
     });
-    Ok(known.collect())
+    known.collect()
 }

@@ -108,9 +108,7 @@ pub struct Definition {
     pub key: Vec<usize>,
     /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
     pub records: SchemaRef,
-    /// Set if a missing table is created.
-    pub creation: Option<Arc<Creation>>,
-    /// Set with `creation`: a sink that may create its table may also alter it.
+    /// Set if the sink may create and alter its table.
     pub alterer: Option<Alterer>,
     /// The number of rows that the table takes in one request.
     pub request_size: RequestSize,
@@ -123,6 +121,11 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// The columns with which a missing table is created, if it may be.
+    pub fn creation(&self) -> Option<&Creation> {
+        Some(&self.alterer.as_ref()?.wanted)
+    }
+
     /// Refuses `rows` that the columns of `target` cannot hold.
     pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
         target.mapping.check(rows, |error, column| advise_widening(error, &target.name, &target.mapping, column))?;
@@ -131,7 +134,7 @@ impl Definition {
 
     /// Fails if the table is missing although it was created before.
     pub fn expect_not_dropped(&self, is_missing: bool) -> Result<()> {
-        self.creation.iter().filter(|_| is_missing).try_for_each(|creation| creation.expect_new())
+        self.creation().filter(|_| is_missing).map_or(Ok(()), Creation::expect_new)
     }
 
     /// True if a run can start although the table is unusable because of `error`. A mistake in a new mirror has to fail at once.

@@ -84,7 +84,7 @@ impl Records {
 pub(super) fn conform(staged: &Batch, table: &Definition, refuses_renames: bool) -> Result<Batch> {
     let fields = table.records.fields();
     // A table that a person maintains has had its columns renamed if their number is the same.
-    let is_by_position = table.creation.is_none() && !refuses_renames && fields.len() == staged.num_columns();
+    let is_by_position = table.creation().is_none() && !refuses_renames && fields.len() == staged.num_columns();
     let has_lost_column = || staged.schema_ref().fields().iter().any(|old| fields.find(old.name()).is_none());
     let column = |(index, field): (usize, &FieldRef)| {
         let changed = || Error::data(format!("column \"{}\" has changed since the row was staged", field.name()));

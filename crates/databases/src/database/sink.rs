@@ -68,7 +68,6 @@ impl TableSink {
             schema: Arc::clone(&table.schema),
             key: table.primary_key.clone(),
             records: Arc::new(Schema::new(fields)),
-            creation: alterer.as_ref().map(|alterer| Arc::clone(&alterer.wanted)),
             alterer,
             request_size: RequestSize::new(usize::MAX),
             answers: 0.into(),
@@ -169,7 +168,7 @@ impl Staging for TableSink {
 
     fn expect_target(&self) {
         self.definition.is_resumed.store(true, Ordering::Relaxed);
-        self.definition.creation.iter().for_each(|creation| creation.note_existing());
+        self.definition.creation().iter().for_each(|creation| creation.note_existing());
     }
 
     fn records(&self) -> SchemaRef {

@@ -79,7 +79,7 @@ impl Tables {
             let targets = watched.end(targets).map_err(|error| error.within(connection.location()))?;
             for ((index, definition), target) in due.into_iter().zip(definitions).zip(targets) {
                 let target = target.map(Arc::new).map_err(|error| error.within(definition.place(connection.as_ref())));
-                definition.creation.iter().filter(|_| target.is_ok()).for_each(|creation| creation.note_existing());
+                definition.creation().iter().filter(|_| target.is_ok()).for_each(|creation| creation.note_existing());
                 let is_aside = target.as_ref().is_err_and(|error| definition.can_start_aside(error));
                 descriptions[index] = Some(Description { target, refreshed_at: is_aside.then(|| clock.monotonic()) });
             }

@@ -23,7 +23,7 @@ pub(super) fn follow_definitions(
     targets: Vec<Result<Target>>,
 ) -> Result<Vec<Result<Target>>> {
     let is_copy = |table: &Definition| table.is_copy.load(Ordering::Relaxed);
-    let needs_comments = tables.iter().any(|table| table.creation.is_some() && !is_copy(table));
+    let needs_comments = tables.iter().any(|table| table.creation().is_some() && !is_copy(table));
     let comments = if needs_comments { connection.comments(tables)? } else { vec![String::new(); tables.len()] };
     let follow = |((table, comment), target): ((&&Definition, String), Result<Target>)| {
         if is_copy(table) { target } else { follow_definition(connection, table, &comment, target?) }
@@ -37,7 +37,7 @@ fn follow_definition(
     comment: &str,
     mut target: Target,
 ) -> Result<Target> {
-    if let Some(creation) = &table.creation {
+    if let Some(creation) = table.creation() {
         let is_marked = comment.contains(COMMENT);
         let is_new = comment.is_empty() && is_as_created(&target.mapping, creation);
         if is_new {
@@ -116,7 +116,7 @@ fn warn_of_narrow_columns(table: &Definition, target: &Target, place: &str) {
     // A type that an option names is narrow on purpose, and MySQL's TEXT is the usual column for any text.
     let is_expected = |index: usize| {
         let column = &mapping.columns[index];
-        let given = table.creation.as_ref().and_then(|creation| creation.type_of(&column.name));
+        let given = table.creation().and_then(|creation| creation.type_of(&column.name));
         column.base.ends_with("text") || given.is_some_and(|given| can_stand_for(&column.type_name, given))
     };
     let unexpected = (0..mapping.columns.len()).filter(|index| !is_expected(*index));

@@ -245,7 +245,7 @@ impl Connection for SinkConnection {
 
     fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
         let (names, creations): (Vec<&str>, Vec<&Creation>) =
-            tables.iter().filter_map(|table| Some((table.name.as_str(), table.creation.as_deref()?))).unzip();
+            tables.iter().filter_map(|table| Some((table.name.as_str(), table.creation()?))).unzip();
         let mut missing = Vec::new();
         for ((name, creation), existing) in names.iter().zip(creations).zip(column_names(&mut self.session, &names)?) {
             if existing.is_empty() {

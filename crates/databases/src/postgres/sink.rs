@@ -118,8 +118,7 @@ impl Connection for SinkConnection {
         let mut columns = self.query_each(COLUMNS, tables)?;
         let mut statements = Vec::new();
         for (table, rows) in tables.iter().zip(&columns) {
-            let Some(creation) = table.creation.as_ref().filter(|_| table.expect_not_dropped(rows.is_empty()).is_ok())
-            else {
+            let Some(creation) = table.creation().filter(|_| table.expect_not_dropped(rows.is_empty()).is_ok()) else {
                 continue;
             };
             let name = TableName::parse(&table.name)?;

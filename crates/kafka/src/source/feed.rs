@@ -6,6 +6,7 @@ use super::prefetch::Prefetch;
 use super::watch::{self, WatchedTopic};
 use crate::config::Connection;
 use crate::consume::SharedConsumer;
+use crate::offsets::known_offsets;
 use highwater_connector::Context;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
@@ -62,12 +63,7 @@ fn list_ends(partitions: &[(String, i32)], consumer: &SharedConsumer) -> Vec<((S
     for (topic, partition) in partitions {
         _ = requested.add_partition_offset(topic, *partition, Offset::End);
     }
-    let Ok(found) = consumer.offsets_for_times(requested, watch::INTERVAL) else { return Vec::new() };
-    let ends = found.elements().into_iter().filter_map(|entry| match entry.offset() {
-        Offset::Offset(end) => Some(((entry.topic().to_owned(), entry.partition()), end)),
-        _ => None,
-    });
-    ends.collect()
+    consumer.offsets_for_times(requested, watch::INTERVAL).map(|found| known_offsets(&found)).unwrap_or_default()
 }
 
 /// Whether the last that a broker has said about a partition is up to date.

@@ -66,7 +66,7 @@ struct GroupAdapter {
     has_new_outputs: bool,
     delivered: Option<Epoch>,
     first_untaken: Option<Epoch>,
-    /// The sum of the members' acknowledgements at the last turn.
+    /// The sum of the members' acknowledgements when they were last asked.
     acknowledgements: u64,
 }
 

@@ -211,10 +211,10 @@ impl<A: Adapter> Driver<A> {
         if self.local.deliveries.is_left(self.shards[0].0) {
             return Ok(Turn::Never);
         }
-        if self.adapter.take_has_advanced() {
-            self.machine.on_advance();
-        }
         if leaves_rest_to_next_run(&self.local) {
+            if self.adapter.take_has_advanced() {
+                self.machine.on_advance();
+            }
             self.machine.on_stopping(now)?;
         }
         if is_last && !self.adapter.is_retiring() {
