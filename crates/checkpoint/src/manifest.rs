@@ -364,13 +364,13 @@ impl Manifest {
         self.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().as_str()
     }
 
-    /// Marks the staged records as published, as they are after a stop, except those of the sinks whose backlog it has `left`. A single file
-    /// is published only at the end of the input.
-    pub fn mark_published(&mut self, left: &BTreeSet<String>) {
+    /// Marks the staged records as published, as they are after a graceful stop. The exceptions are the sinks whose backlog was
+    /// `handed_over` to the next run, and single files, which are published only at the end of the input.
+    pub fn mark_published(&mut self, handed_over: &BTreeSet<String>) {
         let targets = &mut self.targets.present;
         targets
             .iter_mut()
-            .for_each(|(step, target)| target.is_published = !target.waits_for_end && !left.contains(step));
+            .for_each(|(step, target)| target.is_published = !target.waits_for_end && !handed_over.contains(step));
         self.waiting.retain(|rows| !targets.get(&rows.step).is_some_and(|target| target.is_published));
     }
 

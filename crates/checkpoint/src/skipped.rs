@@ -1,4 +1,5 @@
-//! Committed records that a target has refused, and that were left out. They wait here until a run has made dead letters of them.
+//! Records that a target has rejected and `--skip-refused` has dropped. They stay in the store until a run has written them to the dead
+//! letter table.
 
 use crate::seal::{checksum, seal, unseal};
 use crate::store::Store;

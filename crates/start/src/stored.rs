@@ -67,7 +67,7 @@ impl Stored {
     }
 
     /// Lets a deliberate start from an earlier point begin after all markers, even one that was found `ahead` of the store's log. Only a
-    /// checkpoint that was taken in the shadow of that marker stays in doubt.
+    /// checkpoint whose unchecked range begins at or before that marker stays unchecked.
     fn pass_markers(&mut self, ahead: Option<Epoch>) {
         self.next_epoch = self.next_epoch.max(ahead.map_or(0, |marker| marker + 1));
         for sink in self.checkpoint.iter_mut().flat_map(|manifest| &mut manifest.sinks) {

@@ -131,10 +131,10 @@ fn keeps_python_results(plan: &Plan) -> bool {
 /// Prints how much log the replication slots of a pipeline hold.
 pub fn retained_logs(definition: &Definition, connectors: &dyn Connectors) -> Result<()> {
     watch_supervisor()?;
-    // Only addresses and credentials are needed, and reading the catalog of a large mirror each minute would be costly.
-    let reduced = Choices { omits_mirrored_tables: true, ..Choices::default() };
+    // This runs every minute and needs only connection options, so planning skips the catalog scan for a mirror's tables.
+    let without_tables = Choices { omits_mirrored_tables: true, ..Choices::default() };
     let with_stored_choices = |_| definition.planned_to_manage(connectors).map(|planned| planned.plan);
-    let plan = definition.plan_with(&reduced, connectors).or_else(with_stored_choices)?;
+    let plan = definition.plan_with(&without_tables, connectors).or_else(with_stored_choices)?;
     let location =
         plan.settings.checkpoint_store.as_ref().ok_or_else(|| Error::invalid("the pipeline has no checkpoints"))?;
     let logs = highwater_runtime::retained_logs(&plan, &Store::existing(location, &plan.settings.name)?)?;

@@ -40,7 +40,7 @@ impl Machine {
         samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     }
 
-    /// Waits until `command` prints a line whose words match `pattern`, in which `*` stands for any text.
+    /// Waits until `command` prints a line that matches the glob `pattern`. Runs of blanks count as one.
     fn wait_for_line(&self, command: &[&str], pattern: &str) {
         let matcher = glob::Pattern::new(pattern).unwrap();
         wait_for(pattern, || {

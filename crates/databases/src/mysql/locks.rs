@@ -62,7 +62,7 @@ fn ask<T: mysql::prelude::FromRow>(probe: &mut Session, query: &str, id: u64) ->
     probe.query(&query.replace("{id}", &id.to_string()), ()).ok()?.pop()
 }
 
-/// The lock for which the connection `waiter` waits.
+/// The lock that blocks the connection `waiter`, if any.
 pub(super) fn find(probe: &mut Session, waiter: &str) -> Result<Option<Lock>> {
     let Some((waiter, state)) = state(probe, waiter)? else { return Ok(None) };
     let holders = if state.is_some_and(|state| state.starts_with("Waiting for") && state.ends_with("lock")) {

@@ -57,9 +57,9 @@ pub(super) struct Buffer {
     pub(super) next: i64,
     /// The highest end of the partition that a broker has reported.
     high: Option<i64>,
-    /// The end that a request has found while the partition was not being read. It only serves to report the lag.
+    /// The end offset from a ListOffsets request while the partition was not being polled. It only serves to report the lag.
     pub(super) listed_end: Option<i64>,
-    /// True if its split has asked for records since the last [`Buffer::take_is_neglected`].
+    /// True if its split has asked for records since the last [`Buffer::take_is_unpolled`].
     pub(super) was_polled: bool,
     /// True if the broker has nothing to give at the moment, whatever the lag: it is down, or a transaction is open.
     pub(super) is_drained: bool,
@@ -100,9 +100,9 @@ impl Buffer {
         self.high
     }
 
-    /// True if it has records that its split has not asked for since the last call. Fetching soon stops then, and with it the news of the
-    /// partition's end.
-    pub(super) fn take_is_neglected(&mut self) -> bool {
+    /// True if it has unread records, and its split has not polled since the last call. The consumer's queue then fills, fetching stops,
+    /// and the high watermark goes stale.
+    pub(super) fn take_is_unpolled(&mut self) -> bool {
         let has_records = !self.chunks.is_empty() || self.high() > Some(self.next);
         !std::mem::take(&mut self.was_polled) && has_records && self.end.is_none()
     }

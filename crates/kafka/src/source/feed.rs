@@ -39,10 +39,10 @@ impl Fetcher {
                 let unused = lock(&fetcher.prefetch).take_unused();
                 let consumer = Arc::clone(lock(&fetcher.prefetch).live_consumer());
                 let topics: Vec<_> = lock(&fetcher.topics).iter().filter_map(Weak::upgrade).collect();
-                let neglected = lock(&fetcher.prefetch).take_neglected();
+                let unpolled = lock(&fetcher.prefetch).take_unpolled();
                 drop((fetcher, unused));
                 watch::check(&topics, &consumer, clock.as_ref());
-                let ends = list_ends(&neglected, &consumer);
+                let ends = list_ends(&unpolled, &consumer);
                 let Some(fetcher) = weak.upgrade() else { return };
                 ends.iter().for_each(|(partition, end)| lock(&fetcher.prefetch).set_listed_end(partition, *end));
             }

@@ -248,9 +248,9 @@ impl Prefetch {
     }
 
     /// The partitions whose splits have left records unread since the last call.
-    pub(super) fn take_neglected(&mut self) -> Vec<(String, i32)> {
-        let neglected = |buffer: &mut Buffer| buffer.take_is_neglected().then(|| buffer.partition.clone());
-        self.buffers.iter_mut().filter_map(neglected).collect()
+    pub(super) fn take_unpolled(&mut self) -> Vec<(String, i32)> {
+        let unpolled = |buffer: &mut Buffer| buffer.take_is_unpolled().then(|| buffer.partition.clone());
+        self.buffers.iter_mut().filter_map(unpolled).collect()
     }
 
     pub(super) fn set_listed_end(&mut self, partition: &(String, i32), end: i64) {

@@ -56,7 +56,7 @@ struct Backlog {
     work: Option<Work>,
 }
 
-/// The measurement of a stretch of time in which the target is at work without a break.
+/// The target's throughput during one busy period.
 struct Work {
     since: Duration,
     /// When the target last took a checkpoint.

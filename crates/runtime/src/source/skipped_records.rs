@@ -1,4 +1,4 @@
-//! Makes dead letters of the records that a sink has [skipped](highwater_checkpoint::skipped).
+//! Writes to the dead letter table the records that a sink has [skipped](highwater_checkpoint::skipped).
 //!
 //! Their epochs are long over, so their source emits them in its open one, on worker 0. They are deleted from the store once that is
 //! committed. After a crash in between they become dead letters again.
@@ -17,8 +17,8 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
 
-/// The time between two looks at the store, while the run may skip records. Any other run looks once.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which a run with `--skip-refused` polls the store. Any other run lists it once.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 enum Job {
     List,
@@ -30,7 +30,7 @@ type Found = Vec<(String, SkippedRecords)>;
 /// Fetches the skipped records for all sources of a worker.
 pub struct SkippedLetters {
     thread: Rc<RefCell<IoThread<Job, Result<Found>>>>,
-    next_look: Duration,
+    next_poll: Duration,
     found: Found,
 }
 
@@ -49,7 +49,7 @@ impl SkippedLetters {
             Job::Delete(path) => store.delete(&path).inspect(|()| _ = fetched.remove(&path)).map(|()| Vec::new()),
         };
         let thread = IoThread::on_thread(SharedThread::new("skipped"), &checkpoints.offload, work);
-        Some(SkippedLetters { thread: Rc::new(RefCell::new(thread)), next_look: Duration::ZERO, found: Vec::new() })
+        Some(SkippedLetters { thread: Rc::new(RefCell::new(thread)), next_poll: Duration::ZERO, found: Vec::new() })
     }
 
     /// The bad records that the source of `table` is to emit in `epoch`.
@@ -60,7 +60,7 @@ impl SkippedLetters {
         acknowledgements: &Acknowledgements,
         local: &Local,
     ) -> Result<Vec<Refused>> {
-        self.look(local)?;
+        self.poll(local)?;
         let mut refused = Vec::new();
         for (path, skipped) in self.found.extract_if(.., |(_, skipped)| skipped.source == table) {
             let origin = Origin { place: skipped.place, ..Origin::default() };
@@ -75,7 +75,7 @@ impl SkippedLetters {
         Ok(refused)
     }
 
-    fn look(&mut self, local: &Local) -> Result<()> {
+    fn poll(&mut self, local: &Local) -> Result<()> {
         let now = local.context.clock.monotonic();
         let mut thread = self.thread.borrow_mut();
         while let Some(found) = thread.poll()? {
@@ -83,13 +83,13 @@ impl SkippedLetters {
                 Ok(found) => self.found.extend(found),
                 Err(error) => {
                     warn!(%error, "cannot move skipped records to their dead letters now");
-                    self.next_look = now + LOOK_INTERVAL;
+                    self.next_poll = now + POLL_INTERVAL;
                 }
             }
         }
-        if now >= self.next_look && thread.in_flight() == 0 {
+        if now >= self.next_poll && thread.in_flight() == 0 {
             thread.submit(Job::List);
-            self.next_look = if local.beginning().skip_refused { now + LOOK_INTERVAL } else { Duration::MAX };
+            self.next_poll = if local.beginning().skip_refused { now + POLL_INTERVAL } else { Duration::MAX };
         }
         Ok(())
     }

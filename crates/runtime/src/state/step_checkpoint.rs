@@ -125,7 +125,7 @@ pub struct Outbox {
     waiting: VecDeque<Staged>,
     /// Memory of records whose checkpoint is committed, in bytes.
     committed_bytes: usize,
-    /// The memory that further committed records took before they were left to the store.
+    /// Size of the committed records that were evicted from memory, in bytes. They are read back from the store.
     evicted_bytes: usize,
     /// Memory of the records that the sink still holds for the next checkpoint, in bytes.
     open_bytes: usize,
@@ -306,8 +306,8 @@ impl Outbox {
         }
     }
 
-    /// Records that all checkpoints up to `epoch` are committed. A long backlog is left to the store, so that a small memory limit does not
-    /// stop checkpoints.
+    /// Records that all checkpoints up to `epoch` are committed. A long backlog is evicted from memory, so that a small memory limit does
+    /// not stop checkpoints.
     pub fn committed(&mut self, epoch: Epoch) {
         let cached_max = self.waiting_bytes_max() / 2;
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch <= epoch && !staged.committed) {
@@ -433,9 +433,9 @@ mod tests {
         assert_eq!(checkpoints as usize, WAITING_BYTES_MAX / memory_of(&[records]) + 1);
         assert!(outbox.held_bytes() < 32 << 20);
 
-        // Each checkpoint is read either from memory or from the store.
-        let sources = |staged: Staged| staged.objects().count() + usize::from(staged.records.is_some());
-        let taken = Vec::from_iter(std::iter::from_fn(|| outbox.next_until(Epoch::MAX)).map(sources));
+        // Each checkpoint has exactly one copy to read: its batches in memory, or its object in the store.
+        let copies = |staged: Staged| staged.objects().count() + usize::from(staged.records.is_some());
+        let taken = Vec::from_iter(std::iter::from_fn(|| outbox.next_until(Epoch::MAX)).map(copies));
         assert_eq!((taken, outbox.evicted_bytes), (vec![1; checkpoints as usize], 0));
     }
 }

@@ -45,7 +45,7 @@ pub struct Point {
     pub written: Option<f64>,
     /// Rate of the rows that have become visible in targets and materialized views
     pub delivered: Option<f64>,
-    /// Rate of the rows that targets have refused, and that were skipped
+    /// Rate of the rows that targets have rejected and --skip-refused has dropped
     pub skipped: Option<f64>,
     /// Rate of late rows
     pub late: Option<f64>,

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, Once, Weak};
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// The interval between two looks, and the age from which an operation is looked at.
+/// The polling interval, and the age from which an operation is checked for lock waits.
 const INTERVAL: Duration = Duration::from_secs(1);
 const WATCHED_AGE: Duration = Duration::from_secs(2);
 
@@ -70,7 +70,7 @@ struct Operation {
     tables: Vec<Arc<Definition>>,
     clock: Arc<dyn Clock>,
     since: Duration,
-    /// The start of the request with rows that is running.
+    /// The start time of the write request in flight.
     request_since: Option<Duration>,
     /// True if a lock was reported during that request.
     has_waited: bool,
@@ -84,7 +84,7 @@ impl Activity {
         Arc::new(Activity { session, operation: Mutex::new(None) })
     }
 
-    /// Runs a `request` with rows. Also returns the time that it has taken, unless it has waited for a lock.
+    /// Runs a write `request`, and returns its result and its latency. The latency is `None` if it was blocked by a lock.
     pub(crate) fn timed<T>(&self, request: impl FnOnce() -> T) -> (T, Option<Duration>) {
         if let Some(operation) = &mut *lock(&self.operation) {
             operation.request_since = Some(operation.clock.monotonic());

@@ -166,9 +166,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// Looks for another copy of the pipeline among the markers that `read` returns, unless that was done a moment ago.
-    pub fn watch_other_copies(&mut self, read: impl FnOnce() -> Vec<(ShardName, Epoch)>) {
-        let tables = self.other_copies.look(self.context.clock.monotonic(), read);
+    /// Detects another copy of the pipeline from the markers that `read` fetches from the target. Calls of `read` are rate-limited.
+    pub fn detect_other_copies(&mut self, read: impl FnOnce() -> Vec<(ShardName, Epoch)>) {
+        let tables = self.other_copies.poll(self.context.clock.monotonic(), read);
         let shards = self.names.iter().enumerate().filter(|(_, name)| tables.contains(&name.table));
         self.findings.other_copies.extend(shards.map(|(index, _)| index));
     }

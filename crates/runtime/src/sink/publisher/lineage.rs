@@ -1,6 +1,6 @@
 //! Proves that the markers of a target belong to the history of the checkpoint that the run has restored (ADR 74).
 //!
-//! A store that was restored from a backup numbers its checkpoints anew. A marker that its lost future has left would then hide new
+//! A store that was restored from a backup numbers its checkpoints anew. A marker that was written after the backup would then hide new
 //! records. So the first comparison is with the beginning of the run, however many checkpoints were taken while the target did not answer.
 //! Those checkpoints say that it is still to be made, in case the run ends before.
 

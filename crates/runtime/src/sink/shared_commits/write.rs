@@ -62,7 +62,7 @@ impl Adapter for WriteAdapter {
         }
     }
 
-    /// The committer knows that for all shards.
+    /// A writer does not hold the delivery frontier back: the table's committer holds it for all shards.
     fn first_untaken(&self) -> Option<Epoch> {
         None
     }
