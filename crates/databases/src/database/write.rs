@@ -411,9 +411,9 @@ pub(super) fn attempt(
         // Waiting for a lock is an outage.
         Err(error) if is_cancelled && took.is_none() => return Err(error),
         Err(error) if is_cancelled && rows == 1 => {
-            let error = error.about("not even a single row is written in time");
+            let error = error.about("not even a single row is written before the statement times out");
             return Err(
-                error.help("look at the table's triggers and locks, and at the server's timeout for statements")
+                error.help("check the table for slow triggers and for locks; if the server has cancelled it, raise its statement_timeout, or max_statement_time in MariaDB")
             );
         }
         Err(error) if is_cancelled || matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {

@@ -136,12 +136,15 @@ impl EndedAttempt {
         self.definition()?.open_store(&self.name).ok()
     }
 
-    /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was requested.
+    /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was requested. Reports a backlog that the stop has left.
     pub fn saved(&self, store: Option<&Store>, mut ended: Ended) -> Ended {
         // A stop may overtake a restart, for which the process has not waited.
         if !ended.restart && store.is_some_and(|store| has_left_backlog(store).unwrap_or(false)) {
-            let error = Error::unavailable("it has stopped with rows that a slow target has not taken");
-            ended.error = Some(Problem::of(&error.help("`highwater start` writes them; stop it again afterwards")));
+            let error = Error::unavailable(
+                "it has stopped before a slow target took all rows; they are kept in its checkpoint",
+            );
+            let help = format!("to write them, run `highwater start {0}`, and then `highwater stop {0}`", self.name);
+            ended.error = Some(Problem::of(&error.help(help)));
         }
         let wanted = self.pipeline.spec.as_ref().and_then(|recorded| recorded.spec.savepoint.as_deref());
         let (Some(savepoint), Some(store), false) = (wanted, store, ended.restart) else { return ended };
