@@ -12,7 +12,8 @@ control "$what" start
 server=$(PATH=$PATH:/usr/sbin command -v mariadbd) || { echo "mariadbd is missing" >&2; exit 3; }
 base=$(dirname "$(dirname "$server")")
 mkdir -p "$dir"; dir=$(realpath "$dir")
-settings=(--no-defaults --basedir="$base" --datadir="$dir/data" --innodb-log-file-size=16M)
+# A server that starts deletes the temporary tables of any other in the same directory.
+settings=(--no-defaults --basedir="$base" --datadir="$dir/data" --tmpdir="$dir" --innodb-log-file-size=16M)
 [ -d "$dir/data" ] || "$base/bin/mariadb-install-db" "${settings[@]}" --auth-root-authentication-method=normal --skip-test-db --force >"$dir/log" 2>&1 ||
   { cat "$dir/log" >&2; exit 1; }
 

@@ -25,7 +25,7 @@ mysqld=$(command -v mysqld) && ! "$mysqld" --version | grep -q MariaDB || {
 }
 
 mkdir -p "$dir"; cd "$dir"; dir=$PWD
-settings=(--no-defaults --user="$(id -un)" --datadir="$dir/data" --innodb-redo-log-capacity=16M --performance-schema=OFF)
+settings=(--no-defaults --user="$(id -un)" --datadir="$dir/data" --tmpdir="$dir" --innodb-redo-log-capacity=16M --performance-schema=OFF)
 [ -d data ] || "$mysqld" "${settings[@]}" --initialize-insecure 2>log || { cat log >&2; exit 1; }
 for _ in 1 2 3; do
   # the same port again if it was started here before
