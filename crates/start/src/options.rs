@@ -5,6 +5,7 @@ use crate::suspect::Suspect;
 use highwater_checkpoint::log::{Order, Starter};
 use highwater_connector::Releaser;
 use highwater_core::time::{Epoch, Rewind};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The checkpoint that a run begins from.
@@ -36,6 +37,8 @@ pub struct StartOptions {
     pub from_now: bool,
     /// Recomputes all steps that hold rows of a former query, also over append-only input, and corrects their sinks.
     pub recompute: bool,
+    /// The keyed sinks, by their names in SQL, whose targets are replaced by all rows of their queries.
+    pub refill: BTreeSet<String>,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
     /// The rows after which earlier generations died. If set, sources read row by row.

@@ -108,6 +108,9 @@ pub struct Arguments {
     /// Recompute all results of older queries, also over append-only input, and correct their sinks
     #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     recompute: bool,
+    /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
+    #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
+    refill: Vec<String>,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -327,6 +330,7 @@ impl Arguments {
             (self.allow_dropped_state, "--allow-dropped-state"),
             (self.from_now, "--from-now"),
             (self.recompute, "--recompute"),
+            (!self.refill.is_empty(), "--refill"),
             (self.accept_gap, "--accept-gap"),
             (self.skip_refused, "--skip-refused"),
             (self.take_over, "--take-over"),
@@ -391,6 +395,7 @@ impl Arguments {
             accept_gap,
             from_now,
             recompute,
+            refill: self.refill.iter().cloned().collect(),
             skip_refused,
             isolate,
             starter,

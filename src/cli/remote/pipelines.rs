@@ -55,6 +55,9 @@ pub(super) struct FirstStartArguments {
     /// Recompute all results of older queries, also over append-only input, and correct their sinks
     #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     recompute: bool,
+    /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
+    #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
+    refill: Vec<String>,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -74,6 +77,7 @@ impl FirstStartArguments {
             allow_dropped_state: self.allow_dropped_state,
             from_now: self.from_now,
             recompute: self.recompute,
+            refill: self.refill.clone(),
             accept_gap: self.accept_gap,
             skip_refused: self.skip_refused,
             take_over: self.take_over,

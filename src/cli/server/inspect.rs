@@ -63,6 +63,9 @@ pub struct CompareArguments {
     #[arg(long)]
     recompute: bool,
     /// As for `run`
+    #[arg(long, value_name = "TABLE")]
+    refill: Vec<String>,
+    /// As for `run`
     #[arg(long)]
     accept_gap: bool,
     /// The pipeline is running, and will be stopped before the change
@@ -163,7 +166,8 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
         stored.assume_published();
     }
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
-    let options = StartOptions { from, from_now, recompute, accept_gap, drop_state, ..StartOptions::default() };
+    let refill = arguments.refill.iter().cloned().collect();
+    let options = StartOptions { from, from_now, recompute, refill, accept_gap, drop_state, ..StartOptions::default() };
     let context = Context {
         embedded_broker: std::env::var(BROKER_ENV).ok(),
         clock: Arc::new(SystemClock::default()),

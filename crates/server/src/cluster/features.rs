@@ -15,6 +15,7 @@ pub(crate) enum Feature {
     Autoscaling,
     Handover,
     PythonProject,
+    Refill,
     Standby,
     /// Only the nodes of the attempt need it, so no record is refused for it.
     SeveralProcessesPerNode,
@@ -27,6 +28,7 @@ impl Feature {
             Feature::Autoscaling => ("autoscaling", "0.4.0"),
             Feature::Handover => ("a handover", "0.4.0"),
             Feature::PythonProject => ("a Python project", "0.4.0"),
+            Feature::Refill => ("refilling a sink", "0.5.0"),
             Feature::Standby => ("a standby", "0.4.0"),
             Feature::SeveralProcessesPerNode => ("running several processes on a node", "0.4.0"),
         }
@@ -117,6 +119,7 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         allow_dropped_state: _,
         from_now: _,
         recompute: _,
+        refill,
         accept_gap: _,
         skip_refused: _,
         take_over: _,
@@ -124,6 +127,7 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
     let features = [
         autoscale.is_some().then_some(Feature::Autoscaling),
         standby.then_some(Feature::Standby),
+        (!refill.is_empty()).then_some(Feature::Refill),
         keeps.is_some().then_some(Feature::Handover),
     ];
     features.into_iter().flatten().collect()

@@ -647,6 +647,9 @@ pub struct FirstStart {
     /// Steps that hold rows of an older query are computed again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recompute: bool,
+    /// The keyed sinks whose targets are replaced by all rows of their queries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refill: Vec<String>,
     /// Input that is gone may be left out.
     #[serde(default)]
     pub accept_gap: bool,

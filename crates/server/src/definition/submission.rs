@@ -97,6 +97,9 @@ pub struct StartOptions {
     /// Compute the steps again that hold rows of an older query, and correct their tables
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recompute: bool,
+    /// Keyed sinks whose targets are replaced by all rows of their queries. Rows of other writers are deleted
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refill: Vec<String>,
     /// Input that is gone, such as records that a topic has deleted, may be left out
     #[serde(default)]
     pub accept_gap: bool,
@@ -172,6 +175,7 @@ impl StartOptions {
             allow_dropped_state,
             from_now,
             recompute,
+            refill,
             accept_gap,
             skip_refused,
             take_over,
@@ -182,6 +186,9 @@ impl StartOptions {
         if recompute && (from_now || reprocess.is_some()) {
             return Err(Error::invalid("`recompute` cannot be given with `from_now` or `reprocess`"));
         }
+        if !refill.is_empty() && (from_now || reprocess.is_some()) {
+            return Err(Error::invalid("`refill` cannot be given with `from_now` or `reprocess`"));
+        }
         let reprocess =
             reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
         Ok(Some(FirstStart {
@@ -191,6 +198,7 @@ impl StartOptions {
             allow_dropped_state,
             from_now,
             recompute,
+            refill,
             accept_gap,
             skip_refused,
             take_over,

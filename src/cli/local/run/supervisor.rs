@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::thread;
 
 /// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
-const FIRST_START_OPTIONS: [&str; 3] = ["--reprocess", "--from-savepoint", "--fall-back-to"];
+const FIRST_START_OPTIONS: [&str; 4] = ["--reprocess", "--from-savepoint", "--fall-back-to", "--refill"];
 /// Options without a value that only the first generation gets.
 const FIRST_START_FLAGS: [&str; 5] =
     ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute"];

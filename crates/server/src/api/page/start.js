@@ -14,6 +14,12 @@ export const OPTIONS = {
   "--skip-refused": { label: "Skip refused", about: "skip records that a sink's target permanently rejects" },
   "--take-over": { label: "Take over", about: "take it over from another server" },
   "--from-savepoint": { label: "From savepoint", about: "begin at this savepoint", example: "its name, or its URL" },
+  "--refill": {
+    label: "Refill",
+    about: "replace all rows in the targets of these keyed sinks",
+    example: "their names, with commas between them",
+    isList: true,
+  },
   "--reprocess": {
     label: "Reprocess",
     about: "drop all state and read the input again",
@@ -27,7 +33,8 @@ const nameOf = (flag) => flag.slice(2).replaceAll("-", "_");
 /** `options`, as the API takes them, with `flag` set to `value`; false or an empty text leaves it out. */
 export function withOption(options, flag, value) {
   const { [nameOf(flag)]: _, ...others } = options;
-  return value ? { ...others, [nameOf(flag)]: value } : others;
+  const taken = value && OPTIONS[flag]?.isList ? value.split(",").map((name) => name.trim()) : value;
+  return value ? { ...others, [nameOf(flag)]: taken } : others;
 }
 
 /** Moves the focus to the field of `flag`. */
@@ -40,6 +47,6 @@ export const OptionFields = ({ options, change }) =>
     const set = ({ target }) => change(withOption(options, flag, example ? target.value : target.checked));
     const text = html`${label}<span class="soft">: ${about}</span>`;
     return example
-      ? html`<label>${text}<br /><input class="option" name=${flag} value=${value ?? ""} placeholder=${example} onInput=${set} /></label>`
+      ? html`<label>${text}<br /><input class="option" name=${flag} value=${String(value ?? "")} placeholder=${example} onInput=${set} /></label>`
       : html`<label><input type="checkbox" name=${flag} checked=${Boolean(value)} onInput=${set} /> ${text}</label>`;
   });
