@@ -3,7 +3,7 @@
 use crate::legacy::digests::Digests;
 use crate::object::{ObjectRef, checked};
 use crate::seal::{checksum, seal, unseal};
-use crate::sink_keys::SinkKeys;
+use crate::sink_keys::{KeptKeys, SinkKeys};
 use crate::spilled::SpilledState;
 use crate::store::Store;
 use highwater_connector::SplitStart;
@@ -12,6 +12,7 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::state::{Formula, StateDescriptor};
 use highwater_plan::{LeavingOut, Plan};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// Version of the format.
@@ -174,6 +175,17 @@ impl Targets {
     pub fn is_empty(&self) -> bool {
         self.present.is_empty() && self.former.is_empty()
     }
+
+    /// Forgets the keys of removed sinks that are `unwanted`.
+    pub fn drop_kept_keys(&mut self, unwanted: impl Fn(&KeptKeys) -> bool) {
+        for target in &mut self.former {
+            target.kept_keys.take_if(|kept| unwanted(kept));
+        }
+    }
+
+    fn kept_keys(&self) -> impl Iterator<Item = &KeptKeys> {
+        self.former.iter().filter_map(|target| target.kept_keys.as_ref())
+    }
 }
 
 /// A sink's [target](highwater_plan::Target).
@@ -193,6 +205,9 @@ pub struct StoredTarget {
     /// True if the log shows that all its records were published after the checkpoint was taken.
     #[serde(skip)]
     pub is_published: bool,
+    /// The keys that it had when its sink was removed, for a while.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_keys: Option<KeptKeys>,
 }
 
 impl StoredTarget {
@@ -390,10 +405,32 @@ impl Manifest {
 
     /// All objects. One with both state and records comes twice.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
-        self.state_objects().chain(&self.outputs)
+        self.state_objects().chain(&self.outputs).chain(self.targets.kept_keys().flat_map(KeptKeys::objects))
     }
 
-    /// All references to objects, to change their paths.
+    /// The keys of sink `step`, in the form in which they outlast the sink.
+    pub fn keys_to_keep(&self, step: &str) -> Option<KeptKeys> {
+        let keys = SinkKeys { kept_from: Some(self.epoch), ..self.sink_keys.get(step)?.clone() };
+        let mut state = self.state.clone();
+        state.iter_mut().for_each(|object| object.sections.retain(|section| section.step == keys.state));
+        // a base hides older objects even if it has no rows of the state
+        state.retain(|object| object.base || !object.sections.is_empty());
+        let spilled = self.spilled.iter().filter(|spilled| spilled.step == keys.state).cloned().collect();
+        Some(KeptKeys { keys, state, spilled, since: self.created })
+    }
+
+    /// The checkpoint from which the state of `keys` is read: this one, or what it has kept of an earlier one.
+    pub fn with_state_of(&self, keys: &SinkKeys) -> Result<Cow<'_, Manifest>> {
+        if keys.kept_from.is_none() {
+            return Ok(Cow::Borrowed(self));
+        }
+        let is_wanted = |kept: &&KeptKeys| kept.keys.kept_from == keys.kept_from && kept.keys.state == keys.state;
+        let kept = self.targets.kept_keys().find(is_wanted);
+        let kept = kept.ok_or_else(|| Error::unavailable("the keys of the removed sink have just expired"))?;
+        Ok(Cow::Owned(Manifest { state: kept.state.clone(), spilled: kept.spilled.clone(), ..self.clone() }))
+    }
+
+    /// All references to the objects of a savepoint, to change their paths.
     pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut ObjectRef> {
         self.state
             .iter_mut()

@@ -74,6 +74,8 @@ fn path_in_savepoint(hash: &str) -> String {
 fn manifest_to_save(store: &Store, log: &Log, epoch: Epoch) -> Result<Manifest> {
     let committed = log.checkpoint(epoch).ok_or_else(|| Error::invalid(format!("checkpoint {epoch} is not kept")))?;
     let mut manifest = Manifest::read(store, &committed.manifest_ref())?;
+    // a copy of them would never expire
+    manifest.targets.drop_kept_keys(|_| true);
     // a stopped pipeline has published everything; otherwise the pipeline that restores this publishes what may be missing outside
     let after = log.records().iter().filter(|(number, _)| *number > committed.number);
     if after.clone().any(|(_, record)| matches!(record, Record::Stop { .. })) {

@@ -50,6 +50,9 @@ pub struct StoredCopy {
     /// True if that correction is a rewrite which checkpoints do not wait for. A checkpoint in which the table is absent still needs it.
     #[serde(default)]
     pub is_rewritten_later: bool,
+    /// True if that correction is a refill which replaces all rows of the copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
 }
 
 impl StoredCopy {

@@ -1,6 +1,12 @@
 //! The place in a checkpoint of the keys that a pipeline has written to a sink, and not deleted (ADR 48).
 
+use crate::object::ObjectRef;
+use crate::spilled::SpilledState;
+use highwater_core::time::{Epoch, Micros};
 use serde::{Deserialize, Serialize};
+
+/// The time for which checkpoints keep the keys of a removed sink. Their objects also have other state, which must not stay for good.
+const KEPT_FOR: Micros = 7 * 24 * 3_600_000_000;
 
 /// The stored state whose keys are those of a sink. It can be read without the plan that wrote it: the last row of a key decides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +20,34 @@ pub struct SinkKeys {
     /// The column of the stored rows that is above 0 if the sink has the key. None if it has the key of every row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count_column: Option<usize>,
+    /// Set if the state is among the [`KeptKeys`] of a removed sink: the last checkpoint that had the sink.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_from: Option<Epoch>,
+}
+
+/// The keys that a removed sink has left in its target (ADR 76). They stay in the objects of the last checkpoint that had the sink, so a
+/// removal copies nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptKeys {
+    /// Their state.
+    pub keys: SinkKeys,
+    /// The objects that have it.
+    pub state: Vec<ObjectRef>,
+    /// Its sorted runs.
+    pub spilled: Vec<SpilledState>,
+    /// The time of that checkpoint.
+    pub since: Micros,
+}
+
+impl KeptKeys {
+    /// True if a checkpoint that is taken `now` drops them.
+    pub fn have_expired(&self, now: Micros) -> bool {
+        now - self.since > KEPT_FOR
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.state.iter().chain(self.spilled.iter().flat_map(SpilledState::objects))
+    }
 }
 
 /// A column of a sink's PRIMARY KEY.

@@ -25,6 +25,7 @@ pub mod passwords;
 pub mod pause;
 pub mod pins;
 pub mod refusals;
+pub mod replacement;
 pub mod request_size;
 pub mod retry;
 pub mod schema_change;
@@ -727,6 +728,12 @@ pub trait Staging: Send + Sync {
     /// Tells the sink, before anything is opened, that the run goes on with what an earlier one has written. It must not create its target
     /// anew then. It does no I/O.
     fn expect_target(&self) {}
+    /// True if its publisher understands the record that [replaces the contents](replacement) of the target.
+    fn can_replace_contents(&self) -> bool {
+        false
+    }
+    /// Tells the sink, before anything is opened, that such a record may come. Its target may have another key until then. It does no I/O.
+    fn expect_replacement(&self) {}
     /// The columns of the staged records. They hold everything that is written outside.
     fn records(&self) -> SchemaRef;
     /// The column of the records that holds an encoded message, if they have one. A dead letter then has that message.

@@ -89,7 +89,8 @@ pub struct Partition {
 pub enum SchemaChange {
     /// The copy was the target with this name.
     RenameTable(String),
-    /// All rows are deleted, before a snapshot fills the copy again.
+    /// All rows are deleted, before a snapshot fills the copy again. A sink that can keep them until then gets
+    /// [`SchemaChange::ReplaceRows`] instead.
     DeleteRows,
     /// A column gets another name, unless the copy has that one already.
     RenameColumn {
@@ -104,7 +105,8 @@ pub enum SchemaChange {
     WidenColumn(String),
     /// The column gets another type. All rows are written again, so values that cannot be converted may become NULL.
     ChangeType(String),
-    /// The primary key has other columns. It follows [`SchemaChange::DeleteRows`].
+    /// The primary key has other columns. It comes with [`SchemaChange::DeleteRows`] or [`SchemaChange::ReplaceRows`], if a snapshot
+    /// can be taken.
     ChangeKey,
     /// The column may be NULL from now on, or is no longer written.
     AllowNull(String),
@@ -115,6 +117,9 @@ pub enum SchemaChange {
     ClearColumn(String),
     /// Another copy of the same mirror, the target with this name, is dropped. Only on the user's request.
     DropTable(String),
+    /// The rows stay until their [replacement](crate::replacement), and need not fit the key. It is never stored as pending, since 0.4.0
+    /// could not read it.
+    ReplaceRows,
 }
 
 /// A sink that can alter its target.

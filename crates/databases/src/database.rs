@@ -16,6 +16,7 @@ mod markers;
 mod narrow;
 mod publish;
 mod records;
+mod replacement;
 pub(crate) mod rounding;
 pub(crate) mod sink;
 pub(crate) mod sql_lookup;

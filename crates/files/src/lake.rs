@@ -143,6 +143,10 @@ pub trait TableLog<F>: Send {
     fn known_markers(&self) -> Vec<(&str, i64)>;
     /// Makes `commit` the next version. False if another writer was first.
     fn try_commit(&mut self, commit: &Commit<F>) -> Result<bool>;
+    /// Records the declared key in a table that has [given up](evolution::SchemaEditor::release_key) its former one. All rows fit it now.
+    fn declare_key(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     /// The data files. If the sink only appends, those that it [may not compact](TableLog::may_compact) may be missing.
     fn files(&mut self) -> Result<Vec<F>>;

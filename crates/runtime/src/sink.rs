@@ -14,7 +14,7 @@ mod row_check;
 mod shard;
 mod shared_commits;
 mod skipped;
-mod staging;
+pub(crate) mod staging;
 pub(crate) mod tap;
 pub(crate) mod unpublished;
 

@@ -88,7 +88,8 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     // The records of an abandoned checkpoint are for the copies as they were, and altering may empty a copy for its new rows.
     unpublished.take_if(|records| records.reason == Reason::Rewound).map_or(Ok(()), publish)?;
     alter_copies(schemas, local, store)?;
-    beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
+    sinks::prepare_replacements(&local.plan, &beginning)?;
+    expect_targets(&local.plan, &beginning);
     unpublished.map_or(Ok(()), publish)?;
 
     let resumption = match &mut beginning.manifest {

@@ -238,7 +238,7 @@ fn restore(
     let beginning = agree(worker, local, move || begin(&leader, &leader_store, &start_options), step);
     let beginning = beginning.filter(|beginning| !beginning.finished)?;
 
-    beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
+    expect_targets(&local.plan, &beginning);
     use_pins(&local.plan, &beginning.targets.pins);
     let own = Arc::new(Checkpoints { offload, isolate, maintenance, ..Checkpoints::for_reading(store, beginning) });
     let Some(role) = &own.beginning.follower else {

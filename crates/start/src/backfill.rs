@@ -14,7 +14,8 @@ pub mod sink_keys;
 mod supply;
 mod ties;
 
+pub(crate) use decide::refills::cannot_refill;
 pub use decision::Decision;
 pub use inexact::{Inexact, InexactOutput, inexact_outputs};
-pub(crate) use resyncs::Resyncs;
+pub(crate) use resyncs::{Refills, Resyncs};
 pub use supply::BackfillOptions;

@@ -1,7 +1,8 @@
 //! Compares the mirrored tables of a plan with their stored schemas, and finds the changes that their copies need (ADR 63).
 
 use crate::backfill::Resyncs;
-use crate::changed_sinks::drop_outputs;
+use crate::backfill::sink_keys::can_replace_contents;
+use crate::changed_sinks::forget_delivery;
 use crate::tables::AWAITED_SNAPSHOT;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
@@ -77,6 +78,8 @@ pub struct ChangedSchemas {
     pub now: StoredCopies,
     /// The sinks whose targets may have rows that no state knows of.
     pub with_unknown_rows: Vec<String>,
+    /// The sinks whose copies keep their rows until a snapshot replaces them all.
+    pub replaced: BTreeSet<String>,
     pub(crate) resyncs: Resyncs,
     /// The tables that may be absent although their copies are written again, because a later start would repeat that.
     pub(crate) rewritten_later: BTreeSet<String>,
@@ -203,6 +206,7 @@ impl ChangedSchemas {
             copy.resync_from = restored;
             copy.resync = resync;
             copy.is_rewritten_later &= was_absent;
+            copy.is_replaced &= unfinished == Resync::Refill;
         }
         copy.pending.extend(changes);
         copy.former_columns.extend(stored.schema.columns.iter().map(|column| column.name.clone()));
@@ -214,8 +218,11 @@ impl ChangedSchemas {
         }
         let is_altered = table.sink.sink.evolution().is_some();
         if resync == Resync::Refill && is_altered {
-            if copy.pending.contains(&SchemaChange::ChangeKey) || !table.is_comparable {
+            if copy.pending.contains(&SchemaChange::ChangeKey) || !table.is_comparable || copy.is_replaced {
                 copy.pending.insert(SchemaChange::DeleteRows);
+                // only a run that resumes has a backfill
+                copy.is_replaced = manifest.is_some() && can_replace_contents(table.sink);
+                self.replaced.extend(copy.is_replaced.then(|| table.sink.table.clone()));
             } else {
                 self.with_unknown_rows.push(table.sink.table.clone());
             }
@@ -223,7 +230,7 @@ impl ChangedSchemas {
         } else if resync == Resync::Rewrite && !is_altered {
             resync = Resync::Compare;
         }
-        if resync == Resync::Rewrite && table.is_only_sink {
+        if (resync == Resync::Rewrite || self.replaced.contains(&table.sink.table)) && table.is_only_sink {
             copy.is_rewritten_later = true;
             self.rewritten_later.insert(copy.source.clone());
         }
@@ -367,8 +374,7 @@ fn splits_of(manifest: Option<&Manifest>, table: &str) -> Vec<SplitStart> {
 
 /// Makes the sink of `table` a new one, which gets all rows.
 fn forget_copy(manifest: &mut Manifest, table: &Planned) {
-    drop_outputs(manifest, &BTreeSet::from([table.step.clone()]));
-    manifest.sinks.retain(|progress| progress.step != *table.step);
+    forget_delivery(manifest, table.step);
     manifest.lineages.remove(table.step);
     manifest.sink_keys.remove(table.step);
     manifest.targets.present.remove(table.step);

@@ -122,10 +122,11 @@ impl SinkChanges {
         {
             manifest.sinks.retain(|progress| progress.step != plan.steps[*id].name);
         }
-        manifest.targets = self.next_targets(&manifest.targets, plan);
+        manifest.targets = self.next_targets(manifest, plan);
     }
 
-    fn next_targets(&self, old: &Targets, plan: &Plan) -> Targets {
+    fn next_targets(&self, manifest: &Manifest, plan: &Plan) -> Targets {
+        let old = &manifest.targets;
         let mut present = targets_of(plan).present;
         for (id, sink) in plan.sinks().filter(|(_, sink)| sink.target.is_path) {
             let name = &plan.steps[id].name;
@@ -144,9 +145,14 @@ impl SinkChanges {
             let marker_name = inherited.and_then(|target| target.marker_name.clone()).or_else(|| names.find(is_free));
             present.entry(name.clone()).and_modify(|target| target.marker_name = marker_name);
         }
-        let left = old.present.values().chain(&old.former).filter(|target| target.is_left_by(plan));
-        let former = left.take(FORMER_TARGETS_MAX);
-        Targets { present, former: former.cloned().collect(), pins: old.pins.clone() }
+        // a mirror fills the copy of a table that returns, and a sink that has only moved does not come back as a new one
+        let with_keys = |(step, target): (&String, &StoredTarget)| {
+            let is_removed = !is_sink_of_mirror(plan, step) && plan.steps.iter().all(|own| own.name != *step);
+            StoredTarget { kept_keys: is_removed.then(|| manifest.keys_to_keep(step)).flatten(), ..target.clone() }
+        };
+        let written = old.present.iter().map(with_keys).chain(old.former.iter().cloned());
+        let former = written.filter(|target| target.is_left_by(plan)).take(FORMER_TARGETS_MAX);
+        Targets { present, former: former.collect(), pins: old.pins.clone() }
     }
 }
 
@@ -170,10 +176,16 @@ pub(crate) fn targets_of(plan: &Plan) -> Targets {
             marker_name,
             waits_for_end: sink.sink.staging().is_some_and(|staging| staging.waits_for_end()),
             is_published: false,
+            kept_keys: None,
         }
     };
     let present = plan.sinks().map(|(id, sink)| (plan.steps[id].name.clone(), stored(sink)));
     Targets { present: present.collect(), ..Targets::default() }
+}
+
+/// True if `step` is the name that a sink step of one of the mirrors of `plan` has, or had.
+pub(crate) fn is_sink_of_mirror(plan: &Plan, step: &str) -> bool {
+    step.split_once(' ').is_some_and(|(_, table)| plan.is_of_mirror(table))
 }
 
 /// True if `manifest` has records of sink `step` that may not be published.
@@ -193,4 +205,10 @@ pub(crate) fn drop_outputs(manifest: &mut Manifest, steps: &BTreeSet<String>) {
         object.sections.retain(|section| section.kind != SectionKind::Output || !steps.contains(&section.step));
     });
     manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
+}
+
+/// Removes the records and the progress of sink `step` from `manifest`, because its target gets all rows anew.
+pub(crate) fn forget_delivery(manifest: &mut Manifest, step: &str) {
+    drop_outputs(manifest, &BTreeSet::from([step.to_owned()]));
+    manifest.sinks.retain(|progress| progress.step != step);
 }

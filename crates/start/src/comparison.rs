@@ -2,7 +2,7 @@
 
 use crate::captions::{describe_output, describe_step, describe_table};
 use crate::changed_inputs::ChangedInput;
-use crate::changed_sinks::SinkChanges;
+use crate::changed_sinks::{SinkChanges, is_sink_of_mirror};
 use highwater_checkpoint::decide::{Match, match_states};
 use highwater_checkpoint::manifest::{FailingRows, Manifest, SourceState};
 use highwater_connector::Context;
@@ -30,11 +30,18 @@ pub(crate) struct Loss {
     what: String,
     reasons: Vec<String>,
     advice: Advice,
+    /// The sinks that [`Advice::Refill`] names.
+    sinks: Vec<String>,
 }
 
 impl Loss {
     pub(crate) fn new(what: String, advice: Advice) -> Loss {
-        Loss { what, reasons: Vec::new(), advice }
+        Loss { what, reasons: Vec::new(), advice, sinks: Vec::new() }
+    }
+
+    /// A loss that has no effect if the targets of these `sinks` are replaced.
+    pub(crate) fn unless_refilled(what: String, sinks: Vec<String>) -> Loss {
+        Loss { sinks, ..Loss::new(what, Advice::Refill) }
     }
 
     pub(crate) fn because(self, reasons: impl IntoIterator<Item = String>) -> Loss {
@@ -49,6 +56,7 @@ pub(crate) enum Advice {
     Recompute,
     StopFirst,
     Allow,
+    Refill,
     NewTarget,
     DeclareNullable,
     DeclareClock,
@@ -58,8 +66,16 @@ pub(crate) enum Advice {
 }
 
 impl Advice {
-    fn text(self) -> &'static str {
-        match self {
+    fn text(self, losses: &[Loss]) -> String {
+        let text = match self {
+            Advice::Refill => {
+                let sinks = without_repetitions(losses.iter().flat_map(|loss| &loss.sinks));
+                return format!(
+                    "change the definition back, or pass --refill {}, which replaces all rows in the target, also those of other writers; \
+                     with --allow-dropped-state the rows of the old query stay there",
+                    sinks.join(" --refill ")
+                );
+            }
             Advice::MatchRetractions => {
                 "change the definition back, or read the input again with --reprocess beginning; --allow-dropped-state accepts wrong results"
             }
@@ -92,7 +108,8 @@ impl Advice {
                 "read positions are stored by table name: keep the old name, and add the new one with CREATE VIEW; \
                  with --allow-dropped-state the renamed table reads its input again, and those rows are counted and written twice"
             }
-        }
+        };
+        text.to_owned()
     }
 }
 
@@ -158,7 +175,7 @@ impl Comparison {
             // a type can change in the database alone
             let subject = if advice == Advice::WidenSinks { "a column's type" } else { "the definition" };
             Error::invalid(format!("{subject} has changed since checkpoint {}: {effect}", self.epoch))
-                .help(advice.text())
+                .help(advice.text(&losses))
         });
         dropped.extend(self.changed_inputs.iter().map(ChangedInput::to_string));
         let of_inputs = self.changed_inputs.iter().map(|changed| changed.refusal(self.epoch));
@@ -183,11 +200,6 @@ impl Comparison {
             info!("state dropped: {changed}");
         }
     }
-}
-
-/// True if `step` is the name that a sink step of one of the mirrors of `plan` has, or had.
-pub(crate) fn is_sink_of_mirror(plan: &Plan, step: &str) -> bool {
-    step.split_once(' ').is_some_and(|(_, table)| plan.is_of_mirror(table))
 }
 
 fn without_repetitions<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {

@@ -87,6 +87,9 @@ fn of_sink(plan: &Plan, id: StepId, step: &SinkStep, decision: &Decision) -> Opt
     if matches!(backfill.corrected.get(&id), Some(Correction::Rows(_))) {
         return Some("gets a retraction of each row of its former query".to_owned());
     }
+    if backfill.replaces(id) {
+        return Some("has the contents of its target replaced".to_owned());
+    }
     let is_filled = is_filled(plan, id, decision);
     if matches!(key_record, Some(KeyRecord::Log(LogRole { copied: Some(_), .. })))
         || (matches!(key_record, Some(KeyRecord::Log(LogRole { is_new: false, .. }))) && decision.edited.contains(&id))

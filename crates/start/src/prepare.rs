@@ -4,11 +4,11 @@
 //! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers
 //! ```
 
-use crate::backfill::{BackfillOptions, Decision};
+use crate::backfill::{BackfillOptions, Decision, Refills, cannot_refill};
 use crate::beginning::{Beginning, migrations};
 use crate::captions::{describe_output, describe_step};
 use crate::changed_schemas::ChangedSchemas;
-use crate::changed_sinks::{SinkChanges, drop_outputs, targets_of};
+use crate::changed_sinks::{SinkChanges, drop_outputs, forget_delivery, targets_of};
 use crate::custom_state;
 use crate::obstacles::{follower_role, missing_columns, obstacle};
 use crate::options::{StartFrom, StartOptions};
@@ -147,6 +147,7 @@ impl Preparation<'_> {
 
     /// A first start, or one that reads its input again into the same targets.
     fn begin_without_state(&mut self) {
+        self.refuse_refills("the pipeline has no checkpoint yet", "start it without this option first");
         let StartFrom::Input(rewind) = self.options.from else { return };
         self.start.beginning.rewind = Some(rewind);
         let Some(mut abandoned) = self.stored.abandoned.take() else { return };
@@ -177,7 +178,9 @@ impl Preparation<'_> {
         let options = BackfillOptions { from_now: self.options.from_now || is_finished, ..self.options.backfill() };
         let shows_keyed_sinks = matches!(self.purpose, Purpose::Baseline);
         let schemas = &self.start.schemas;
-        let mut decision = Decision::make(&manifest, plan, options, self.context, &schemas.resyncs, shows_keyed_sinks)?;
+        let refills = Refills { asked: self.options.refill.clone(), copies: schemas.replaced.clone() };
+        let mut decision =
+            Decision::make(&manifest, plan, options, self.context, &schemas.resyncs, &refills, shows_keyed_sinks)?;
         let rewritten_later = plan.sources().filter(|(_, step)| schemas.rewritten_later.contains(&step.table));
         decision.backfill.rewritten_later = rewritten_later.map(|(id, _)| id).collect();
         self.start.decision = decision;
@@ -202,6 +205,7 @@ impl Preparation<'_> {
 
     /// Nothing is left to do for a pipeline whose input has ended, except to publish what it has committed.
     fn finish(&mut self, manifest: Manifest) {
+        self.refuse_refills("the pipeline has finished", "write all tables again with --reprocess beginning");
         self.refuse(self.start.decision.comparison.expect_same_inputs());
         self.refuse(self.start.decision.expect_nothing_lost());
 
@@ -234,6 +238,9 @@ impl Preparation<'_> {
         let plan = self.plan;
         let Start { decision, beginning, .. } = &mut self.start;
         decision.comparison.sinks.apply(&mut manifest, plan);
+        for (id, _) in plan.sinks().filter(|(id, _)| decision.backfill.replaces(*id)) {
+            forget_delivery(&mut manifest, &plan.steps[id].name);
+        }
         beginning.targets = manifest.targets.clone();
         beginning.states = decision.restore(&mut manifest);
         beginning.migrations = migrations(&decision.matches);
@@ -295,6 +302,13 @@ impl Preparation<'_> {
             (is_diff && self.start.decision.fills_targets(), "whether the targets that get earlier rows are empty"),
         ];
         self.start.unchecked.extend(questions.iter().filter(|(applies, _)| resumes && *applies).map(|(_, text)| text));
+    }
+
+    /// Refuses `--refill` at a start that backfills nothing.
+    fn refuse_refills(&mut self, reason: &str, advice: &str) {
+        if let Some(table) = self.options.refill.first() {
+            self.refuse(Err(cannot_refill(table, reason).help(advice)));
+        }
     }
 
     /// Keeps the first refusal.

@@ -30,6 +30,16 @@ pub(super) fn note_recomputed(effects: &[OutputEffect]) {
     }
 }
 
+/// Says so if a submission with `--recompute` has had no effect on pipeline `name`. That flag does not look at the targets.
+pub(super) fn note_idle_recompute(name: &str, effects: &[OutputEffect]) {
+    if !effects.is_empty() && effects.iter().all(|output| output.effect == Effect::Kept) {
+        print_wrapped("note: --recompute has corrected nothing, because no query has outdated results");
+        print_wrapped(&format!(
+            "help: to write all rows of a keyed sink again, run `highwater repair {name} --refill TABLE`"
+        ));
+    }
+}
+
 /// Warns of the outdated outputs of some pipelines, which are given with their names, and says once what to do.
 pub(super) fn warn_of_outdated<'a>(pipelines: impl IntoIterator<Item = (&'a String, &'a Vec<OutdatedOutput>)>) {
     let mut advice = BTreeSet::new();

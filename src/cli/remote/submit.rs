@@ -1,7 +1,7 @@
 //! `highwater submit`: sends a definition with its files to a server, and may wait until it has a checkpoint.
 
 use super::client::{Client, ServerArguments};
-use super::effects::{dry_run_text, note_recomputed, print_wrapped, warn_of_outdated};
+use super::effects::{dry_run_text, note_idle_recompute, note_recomputed, print_wrapped, warn_of_outdated};
 use super::pipelines::{FirstStartArguments, headline};
 use super::project;
 use crate::cli::local::definition::{Definition, read};
@@ -177,6 +177,9 @@ pub fn deploy(
         note_files_from_server(client, &summary, missing)?;
     }
     note_recomputed(&summary.effects);
+    if arguments.first_start.options().recompute {
+        note_idle_recompute(&summary.name, &summary.effects);
+    }
     if arguments.wait {
         let running = wait(client, &summary, arguments.timeout)?;
         // only the response to the submission names the results that age out

@@ -7,10 +7,13 @@ use highwater_core::error::{ErrorKind, Result};
 use highwater_format::declared::same_name;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::info;
+use tracing::{info, warn};
 
 /// Time limit for a statement, which may rewrite a large table.
 pub const ALTER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The index on the columns of a key that the table's rows do not fit yet. It shows that the change of the key is not complete.
+const NEXT_KEY: &str = "highwater_next_key";
 
 /// A column that the copy has.
 pub struct ExistingColumn {
@@ -34,6 +37,10 @@ pub trait Ddl {
     fn allow_null_clause(&self, column: &ExistingColumn) -> String;
     /// None if `table` has no primary key.
     fn drop_key_clause(&mut self, table: &str) -> Result<Option<String>>;
+    /// The columns of the primary key of `table`.
+    fn key_columns(&mut self, table: &str) -> Result<Vec<String>>;
+    /// The statement that drops the index of `table` whose name begins with `prefix`; none if there is no such index.
+    fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>>;
 }
 
 /// Opens a [`Ddl`].
@@ -46,13 +53,29 @@ pub struct Alterer {
     pub connect: ConnectDdl,
 }
 
-impl Evolution for Alterer {
-    fn apply(&self, changes: &[SchemaChange]) -> Result<()> {
+impl Alterer {
+    /// Gives the table the wanted key, whose rows are about to be replaced. If they do not fit it, the table only loses its present key.
+    pub fn begin_key_change(&self) -> Result<()> {
+        self.apply(&[SchemaChange::ChangeKey, SchemaChange::ReplaceRows])
+    }
+
+    /// Adds the key that [`Alterer::begin_key_change`] has left out, if the rows fit it now. Returns true if it is still to be added.
+    pub fn complete_key_change(&self) -> Result<bool> {
+        self.alter(&[], |table| table.complete_key())
+    }
+
+    fn alter<T>(&self, changes: &[SchemaChange], work: impl FnOnce(&mut Alteration) -> Result<T>) -> Result<T> {
         let mut ddl = (self.connect)()?;
         let place = ddl.place();
         let existing = ddl.columns(&self.table).map_err(|error| error.within(&place))?;
-        let mut copy = Alteration { ddl, table: &self.table, wanted: &self.wanted, changes, existing };
-        changes.iter().try_for_each(|change| copy.apply(change)).map_err(|error| error.within(place))
+        let mut table = Alteration { ddl, table: &self.table, wanted: &self.wanted, changes, existing };
+        work(&mut table).map_err(|error| error.within(place))
+    }
+}
+
+impl Evolution for Alterer {
+    fn apply(&self, changes: &[SchemaChange]) -> Result<()> {
+        self.alter(changes, |copy| changes.iter().try_for_each(|change| copy.apply(change)))
     }
 }
 
@@ -75,7 +98,10 @@ impl Alteration<'_> {
             }
             _ if self.existing.is_empty() => Ok(()),
             SchemaChange::DeleteRows => self.run(format!("DELETE FROM {}", self.ddl.quote_table(self.table)?)),
-            SchemaChange::ChangeKey => self.change_key(),
+            SchemaChange::ChangeKey if self.changes.contains(&SchemaChange::ReplaceRows) => {
+                self.change_key_of_old_rows()
+            }
+            SchemaChange::ChangeKey => self.change_key(!self.changes.contains(&SchemaChange::DeleteRows)),
             SchemaChange::ClearColumn(name) => self.clear_column(name),
             // The type of a column may depend on whether it is in the key, so both change together.
             SchemaChange::ChangeType(_) | SchemaChange::WidenColumn(_)
@@ -115,19 +141,29 @@ impl Alteration<'_> {
         }
     }
 
-    fn retype_clause(&self, name: &str, converts: bool) -> Option<String> {
+    fn conversion_clause(&self, name: &str, converts: bool) -> Option<String> {
         let (column, wanted) = self.find(name).zip(self.wanted.type_of(name))?;
-        (!can_stand_for(&column.type_name, wanted)).then(|| self.ddl.retype_clause(column, wanted, converts))
+        Some(self.ddl.retype_clause(column, wanted, converts))
+    }
+
+    fn change_type(&mut self, name: &str) -> Result<()> {
+        let types = self.find(name).zip(self.wanted.type_of(name));
+        if types.is_none_or(|(column, wanted)| can_stand_for(&column.type_name, wanted)) {
+            Ok(())
+        } else {
+            self.convert(name)
+        }
     }
 
     /// Converts the values if the server can, so that readers have them until the snapshot is written.
-    fn change_type(&mut self, name: &str) -> Result<()> {
-        match self.alter(self.retype_clause(name, true)) {
+    fn convert(&mut self, name: &str) -> Result<()> {
+        match self.alter(self.conversion_clause(name, true)) {
             Err(error) if error.kind() == ErrorKind::Data => {
-                self.alter(self.column_clause(&SchemaChange::AllowNull(name.to_owned())))?;
+                let required = self.find(name).filter(|column| column.is_not_null);
+                self.alter(required.map(|column| self.ddl.allow_null_clause(column)))?;
                 let column = self.ddl.quote_column(self.find(name).map_or(name, |column| &column.name));
                 self.run(format!("UPDATE {} SET {column} = NULL", self.ddl.quote_table(self.table)?))?;
-                self.alter(self.retype_clause(name, false))
+                self.alter(self.conversion_clause(name, false))
             }
             altered => altered,
         }
@@ -141,17 +177,83 @@ impl Alteration<'_> {
         self.run(format!("UPDATE {table} SET {column} = DEFAULT WHERE {column} IS NOT NULL"))
     }
 
-    fn change_key(&mut self) -> Result<()> {
-        let has_rows = !self.changes.contains(&SchemaChange::DeleteRows);
+    fn change_key(&mut self, has_rows: bool) -> Result<()> {
         let mut clauses = Vec::from_iter(self.ddl.drop_key_clause(self.table)?);
         for name in self.wanted.names() {
             let Some((column, wanted)) = self.find(name).zip(self.wanted.type_of(name)) else { continue };
             let is_retyped = if has_rows { is_wider(wanted, &column.type_name) } else { wanted != column.type_name };
             clauses.extend(is_retyped.then(|| self.ddl.retype_clause(column, wanted, has_rows)));
         }
-        let key = Vec::from_iter(self.wanted.key().iter().map(|name| self.ddl.quote_column(name)));
-        clauses.extend((!key.is_empty()).then(|| format!("ADD PRIMARY KEY ({})", key.join(", "))));
+        clauses.extend((!self.wanted.key().is_empty()).then(|| format!("ADD PRIMARY KEY ({})", self.key_list())));
         self.alter((!clauses.is_empty()).then(|| clauses.join(", ")))
+    }
+
+    /// Changes the key of a table that keeps its rows until they are replaced. They may have duplicates or NULL in the new key. Then it has
+    /// no key meanwhile, because MySQL cannot alter a table inside the transaction that replaces them.
+    fn change_key_of_old_rows(&mut self) -> Result<()> {
+        let old_key = self.ddl.key_columns(self.table)?;
+        let key = self.wanted.key();
+        let is_same = old_key.len() == key.len() && key.iter().all(|new| old_key.iter().any(|old| same_name(old, new)));
+        let drop_key = self.ddl.drop_key_clause(self.table)?;
+
+        let retyped = self.retyped_columns();
+        let mut clauses = Vec::from_iter(drop_key.clone().filter(|_| !is_same));
+        clauses.extend(retyped.iter().filter_map(|name| self.conversion_clause(name, true)));
+        clauses.extend((!is_same).then(|| format!("ADD PRIMARY KEY ({})", self.key_list())));
+        match self.alter((!clauses.is_empty()).then(|| clauses.join(", "))) {
+            Err(error) if error.kind() == ErrorKind::Data => self.leave_without_key(drop_key, &retyped)?,
+            altered => altered?,
+        }
+        old_key.into_iter().try_for_each(|name| self.alter(self.column_clause(&SchemaChange::AllowNull(name))))
+    }
+
+    /// The columns that need another type, by a migration or for their place in the key.
+    fn retyped_columns(&self) -> Vec<String> {
+        let is_retyped = |name: &&str| {
+            let Some((column, wanted)) = self.find(name).zip(self.wanted.type_of(name)) else { return false };
+            let is_changed = self.changes.contains(&SchemaChange::ChangeType((*name).to_owned()));
+            // MySQL limits the length of a key
+            let is_limited = wanted.starts_with("var") && self.wanted.key().iter().any(|key| key == name);
+            is_wider(wanted, &column.type_name)
+                || (is_changed && !can_stand_for(&column.type_name, wanted))
+                || (is_limited && is_wider(&column.type_name, wanted))
+        };
+        self.wanted.names().filter(is_retyped).map(str::to_owned).collect()
+    }
+
+    fn leave_without_key(&mut self, drop_key: Option<String>, retyped: &[String]) -> Result<()> {
+        match self.alter(drop_key) {
+            Err(error) if error.kind() != ErrorKind::Unavailable => {
+                warn!("{error}; so the table is emptied for its new key, before it gets its new rows");
+                self.apply(&SchemaChange::DeleteRows)?;
+                return self.change_key(false);
+            }
+            dropped => dropped?,
+        }
+        retyped.iter().try_for_each(|name| self.convert(name))?;
+        if self.ddl.drop_index_statement(self.table, NEXT_KEY)?.is_some() {
+            return Ok(());
+        }
+        // PostgreSQL wants a name that no other index of the schema has
+        let digest = blake3::hash(self.table.as_bytes()).to_hex();
+        let table = self.ddl.quote_table(self.table)?;
+        self.run(format!("CREATE INDEX {NEXT_KEY}_{} ON {table} ({})", &digest[..8], self.key_list()))
+    }
+
+    /// Returns true if the table goes on without its key.
+    fn complete_key(&mut self) -> Result<bool> {
+        let Some(drop_index) = self.ddl.drop_index_statement(self.table, NEXT_KEY)? else { return Ok(false) };
+        if self.ddl.drop_key_clause(self.table)?.is_none() {
+            match self.alter(Some(format!("ADD PRIMARY KEY ({})", self.key_list()))) {
+                Err(error) if error.kind() == ErrorKind::Data => return Ok(true),
+                added => added?,
+            }
+        }
+        self.run(drop_index).map(|()| false)
+    }
+
+    fn key_list(&self) -> String {
+        Vec::from_iter(self.wanted.key().iter().map(|name| self.ddl.quote_column(name))).join(", ")
     }
 
     fn find(&self, name: &str) -> Option<&ExistingColumn> {

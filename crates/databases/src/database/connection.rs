@@ -56,6 +56,10 @@ pub trait Connection: Send {
     fn run(&mut self, statement: &str) -> Result<()>;
     /// Makes `writes` in order. A row that the server refuses is an error of kind `Data`.
     fn apply(&mut self, writes: &[Write]) -> Result<()>;
+    /// Deletes up to `limit` rows of `table` that meet `condition`, and returns their number.
+    fn delete_some(&mut self, table: &str, condition: &str, limit: u64) -> Result<u64>;
+    /// Makes `copy` a temporary table with the `key` columns of all rows of `table`, and with an index on them.
+    fn copy_keys(&mut self, table: &str, key: &str, copy: &str) -> Result<()>;
     /// The constraint between rows that `error` of [`Connection::apply`] is about, if any.
     fn violation(&self, error: &Error) -> Option<Violation>;
     /// True if `error` says that the transaction exceeds a limit of the server.
@@ -71,6 +75,8 @@ pub trait Connection: Send {
         Ok(())
     }
 
+    /// `name` as an identifier of SQL.
+    fn quote(&self, name: &str) -> String;
     /// `text` as a literal of SQL.
     fn literal(&self, text: &str) -> String;
     /// The expression by which a marker's column `backend` names this connection.
@@ -118,6 +124,8 @@ pub struct Definition {
     pub is_copy: AtomicBool,
     /// True if an earlier run has written the table.
     pub is_resumed: AtomicBool,
+    /// True while the table may lack the declared key, because it gets that with its new contents.
+    pub awaits_key: AtomicBool,
 }
 
 impl Definition {
@@ -130,6 +138,14 @@ impl Definition {
     pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
         target.mapping.check(rows, |error, column| advise_widening(error, &target.name, &target.mapping, column))?;
         if self.is_copy.load(Ordering::Relaxed) { refuse_rounding(&target.mapping, rows) } else { Ok(()) }
+    }
+
+    /// True if the table, which has these `unique` keys, is still waiting for the key of `mapping`.
+    pub fn lacks_awaited_key(&self, mapping: &Mapping, unique: &[Vec<String>]) -> bool {
+        if mapping.has_key_among(unique) {
+            self.awaits_key.store(false, Ordering::Relaxed);
+        }
+        self.awaits_key.load(Ordering::Relaxed)
     }
 
     /// Fails if the table is missing although it was created before.
@@ -151,6 +167,7 @@ impl Definition {
 }
 
 /// A table as the server has it.
+#[derive(Clone)]
 pub struct Target {
     /// Its name and that of its progress table, quoted for SQL.
     pub name: String,
@@ -162,9 +179,12 @@ pub struct Target {
     pub writes_all_columns: bool,
     /// The columns that are not declared, and that get no value from the server either.
     pub unwritten: Vec<String>,
+    /// True if it [awaits its key](Definition::awaits_key). A row is then deleted before it is inserted.
+    pub lacks_key: bool,
 }
 
 /// A change of `rows`, which have the table's columns and different keys.
+#[derive(Clone)]
 pub struct Write {
     pub target: Arc<Target>,
     pub change: Change,

@@ -159,6 +159,7 @@ fn too_many_digits(values: &ArrayRef, scale: i8) -> impl Iterator<Item = usize> 
 }
 
 /// The server's column for each declared column.
+#[derive(Clone)]
 pub struct Mapping {
     pub columns: Vec<Column>,
     /// The declared columns.
@@ -222,15 +223,21 @@ impl Mapping {
             .help(format!("{docs} lists which types go together"))
     }
 
+    /// True if no key is declared, or one of the `unique` keys has its columns.
+    pub fn has_key_among(&self, unique: &[Vec<String>]) -> bool {
+        let is_key = |index: &Vec<String>| {
+            index.len() == self.key.len() && self.key.iter().all(|column| index.contains(&self.columns[*column].name))
+        };
+        self.key.is_empty() || unique.iter().any(is_key)
+    }
+
     /// Fails unless one of the `unique` indexes, each given by its columns, has exactly those of the key. `table` and what `quote` returns
     /// are names in SQL.
     pub fn check_key(&self, unique: &[Vec<String>], table: &str, quote: fn(&str) -> String) -> Result<()> {
-        let names: Vec<&String> = self.key.iter().map(|column| &self.columns[*column].name).collect();
-        let is_key = |index: &Vec<String>| index.len() == names.len() && names.iter().all(|name| index.contains(name));
-        if names.is_empty() || unique.iter().any(is_key) {
+        if self.has_key_among(unique) {
             return Ok(());
         }
-        let names = names.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
+        let names = Vec::from_iter(self.key.iter().map(|column| quote(&self.columns[*column].name))).join(", ");
         let database = self.dialect.name;
         Err(Error::invalid(format!(
             "the {database} table has no unique constraint on ({names}), the declared PRIMARY KEY"

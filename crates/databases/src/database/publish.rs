@@ -12,15 +12,18 @@ use super::connection::Connect;
 use super::connection::watch::Watch;
 use super::markers::{Marker, Markers, PARTIAL};
 use super::records::{Origin, Records, conform};
+use super::replacement::delete_old_rows;
 use super::write::TableWriter;
 use super::writer::Writer;
 use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
+use highwater_connector::replacement::begins_replacement;
 use highwater_connector::{Context, RefusedRecords, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tracing::{debug, info, warn};
 
 /// Publishes the shards of one database. A shard and its marker have the same index.
@@ -116,6 +119,8 @@ impl DatabasePublisher {
             clock: Arc::clone(&context.clock),
         };
         publisher.watched(Self::claim).map_err(|error| error.within(publisher.place()))?;
+        // A crash may have come between a replacement and its key.
+        publisher.complete_keys(0..publisher.writer.tables.len())?;
         info!(place = publisher.place(), shards = publisher.shards.len(), "{connector}: publishes");
         Ok(publisher)
     }
@@ -176,7 +181,38 @@ impl DatabasePublisher {
         let tables = BTreeSet::from_iter(attempt.pending.iter().map(|(_, shard)| self.shards[*shard].table));
         let tables = Vec::from_iter(tables);
         self.with_reconnect(|publisher| publisher.writer.refresh(&tables))?;
-        self.watched(|publisher| publisher.write_pending(attempt))
+        tables.iter().try_for_each(|table| self.give_up_former_key(*table, &attempt))?;
+        self.watched(|publisher| publisher.write_pending(attempt))?;
+        self.complete_keys(tables.into_iter())
+    }
+
+    /// Lets `table` take the rows of `attempt`, if it lacks their key. Only a replacement of its contents entitles the sink to drop a key.
+    fn give_up_former_key(&mut self, table: usize, attempt: &Attempt) -> Result<()> {
+        let writer = &self.writer.tables[table];
+        let Some(alterer) = writer.definition.alterer.as_ref().filter(|_| writer.lacks_key()) else { return Ok(()) };
+        let first = attempt.pending.iter().find(|(_, shard)| self.shards[*shard].table == table);
+        let records = first.and_then(|(epoch, shard)| attempt.backlog.records(*epoch, *shard).next()).transpose()?;
+        let changed = if records.as_ref().is_some_and(begins_replacement) {
+            alterer.begin_key_change()
+        } else {
+            alterer
+                .complete_key_change()
+                .map(|is_pending| writer.definition.awaits_key.store(is_pending, Ordering::Relaxed))
+        };
+        match changed {
+            Err(error) if writer.may_set_aside && error.kind() != ErrorKind::Unavailable => {
+                self.writer.tables[table].target = Err(error);
+                Ok(())
+            }
+            changed => changed.and_then(|()| self.with_reconnect(|publisher| publisher.writer.refresh(&[table]))),
+        }
+    }
+
+    /// Adds the keys that `tables` lack, as far as their rows fit.
+    fn complete_keys(&self, tables: impl Iterator<Item = usize>) -> Result<()> {
+        let waiting = tables.map(|table| &self.writer.tables[table]).filter(|table| table.lacks_key());
+        let mut alterers = waiting.filter_map(|table| table.definition.alterer.as_ref());
+        alterers.try_for_each(|alterer| alterer.complete_key_change().map(drop))
     }
 
     fn write_pending(&mut self, mut attempt: Attempt) -> Result<()> {
@@ -291,6 +327,7 @@ impl DatabasePublisher {
 
     /// Adds `records` of one shard and checkpoint to the transaction, which is replaced by a new one when it is full.
     fn add(&mut self, table: usize, records: Records, attempt: &mut Attempt) -> Result<(), Setback> {
+        let records = self.after_replacement(table, records, attempt)?;
         let mut records = self.without_skipped(records)?;
         let writer = &mut self.writer.tables[table];
         match writer.target.clone().and_then(|_| conform(&records.rows, &writer.definition, writer.may_set_aside)) {
@@ -313,6 +350,39 @@ impl DatabasePublisher {
             start = end;
         }
         Ok(fail::point("publish.mid")?)
+    }
+
+    /// If `records` begin with a [replacement](highwater_connector::replacement), deletes the old rows of `table`, and returns the rest.
+    fn after_replacement(&mut self, table: usize, records: Records, attempt: &Attempt) -> Result<Records> {
+        let writer = &mut self.writer.tables[table];
+        let Some(target) = writer.target.as_ref().ok().filter(|_| begins_replacement(&records.rows)) else {
+            return Ok(records);
+        };
+        let (connection, definition) = (self.writer.connection.as_mut(), writer.definition.as_ref());
+        let origin = records.origins[0];
+        let shards = attempt
+            .pending
+            .iter()
+            .filter(|(epoch, shard)| *epoch == origin.epoch && self.shards[*shard].table == table);
+        let new = shards.flat_map(|(epoch, shard)| attempt.backlog.records(*epoch, *shard)).map(|rows| {
+            let rows = rows?;
+            let first = usize::from(begins_replacement(&rows));
+            conform(&rows.slice(first, rows.num_rows() - first), definition, false)
+        });
+
+        connection.run("SAVEPOINT replacement")?;
+        match delete_old_rows(connection, definition, target, new) {
+            Ok(()) => fail::point("publish.emptied")?,
+            // The repair of a copy deletes the rows that its table lacks.
+            Err(error) if writer.may_set_aside && matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
+                connection.run("ROLLBACK TO SAVEPOINT replacement")?;
+                writer.refused.push((origin, error));
+            }
+            Err(error) => {
+                return Err(error.about("its old rows cannot be deleted").within(definition.place(connection)));
+            }
+        }
+        Ok(records.slice(1, records.count()))
     }
 
     /// Removes the records that are left out, and those that a part of their checkpoint has written.

@@ -73,6 +73,7 @@ impl TableSink {
             answers: 0.into(),
             is_copy: false.into(),
             is_resumed: false.into(),
+            awaits_key: false.into(),
         };
         let login = table.options.all().filter(|(name, _)| ["url", "username", "password"].contains(name));
         TableSink {
@@ -169,6 +170,14 @@ impl Staging for TableSink {
     fn expect_target(&self) {
         self.definition.is_resumed.store(true, Ordering::Relaxed);
         self.definition.creation().iter().for_each(|creation| creation.note_existing());
+    }
+
+    fn can_replace_contents(&self) -> bool {
+        true
+    }
+
+    fn expect_replacement(&self) {
+        self.definition.awaits_key.store(self.definition.alterer.is_some(), Ordering::Relaxed);
     }
 
     fn records(&self) -> SchemaRef {

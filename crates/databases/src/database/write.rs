@@ -107,6 +107,11 @@ impl TableWriter {
         !self.definition.key.is_empty()
     }
 
+    /// True if the table [lacks the declared key](Target::lacks_key).
+    pub fn lacks_key(&self) -> bool {
+        self.target.as_ref().is_ok_and(|target| target.lacks_key)
+    }
+
     /// A blocked row of the earliest checkpoint that has one.
     pub fn first_blocked(&self) -> Option<Origin> {
         self.blocked.iter().flat_map(|records| &records.origins).min_by_key(|origin| origin.epoch).copied()
@@ -383,7 +388,7 @@ pub(super) fn attempt(
 ) -> Result<Option<Error>> {
     connection.run("SAVEPOINT highwater")?;
     let activity = Arc::clone(connection.activity());
-    let (applied, took) = activity.timed(|| connection.apply(writes));
+    let (applied, took) = activity.timed(|| connection.apply(&with_deletions(writes)));
 
     let rows = writes.iter().map(|write| write.rows.num_rows()).sum();
     let is_cancelled = applied.as_ref().is_err_and(|error| connection.is_cancelled(error));
@@ -429,4 +434,16 @@ pub(super) fn attempt(
     };
     connection.run("RELEASE SAVEPOINT highwater")?;
     Ok(refusal)
+}
+
+/// `writes`, with a deletion before each upsert into a table that has no key by which the server could replace rows.
+fn with_deletions(writes: &[Write]) -> Vec<Write> {
+    let mut all = Vec::new();
+    for write in writes {
+        if write.change == Change::Upsert && write.target.lacks_key {
+            all.push(Write { change: Change::Delete, ..write.clone() });
+        }
+        all.push(write.clone());
+    }
+    all
 }

@@ -3,12 +3,15 @@
 use super::TABLE_NAME;
 use super::catalog::quoted;
 use super::server::Server;
-use super::session::Session;
+use super::session::{Session, code};
 use super::target::type_of;
 use crate::database::alter::{ALTER_TIMEOUT, Alterer, Ddl, ExistingColumn};
 use crate::database::creation::Creation;
 use highwater_connector::Table;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
+
+/// Codes of errors about a table without a primary key, under `innodb_force_primary_key` or `sql_require_primary_key`.
+const KEY_REQUIRED: [u16; 2] = [1173, 3750];
 
 /// The means to create and alter `table`, if its sink may.
 pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
@@ -51,7 +54,12 @@ impl Ddl for MysqlDdl {
     }
 
     fn run(&mut self, statement: &str) -> Result<()> {
-        self.0.run(statement)
+        match self.0.run(statement) {
+            Err(error) if code(&error).is_some_and(|code| KEY_REQUIRED.contains(&code)) => {
+                Err(Error::invalid(error.message()))
+            }
+            result => result,
+        }
     }
 
     fn rename_table_statement(&self, from: &str, to: &str) -> Result<String> {
@@ -70,5 +78,18 @@ impl Ddl for MysqlDdl {
         let query = "SELECT 1 FROM information_schema.statistics \
             WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY'";
         Ok(self.0.query::<i64>(query, (table,))?.pop().map(|_| "DROP PRIMARY KEY".to_owned()))
+    }
+
+    fn key_columns(&mut self, table: &str) -> Result<Vec<String>> {
+        let query = "SELECT column_name FROM information_schema.statistics \
+            WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY'";
+        self.0.query(query, (table,))
+    }
+
+    fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>> {
+        let query =
+            "SELECT index_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND table_name = ?";
+        let index = self.0.query::<String>(query, (table,))?.into_iter().find(|name| name.starts_with(prefix));
+        Ok(index.map(|name| format!("DROP INDEX {} ON {}", quoted(&name), quoted(table))))
     }
 }

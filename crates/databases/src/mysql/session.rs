@@ -46,6 +46,11 @@ impl Session {
         self.conn.query_drop(statement).map_err(classify)
     }
 
+    /// The number of rows that the last statement has changed.
+    pub(super) fn affected_rows(&self) -> u64 {
+        self.conn.affected_rows()
+    }
+
     /// Runs statements without parameters in one round trip. The server stops at the first error.
     pub(super) fn run_all(&mut self, statements: &[String]) -> Result<()> {
         if statements.is_empty() {

@@ -328,6 +328,16 @@ impl Connection for SinkConnection {
         self.session.run_all(&texts)
     }
 
+    fn delete_some(&mut self, table: &str, condition: &str, limit: u64) -> Result<u64> {
+        self.session.run(&format!("DELETE FROM {table} WHERE {condition} LIMIT {limit}"))?;
+        Ok(self.session.affected_rows())
+    }
+
+    fn copy_keys(&mut self, table: &str, key: &str, copy: &str) -> Result<()> {
+        self.session.run(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
+        self.session.run(&format!("CREATE TEMPORARY TABLE {copy} (INDEX ({key})) SELECT {key} FROM {table}"))
+    }
+
     fn violation(&self, error: &Error) -> Option<Violation> {
         match code(error)? {
             SEVERAL_ROWS | 1062 | 1586 => Some(Violation::Unique),
@@ -354,6 +364,10 @@ impl Connection for SinkConnection {
 
     fn interrupt(&mut self, session: &str) -> Result<()> {
         locks::interrupt(&mut self.session, session)
+    }
+
+    fn quote(&self, name: &str) -> String {
+        quoted(name)
     }
 
     fn literal(&self, text: &str) -> String {

@@ -134,19 +134,32 @@ pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result
         let mut mapping = Mapping::new(&MYSQL, &columns, schema, key)?;
         // a unique index takes any number of rows with NULL, of which none could be replaced
         key.iter().for_each(|column| mapping.columns[*column].is_not_null = true);
-        mapping.check_writable(&columns)?;
-        if transactional[index].is_empty() {
-            check_engine(session, name)?;
-        }
         let mut indexes = BTreeMap::<&String, Vec<String>>::new();
         for (name, column, _) in &unique[index] {
             indexes.entry(name).or_default().push(column.clone().unwrap_or_default());
         }
-        mapping.check_key(&Vec::from_iter(indexes.into_values()), &quoted(name), quoted)?;
+        let indexes = Vec::from_iter(indexes.into_values());
+        let lacks_key = tables[index].lacks_awaited_key(&mapping, &indexes);
+        // the columns of the former key are NOT NULL only until that is dropped
+        mapping.check_writable(if lacks_key { &[] } else { &columns })?;
+        if transactional[index].is_empty() {
+            check_engine(session, name)?;
+        }
+        if !lacks_key {
+            mapping.check_key(&indexes, &quoted(name), quoted)?;
+        }
         let progress = quoted(progress.as_deref().unwrap_or(PROGRESS));
         let unwritten = mapping.unwritten(&columns);
         let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
-        Ok(Target { name: quoted(name), progress, mapping, writes_identity: false, writes_all_columns, unwritten })
+        Ok(Target {
+            name: quoted(name),
+            progress,
+            mapping,
+            writes_identity: false,
+            writes_all_columns,
+            unwritten,
+            lacks_key,
+        })
     };
     Ok(columns.into_iter().enumerate().map(describe).collect())
 }

@@ -92,4 +92,17 @@ impl Ddl for PostgresDdl {
         let key = self.0.query(query, &[&self.quote_table(table)?])?.pop();
         Ok(key.map(|row| format!("DROP CONSTRAINT {}", quoted(row.get(0)))))
     }
+
+    fn key_columns(&mut self, table: &str) -> Result<Vec<String>> {
+        let query = "SELECT attname::text FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) \
+            WHERE conrelid = to_regclass($1) AND contype = 'p'";
+        Ok(self.0.query(query, &[&self.quote_table(table)?])?.iter().map(|row| row.get(0)).collect())
+    }
+
+    fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>> {
+        let query = "SELECT indexrelid::regclass::text FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid \
+            WHERE indrelid = to_regclass($1) AND strpos(relname::text, $2) = 1";
+        let index = self.0.query(query, &[&self.quote_table(table)?, &prefix])?.pop();
+        Ok(index.map(|row| format!("DROP INDEX {}", row.get::<_, &str>(0))))
+    }
 }

@@ -16,6 +16,7 @@ use highwater_connector::Table;
 use highwater_core::error::{Error, Result};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Row, Statement};
 
@@ -99,13 +100,24 @@ impl SinkConnection {
         Ok(answers)
     }
 
+    /// The columns of each unique key of each of `tables`.
+    fn unique_keys(&mut self, tables: &[&Definition]) -> Result<Vec<Vec<Vec<String>>>> {
+        let of_table = |rows: Vec<Row>| rows.iter().map(|row| row.get(0)).collect();
+        Ok(self.query_each(UNIQUE, tables)?.into_iter().map(of_table).collect())
+    }
+
     /// Reads the rows of [`COLUMNS`] for each of `tables`.
-    fn read_targets(&self, tables: &[&Definition], columns: &[Vec<Row>]) -> Vec<Result<Target>> {
-        let target = |(table, rows): (&&Definition, &Vec<Row>)| {
+    fn read_targets(
+        &self,
+        tables: &[&Definition],
+        columns: &[Vec<Row>],
+        unique: &[Vec<Vec<String>>],
+    ) -> Vec<Result<Target>> {
+        let target = |((table, rows), unique): ((&&Definition, &Vec<Row>), &Vec<Vec<String>>)| {
             table.expect_not_dropped(rows.is_empty())?;
-            for_sink(read_description(&self.client, &TableName::parse(&table.name)?, rows)?, table)
+            for_sink(read_description(&self.client, &TableName::parse(&table.name)?, rows)?, unique, table)
         };
-        tables.iter().zip(columns).map(target).collect()
+        tables.iter().zip(columns).zip(unique).map(target).collect()
     }
 }
 
@@ -130,21 +142,24 @@ impl Connection for SinkConnection {
             ddl::create(&self.client, &statements)?;
             columns = self.query_each(COLUMNS, tables)?;
         }
-        let unique = self.query_each(UNIQUE, tables)?;
+        let unique = self.unique_keys(tables)?;
         let denied = self.query_each(RIGHTS, tables)?;
         let check = |(index, target): (usize, Result<Target>)| {
             let target = target?;
-            let unique: Vec<Vec<String>> = unique[index].iter().map(|row| row.get(0)).collect();
-            target.mapping.check_key(&unique, &target.name, quoted)?;
+            if !target.lacks_key {
+                target.mapping.check_key(&unique[index], &target.name, quoted)?;
+            }
             check_rights(&denied[index], &target.name, !target.mapping.key.is_empty())?;
             Ok(target)
         };
-        Ok(self.read_targets(tables, &columns).into_iter().enumerate().map(check).collect())
+        Ok(self.read_targets(tables, &columns, &unique).into_iter().enumerate().map(check).collect())
     }
 
     fn describe(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
         let columns = self.query_each(COLUMNS, tables)?;
-        Ok(self.read_targets(tables, &columns))
+        let awaits_key = tables.iter().any(|table| table.awaits_key.load(Ordering::Relaxed));
+        let unique = if awaits_key { self.unique_keys(tables)? } else { vec![Vec::new(); tables.len()] };
+        Ok(self.read_targets(tables, &columns, &unique))
     }
 
     fn comments(&mut self, tables: &[&Definition]) -> Result<Vec<String>> {
@@ -197,6 +212,21 @@ impl Connection for SinkConnection {
         self.client.execute_all(&statements)
     }
 
+    fn delete_some(&mut self, table: &str, condition: &str, limit: u64) -> Result<u64> {
+        let statement = format!(
+            "WITH deleted AS (DELETE FROM {table} WHERE (tableoid, ctid) IN \
+             (SELECT tableoid, ctid FROM {table} WHERE {condition} LIMIT {limit}) RETURNING 1) SELECT count(*) FROM deleted"
+        );
+        Ok(self.client.query(statement.as_str(), &[])?[0].get::<_, i64>(0).cast_unsigned())
+    }
+
+    fn copy_keys(&mut self, table: &str, key: &str, copy: &str) -> Result<()> {
+        self.client.run(&format!(
+            "DROP TABLE IF EXISTS pg_temp.{copy}; CREATE TEMPORARY TABLE {copy} ON COMMIT DROP AS SELECT {key} FROM {table}; \
+             CREATE INDEX ON {copy} ({key}); ANALYZE {copy}"
+        ))
+    }
+
     fn violation(&self, error: &Error) -> Option<Violation> {
         let is_any = |codes: [SqlState; 2]| codes.iter().any(|code| has_code(error, code));
         if is_any([SqlState::UNIQUE_VIOLATION, SqlState::EXCLUSION_VIOLATION]) {
@@ -220,6 +250,10 @@ impl Connection for SinkConnection {
 
     fn find_lock(&mut self, session: &str) -> Result<Option<Lock>> {
         locks::find(&self.client, session)
+    }
+
+    fn quote(&self, name: &str) -> String {
+        quoted(name)
     }
 
     fn literal(&self, text: &str) -> String {
@@ -270,7 +304,7 @@ fn upsert(target: &Target) -> String {
         list(&value, &columns),
         unnest(mapping, &columns, false)
     );
-    if !mapping.key.is_empty() {
+    if !mapping.key.is_empty() && !target.lacks_key {
         let others: Vec<usize> = columns.into_iter().filter(|column| !mapping.key.contains(column)).collect();
         let replaced = |column: &usize| format!("{0} = excluded.{0}", name(column));
         text.push_str(&match others.is_empty() {

@@ -240,8 +240,12 @@ fn first_with_nul(values: &ArrayRef) -> Option<Misfit> {
     Some((row, "the text has a NUL character, which PostgreSQL cannot store".into()))
 }
 
-/// Matches the `described` table with the `definition` of the sink that writes it.
-pub(super) fn for_sink(described: Described, definition: &Definition) -> Result<connection::Target> {
+/// Matches the `described` table with the `definition` of the sink that writes it. Its `unique` keys matter only while it awaits one.
+pub(super) fn for_sink(
+    described: Described,
+    unique: &[Vec<String>],
+    definition: &Definition,
+) -> Result<connection::Target> {
     let Described { name, columns, identities, .. } = described;
     let key = &definition.key;
     let mut mapping = Mapping::new(&POSTGRES, &columns, &definition.schema, key)?;
@@ -253,11 +257,21 @@ pub(super) fn for_sink(described: Described, definition: &Definition) -> Result<
             writes_identity = true;
         }
     }
-    mapping.check_writable(&columns)?;
+    let lacks_key = definition.lacks_awaited_key(&mapping, unique);
+    // the columns of the former key are NOT NULL only until that is dropped
+    mapping.check_writable(if lacks_key { &[] } else { &columns })?;
     let progress = progress_table(&name, definition)?;
     let unwritten = mapping.unwritten(&columns);
     let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
-    Ok(connection::Target { name: name.sql(), progress, mapping, writes_identity, writes_all_columns, unwritten })
+    Ok(connection::Target {
+        name: name.sql(),
+        progress,
+        mapping,
+        writes_identity,
+        writes_all_columns,
+        unwritten,
+        lacks_key,
+    })
 }
 
 /// The quoted name of the table with the markers of table `name`.

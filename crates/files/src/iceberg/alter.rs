@@ -10,6 +10,7 @@ use arrow::datatypes::{self as arrow_types, DataType, Fields};
 use highwater_connector::schema_change::SchemaChange;
 use highwater_core::error::{Error, Result};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The binding that the table with `metadata` has for the sink.
 pub(super) fn stored_binding(declared: &DeclaredTable, metadata: &Metadata) -> Binding {
@@ -166,8 +167,15 @@ impl SchemaEditor for Altered<'_> {
 
     fn set_key(&mut self, columns: &[usize]) {
         // Some catalogs refuse identifier fields.
-        if !self.base.schema().identifier_field_ids.is_empty() {
+        if self.base.schemas.iter().any(|schema| !schema.identifier_field_ids.is_empty()) {
             self.schema.set_key(columns);
+        }
+    }
+
+    fn release_key(&mut self, unless: &[usize]) {
+        let ids = BTreeSet::from_iter(unless.iter().map(|column| self.schema.fields[*column].id));
+        if BTreeSet::from_iter(self.schema.identifier_field_ids.iter().copied()) != ids {
+            self.schema.identifier_field_ids.clear();
         }
     }
 }

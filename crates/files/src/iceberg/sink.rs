@@ -322,6 +322,14 @@ impl TableLog<TableFile> for IcebergLog {
         self.accept(metadata).map(|()| true)
     }
 
+    fn declare_key(&mut self) -> Result<()> {
+        if !self.metadata.schema().identifier_field_ids.is_empty() {
+            return Ok(());
+        }
+        let metadata = self.format.alter(&self.table, Arc::clone(&self.metadata), &[SchemaChange::ChangeKey])?;
+        self.accept(metadata)
+    }
+
     fn files(&mut self) -> Result<Vec<TableFile>> {
         self.load_manifests()?;
         let (upserts, signature) = (self.format.upserts, &self.layout.signature);

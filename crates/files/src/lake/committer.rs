@@ -19,7 +19,7 @@ use highwater_core::time::{Clock, Epoch, Micros};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// Number of races for a version that a commit may lose before it is reported as failed.
 const ATTEMPTS_MAX: usize = 200;
@@ -158,6 +158,7 @@ impl<F: DataFile> TableCommitter<F> {
         let markers: Vec<_> =
             epochs.iter().map(|(shard, epoch)| (self.shards[*shard].name.clone(), *epoch as i64)).collect();
         let since = prepared.iter().filter_map(|prepared| prepared.since).min();
+        let replaces_contents = prepared.iter().any(|prepared| prepared.replaces_contents);
         // Merging takes time, so an attempt after a lost race does without.
         let mut merges = self.log.compacts();
         let mut added = HashSet::new();
@@ -174,7 +175,12 @@ impl<F: DataFile> TableCommitter<F> {
                 commit.added.extend(files().cloned());
                 return Ok(Some(None));
             };
-            let resolved = upserts.resolve(committer.log.as_mut(), &rounds, std::mem::take(&mut merges), commit)?;
+            let log = committer.log.as_mut();
+            let resolved = if replaces_contents {
+                upserts.replace_all(log, &rounds, commit)?
+            } else {
+                upserts.resolve(log, &rounds, std::mem::take(&mut merges), commit)?
+            };
             added = commit.added.iter().map(|file| file.path().to_owned()).collect();
             Ok(Some(Some(resolved)))
         })?;
@@ -184,6 +190,9 @@ impl<F: DataFile> TableCommitter<F> {
             if let Err(error) = unused.try_for_each(|file| self.log.discard(file)) {
                 debug!(%error, "a file that was replaced before its commit stays until it is deleted as an orphan");
             }
+        }
+        if replaces_contents && let Err(error) = self.log.declare_key() {
+            warn!(%error, "the table does not name the columns of its new key");
         }
         epochs.iter().for_each(|(shard, epoch)| self.shards[*shard].published = Some(*epoch));
         let now = self.clock.monotonic();

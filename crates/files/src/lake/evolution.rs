@@ -42,8 +42,10 @@ pub trait SchemaEditor {
     fn remove(&mut self, column: usize) -> Result<()>;
     fn rename(&mut self, column: usize, name: &str);
     fn allow_null(&mut self, column: usize);
-    /// Records the key of a table that has no rows, if the format has keys.
+    /// Records a key that all rows of the table fit, if the format has keys.
     fn set_key(&mut self, _columns: &[usize]) {}
+    /// Removes the recorded key, `unless` it has these columns.
+    fn release_key(&mut self, _unless: &[usize]) {}
 }
 
 /// The part of a sink's declaration that is the same for all formats.
@@ -188,7 +190,15 @@ impl DeclaredTable {
                         schema.insert(&[], column, &declared[index])?;
                     }
                 }
-                SchemaChange::ChangeKey => schema.set_key(&key),
+                // The old rows may have no values in the new key, so it is recorded after their replacement.
+                SchemaChange::ChangeKey if !changes.contains(&SchemaChange::ReplaceRows) => schema.set_key(&key),
+                SchemaChange::ReplaceRows => {
+                    schema.release_key(if key.len() == self.primary_key.len() { &key } else { &[] });
+                    let was_written = |column: &usize| former.links.iter().any(|link| link.is_to(&table[*column]));
+                    for column in (0..table.len()).filter(was_written).filter(|column| !is_written(*column)) {
+                        schema.allow_null(column);
+                    }
+                }
                 SchemaChange::AllowNull(name) => {
                     if let Some(column) = stored(name).filter(|column| !key.contains(column)) {
                         schema.allow_null(column);

@@ -15,6 +15,7 @@ use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, SchemaRef};
 use highwater_connector::commits::{Committer, ShardWriter, SharedCommits, maintenance_interval};
+use highwater_connector::replacement::begins_replacement;
 use highwater_connector::schema_change::{Evolution, SchemaChange};
 use highwater_connector::{
     Changes, Context, OptionSpec, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
@@ -212,6 +213,10 @@ impl<T: TableFormat> Staging for LakeSink<T> {
         self.table.declared().set_resumed();
     }
 
+    fn can_replace_contents(&self) -> bool {
+        true
+    }
+
     fn records(&self) -> SchemaRef {
         if self.key.is_empty() { Arc::clone(&self.columns) } else { with_weight(&self.columns) }
     }
@@ -333,6 +338,10 @@ impl<T: TableFormat> ShardWriter for LakeWriter<T> {
         {
             self.uploads = Uploads::new(&layout, &self.clock);
             self.parts.set_layout(layout);
+        }
+        if begins_replacement(records) {
+            self.uploads.prepared.replaces_contents = true;
+            return self.write(&records.slice(1, records.num_rows() - 1));
         }
         if *records.schema_ref() == self.records {
             self.parts.write(records)

@@ -51,6 +51,37 @@ impl<F: DataFile> Upserts<F> {
         commit: &mut Commit<F>,
     ) -> Result<Resolved<F>> {
         self.catch_up(log)?;
+        self.add_rounds(log, rounds, merges, commit)
+    }
+
+    /// Adds the files of `rounds` to `commit`, and removes all others. Those may lack the key's columns, so they are not indexed.
+    pub fn replace_all(
+        &mut self,
+        log: &mut dyn TableLog<F>,
+        rounds: &[Round<F>],
+        commit: &mut Commit<F>,
+    ) -> Result<Resolved<F>> {
+        let old = log.files()?;
+        *self = Upserts::new(self.key.clone());
+        let resolved = self.add_rounds(log, rounds, false, commit)?;
+        for file in old {
+            let mut rows = Positions::new();
+            rows.insert_range(0..file.rows());
+            rows -= log.deleted_rows(&file)?;
+            commit.row_changes.push(RowChange { file: file.clone(), rows, is_added: false });
+            commit.removed.push(file);
+        }
+        Ok(resolved)
+    }
+
+    /// As [`Upserts::resolve`], for the files that the index has.
+    fn add_rounds(
+        &mut self,
+        log: &mut dyn TableLog<F>,
+        rounds: &[Round<F>],
+        merges: bool,
+        commit: &mut Commit<F>,
+    ) -> Result<Resolved<F>> {
         let first_new = self.next_number;
         let mut replaced = BTreeMap::new();
         for round in rounds {

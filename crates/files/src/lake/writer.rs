@@ -23,6 +23,8 @@ pub struct Prepared<F> {
     /// When the first file was stored.
     pub since: Option<Micros>,
     pub rounds: Vec<Round<F>>,
+    /// True if the commit removes all files that the table has.
+    pub replaces_contents: bool,
 }
 
 /// Files in which no key is twice. They replace the rows of earlier rounds. Appended files are all of one round.
@@ -95,7 +97,8 @@ pub struct Uploads<F> {
 
 impl<F: DataFile> Uploads<F> {
     pub fn new(layout: &Arc<dyn TableLayout<F>>, clock: &Arc<dyn Clock>) -> Self {
-        let prepared = Prepared { token: unique_token(), since: None, rounds: vec![Round::new()] };
+        let prepared =
+            Prepared { token: unique_token(), since: None, rounds: vec![Round::new()], replaces_contents: false };
         Uploads { layout: Arc::clone(layout), clock: Arc::clone(clock), prepared }
     }
 

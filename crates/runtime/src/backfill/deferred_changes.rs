@@ -7,6 +7,7 @@ use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Router;
+use crate::sink::staging::ReplacementEpoch;
 use crate::steps::poller::Poller;
 use crate::steps::{Rows, Site, epoch_of, least};
 use highwater_core::batch::Batch;
@@ -19,13 +20,14 @@ use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// Defers `rows`, the corrections and the changes for the sink at `site`. `reports` are those of the `sources` whose snapshots it waits for.
-/// No checkpoint is taken before these end, unless the table is absent.
+/// No checkpoint is taken before these end, unless the table is absent. It sets the epoch in which the changes are `due`.
 pub(crate) fn defer_changes<'scope>(
     rows: Rows<'scope>,
     router: Router,
     reports: Stream<'scope, Epoch, Reports>,
     sources: Vec<u32>,
     key: Vec<usize>,
+    due: ReplacementEpoch,
     site: Site,
 ) -> Rows<'scope> {
     let scope = rows.scope();
@@ -42,7 +44,7 @@ pub(crate) fn defer_changes<'scope>(
         watermarks: Watermarks::new(&sources, scope.peers(), 0),
         awaits_absent_table: sources.iter().any(|source| site.local.host_of(*source as usize).is_some()),
         sources,
-        is_due: false,
+        due,
     };
     builder.build(move |mut capabilities| {
         let mut stash = BTreeMap::from([(first - 1, PendingEpoch::default())]);
@@ -100,7 +102,8 @@ struct Deferral {
     sources: Vec<u32>,
     awaits_absent_table: bool,
     watermarks: Watermarks,
-    is_due: bool,
+    /// The epoch in which the changes are passed on, once that has come.
+    due: ReplacementEpoch,
 }
 
 impl Deferral {
@@ -111,23 +114,27 @@ impl Deferral {
             return Ok(false);
         };
         input.changes.drain(..).try_for_each(|changes| held.add(&changes, self.correction_times.contains(&epoch)))?;
-        if is_complete && !self.is_due && self.backfill_end.is_some_and(|end| epoch + 1 >= end) {
+        if is_complete && self.due.get().is_none() && self.backfill_end.is_some_and(|end| epoch + 1 >= end) {
             for report in input.reports.iter().filter(|report| report.reset.is_some()) {
                 self.sources.retain(|source| *source != report.source);
             }
             self.watermarks.complete(input.reports.drain(..));
             let is_checkpoint = self.watermarks.checkpoint() || self.watermarks.has_ended();
-            self.is_due = if self.awaits_absent_table {
+            let is_due = if self.awaits_absent_table {
                 // earlier steps may merge epochs by now, and hold rows of the snapshot until the checkpoint
                 self.sources.is_empty() && is_checkpoint
             } else {
                 // a source that ends with its snapshot reports no reset
                 self.sources.is_empty() || is_checkpoint
             };
+            if is_due {
+                _ = self.due.set(epoch);
+            }
         }
-        if self.is_due && !held.emit_next(out)? {
+        let is_due = self.due.get().is_some();
+        if is_due && !held.emit_next(out)? {
             self.held = None;
         }
-        Ok(self.is_due && self.held.is_some())
+        Ok(is_due && self.held.is_some())
     }
 }

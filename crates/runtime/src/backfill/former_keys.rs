@@ -62,7 +62,8 @@ fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out
     let (Some(checkpoints), Some(manifest)) = (local.mode.restores_from(), local.mode.former_checkpoint()) else {
         return Err(Error::internal("the checkpoint with the former keys is missing"));
     };
-    let stored = StoredState::new(&checkpoints.store, manifest, &keys.state);
+    let manifest = manifest.with_state_of(keys)?;
+    let stored = StoredState::new(&checkpoints.store, &manifest, &keys.state);
     let passes = (stored.bytes() / local.context.workers as u64).div_ceil(local.budget.epoch_bytes());
     let width = local.groups().len().div_ceil(passes.clamp(1, PASSES_MAX) as usize);
     let groups = unread.start..unread.end.min(unread.start + width);

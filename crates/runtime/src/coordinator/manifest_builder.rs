@@ -136,6 +136,10 @@ impl ManifestBuilder {
         self.outputs = inheritance.outputs;
         self.waiting = inheritance.waiting;
         self.bindings.clear();
+        // a sink that a follower removes has its final keys in the primary's last checkpoint
+        if let Some(manifest) = &beginning.manifest {
+            self.targets.former.clone_from(&manifest.targets.former);
+        }
         for (table, splits) in self.sources.values_mut() {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
         }
@@ -181,6 +185,7 @@ impl ManifestBuilder {
 
         self.forget_splits();
         self.prune();
+        self.targets.drop_kept_keys(|kept| kept.have_expired(wall));
         let manifest = self.manifest(epoch, wall);
         self.unchecked.clear();
         // the result of a compaction belongs to an earlier epoch

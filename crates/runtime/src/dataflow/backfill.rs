@@ -14,6 +14,7 @@ use crate::context::mode::Mode;
 use crate::epochs::orders::Orders;
 use crate::epochs::reports::{Reports, broadcast, first_receivers};
 use crate::operators::{edge_schema, operator_of};
+use crate::sink::staging::ReplacementEpoch;
 use crate::sink::takes_insertions_only;
 use crate::source::tracked;
 use crate::state::operator_state::OperatorState;
@@ -47,6 +48,8 @@ pub(super) struct Past<'scope> {
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
     /// For each sink that is corrected, the changes that remove its former rows.
     corrections: BTreeMap<StepId, Rows<'scope>>,
+    /// The sinks whose targets are replaced.
+    pub replacements: BTreeMap<StepId, ReplacementEpoch>,
 }
 
 impl<'scope> Dataflow<'scope, '_> {
@@ -170,6 +173,10 @@ impl<'scope> Dataflow<'scope, '_> {
             match correction {
                 Correction::Keys(keys) => self.undo_keys_of(*sink, keys)?,
                 Correction::Rows(states) => sinks_of_states.entry(states).or_default().push(*sink),
+                Correction::All => {
+                    self.past.corrections.insert(*sink, self.scope.concatenate(None::<Rows>));
+                    self.past.replacements.insert(*sink, ReplacementEpoch::default());
+                }
             }
         }
         sinks_of_states.into_iter().try_for_each(|(states, sinks)| self.undo_rows_of(states, &sinks))
@@ -270,7 +277,7 @@ impl<'scope> Dataflow<'scope, '_> {
     fn with_deferral(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let Action::Sink(step) = &self.plan.steps[id].action else { return rows };
         let is_deferred = match self.local.backfill().corrected.get(&id) {
-            Some(Correction::Keys(_)) => true,
+            Some(Correction::Keys(_) | Correction::All) => true,
             // the reader of a changelog needs the retraction of each old row
             Some(Correction::Rows(_)) => step.replaces_by_key() && step.sink.changes() == Changes::Keyed,
             None => self.local.backfill().deferred.contains(&id),
@@ -289,6 +296,7 @@ impl<'scope> Dataflow<'scope, '_> {
         // a former key has to reach the shard that gets the later changes of that key
         let by_equivalent_keys = step.sink.equivalent_keys().map(|_| Arc::clone(&step.sink));
         let router = router(&Route::Key(step.key.clone()), &site.input, &site).by_partitions_of(by_equivalent_keys);
-        defer_changes(rows, router, reports, sources, step.key.clone(), site)
+        let due = self.past.replacements.get(&id).cloned().unwrap_or_default();
+        defer_changes(rows, router, reports, sources, step.key.clone(), due, site)
     }
 }

@@ -18,6 +18,7 @@ use crate::steps::failing_rows::screen_by;
 use crate::steps::{Pact, Rows, Site, routed, router};
 use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::Delivery;
+use highwater_connector::replacement::replacement_record;
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::{Route, SinkStep, StepId};
@@ -89,7 +90,12 @@ impl<'scope> Dataflow<'scope, '_> {
         if self.local.mode.recorded().is_some() {
             self.ends.tapped.push((self.input(id, 0), router(&Route::Single, &site.input, &site), site));
         } else if definition.delivery == Delivery::ExactlyOnce {
-            let (staging, outbox) = self.ends.exactly_once.stage(id, definition)?;
+            let (mut staging, outbox) = self.ends.exactly_once.stage(id, definition)?;
+            if let Some(epoch) = self.past.replacements.get(&id).filter(|_| self.local.worker == 0)
+                && let Some(target) = definition.sink.staging()
+            {
+                staging = staging.replacing(replacement_record(&target.records())?, Arc::clone(epoch));
+            }
             let operator = StepOperator { operator: Box::new(staging), inputs: vec![site.input] };
             let state = Rc::new(RefCell::new(OperatorState::new(id, operator, false, self.local)));
             let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox));

@@ -14,7 +14,10 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::transform::insertions;
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::{Plan, StepId};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+/// The epoch in which a sink whose target is replaced gets all rows of its query. It gets none before.
+pub type ReplacementEpoch = Arc<OnceLock<Epoch>>;
 
 /// The operator.
 pub struct Staging {
@@ -25,6 +28,8 @@ pub struct Staging {
     plan: Arc<Plan>,
     /// The sink's step.
     id: StepId,
+    /// The record that [replaces the contents](highwater_connector::replacement) of the target, until it is staged.
+    replacement: Option<(Batch, ReplacementEpoch)>,
     staged: Vec<Batch>,
     staged_bytes: usize,
     counters: Arc<StepCounters>,
@@ -39,17 +44,24 @@ impl Staging {
             only_insertions,
             plan: Arc::clone(&local.plan),
             id,
+            replacement: None,
             staged: Vec::new(),
             staged_bytes: 0,
             counters: local.counters(id),
             context: local.context.clone(),
         }
     }
+
+    /// Stages the replacement `record` before all rows, and in `epoch` even if there are none.
+    pub fn replacing(self, record: Batch, epoch: ReplacementEpoch) -> Self {
+        Staging { replacement: Some((record, epoch)), ..self }
+    }
 }
 
 impl MultiInputOperator for Staging {
     fn on_batch(&mut self, _: usize, rows: Batch, _: &mut Output) -> Result<()> {
         let Some(stager) = &mut self.stager else { return Ok(()) };
+        self.staged.extend(self.replacement.take_if(|_| rows.num_rows() > 0).map(|(record, _)| record));
         let rows = match &self.only_insertions {
             Some(schema) => insertions(&rows, schema)?,
             None => rows,
@@ -70,7 +82,9 @@ impl MultiInputOperator for Staging {
         Ok(())
     }
 
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, _: &mut Output) -> Result<()> {
+    fn on_epoch(&mut self, epoch: Epoch, _: Watermark, _: &mut Output) -> Result<()> {
+        let due = self.replacement.take_if(|(_, due)| due.get().is_some_and(|due| *due <= epoch));
+        self.staged.extend(due.map(|(record, _)| record));
         Ok(())
     }
 

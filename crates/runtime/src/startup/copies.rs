@@ -38,7 +38,11 @@ pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &S
     for (id, sink) in plan.sinks() {
         let copy = schemas.now.copies.get_mut(&plan.steps[id].name);
         let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
-        let changes = copy.pending_changes();
+        let mut changes = copy.pending_changes();
+        if schemas.replaced.contains(&sink.table) {
+            changes.retain(|change| *change != SchemaChange::DeleteRows);
+            changes.push(SchemaChange::ReplaceRows);
+        }
         fail::point("schemas.stored")?;
         let is_comparable =
             plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());

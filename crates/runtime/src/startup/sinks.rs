@@ -6,12 +6,29 @@ use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_connector::pins::{Pins, SinkRun};
+use highwater_connector::schema_change::SchemaChange;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Plan, SinkStep};
+use highwater_start::beginning::Beginning;
 use highwater_start::{StartFrom, Stored};
+use std::collections::BTreeSet;
 
-/// Tells the sinks that `manifest` has that their [targets exist](highwater_connector::Staging::expect_target).
-pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
+/// Tells the sinks of the restored checkpoint that their [targets exist](highwater_connector::Staging::expect_target), and whether their
+/// contents [may be replaced](highwater_connector::Staging::expect_replacement).
+pub fn expect_targets(plan: &Plan, beginning: &Beginning) {
+    let Some(manifest) = &beginning.manifest else { return };
+    // A replacement may also be among the records that an earlier run has left. After an edit, a wrong key has to fail before a checkpoint.
+    let sections = manifest.outputs.iter().flat_map(|object| &object.sections);
+    let with_records = BTreeSet::from_iter(sections.map(|section| &section.step));
+    let is_same_plan = manifest.fingerprint == beginning.fingerprint;
+    for (id, sink) in plan.sinks() {
+        let may_inherit =
+            (is_same_plan || plan.is_of_mirror(&sink.table)) && with_records.contains(&plan.steps[id].name);
+        if let Some(staging) = sink.sink.staging().filter(|_| may_inherit || beginning.backfill.replaces(id)) {
+            staging.expect_replacement();
+        }
+    }
+
     // earlier releases did not stage such a sink, and so have no progress of it
     let was_unstaged = |sink: &SinkStep| {
         manifest.predates_lineages() && sink.sink.staging().is_some_and(|staging| staging.is_required())
@@ -26,6 +43,17 @@ pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
     };
     let restored = plan.sinks().filter(|(_, sink)| has_target(sink));
     restored.filter_map(|(_, sink)| sink.sink.staging()).for_each(|staging| staging.expect_target());
+}
+
+/// Lets the targets that are to be replaced give up the constraints of a former key. Those of copies go with their other changes.
+pub(super) fn prepare_replacements(plan: &Plan, beginning: &Beginning) -> Result<()> {
+    for (_, sink) in
+        plan.sinks().filter(|(id, sink)| beginning.backfill.replaces(*id) && !plan.is_of_mirror(&sink.table))
+    {
+        let prepared = sink.sink.evolution().map_or(Ok(()), |target| target.apply(&[SchemaChange::ReplaceRows]));
+        prepared.map_err(|error| error.within(format!("table \"{}\"", sink.table)))?;
+    }
+    Ok(())
 }
 
 /// Lets the sinks update their [pins](highwater_connector::pins) for this `generation`, and stores them.

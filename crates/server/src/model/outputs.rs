@@ -44,7 +44,11 @@ pub enum OutdatedCause {
 impl From<&InexactOutput> for OutdatedOutput {
     fn from(output: &InexactOutput) -> Self {
         let help = if output.needs_refill {
-            format!("to correct table \"{}\", declare it with another name and an empty target", output.name)
+            format!(
+                "to correct table \"{0}\", submit with --refill {0}, which also deletes the rows of other writers; \
+                 a table without a PRIMARY KEY needs another name and an empty target",
+                output.name
+            )
         } else {
             "to correct this, submit the same definition with --recompute; its sources must still have the earlier input"
                 .to_owned()

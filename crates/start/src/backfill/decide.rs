@@ -10,6 +10,7 @@ mod input_states;
 mod key_records;
 mod losses;
 mod recompute;
+pub(crate) mod refills;
 mod sinks;
 mod snapshots;
 
@@ -17,7 +18,7 @@ use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
 use super::inexact::find_inexact;
 use super::kept_inputs::kept_inputs;
-use super::resyncs::{Resyncs, adjust_matches};
+use super::resyncs::{Refills, Resyncs, adjust_matches};
 use super::roles::{KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::captions::describe_steps;
@@ -40,16 +41,18 @@ impl Decision {
     /// # Errors
     /// Those of [`Comparison::new`], and of a source that is asked whether it still has its rows.
     pub fn new(manifest: &Manifest, plan: &Plan, options: BackfillOptions, context: &Context) -> Result<Decision> {
-        Decision::make(manifest, plan, options, context, &Resyncs::new(), false)
+        Decision::make(manifest, plan, options, context, &Resyncs::new(), &Refills::default(), false)
     }
 
-    /// As [`Decision::new`], with the `resyncs` of mirrored tables. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
+    /// As [`Decision::new`], with the `resyncs` of mirrored tables and the `refills` of sinks.
+    /// If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
     pub(crate) fn make(
         manifest: &Manifest,
         plan: &Plan,
         options: BackfillOptions,
         context: &Context,
         resyncs: &Resyncs,
+        refills: &Refills,
         shows_keyed_sinks: bool,
     ) -> Result<Decision> {
         let mut comparison = Comparison::new(manifest, plan, context)?;
@@ -60,6 +63,7 @@ impl Decision {
         // whether a table can keep its state shows only when the backfills are known; each round takes at least one state away
         loop {
             let mut decider = Decider::new(&manifest, plan, &comparison, &captions, &resyncs, options, context);
+            decider.refills = refills.clone();
             decider.decide(shows_keyed_sinks)?;
             let mut unfit = decider.tables_with_placeholders();
             unfit.extend(decider.states_with_stale_readers());
@@ -108,6 +112,7 @@ struct Decider<'a> {
     /// The name of each step in messages.
     captions: &'a [String],
     options: BackfillOptions,
+    refills: Refills,
     /// True if the user allows dropping state, or the plan drops some.
     drops_state: bool,
     suppliers: Suppliers<'a>,
@@ -160,6 +165,7 @@ impl<'a> Decider<'a> {
             plan,
             captions,
             options,
+            refills: Refills::default(),
             drops_state: options.drop_state || comparison.matches.iter().any(is_dropped),
             suppliers: Suppliers {
                 plan,
@@ -192,6 +198,7 @@ impl<'a> Decider<'a> {
 
     fn decide(&mut self, shows_keyed_sinks: bool) -> Result<()> {
         let plan = self.plan;
+        self.check_refills();
         self.find_lacking_columns();
         self.find_edits();
         let has_all_values = |id: &StepId| self.is_up_to_date(*id) && self.matches[id].differences.added.is_empty();
@@ -227,6 +234,7 @@ impl<'a> Decider<'a> {
         let losses = self.find_losses(&comparison.matches);
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
+        decision.recomputes_nothing = options.recompute && decision.pasts.is_empty();
         decision.edited = edited.keys().copied().collect();
         // reading the sources again would not give the rows of a former input either
         let has_gap = |id: &StepId| stored[id].has_gap || comparison.reads_other_input(plan, *id);

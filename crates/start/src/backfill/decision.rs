@@ -39,6 +39,8 @@ pub struct Decision {
     pub(super) lossy: BTreeSet<StepId>,
     /// The restored steps and the sinks whose queries have changed since the checkpoint.
     pub(crate) edited: BTreeSet<StepId>,
+    /// True if `--recompute` has found no results of an earlier query.
+    pub(super) recomputes_nothing: bool,
     pub(crate) comparison: Comparison,
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
@@ -106,6 +108,12 @@ impl Decision {
             } else {
                 info!(step = plan.steps[*id].name, "{} {past}", captions[*id]);
             }
+        }
+        if self.recomputes_nothing {
+            warn!(
+                "--recompute has corrected nothing, because no query has outdated results; to write all rows of a keyed sink again, pass \
+                 --refill TABLE"
+            );
         }
         for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
             warn!(step = plan.steps[*id].name, "{} {rows}", captions[*id]);

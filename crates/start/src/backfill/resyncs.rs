@@ -4,10 +4,19 @@ use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_connector::schema_change::Resync;
 use highwater_plan::copies::source_of;
 use highwater_plan::{Plan, SourceStep};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The correction that each mirrored table needs, by the name of its source.
 pub(crate) type Resyncs = BTreeMap<String, Resync>;
+
+/// The sinks whose targets get all their rows anew, by their names in SQL.
+#[derive(Clone, Default)]
+pub(crate) struct Refills {
+    /// Those that the user has named.
+    pub asked: BTreeSet<String>,
+    /// The copies that a migration has made useless.
+    pub copies: BTreeSet<String>,
+}
 
 /// Adjusts the `matches` of mirrored tables to the `known` corrections. Returns these, and for the other mirrored tables what their
 /// states show.

@@ -27,6 +27,8 @@ pub enum Correction {
     Keys(SinkKeys),
     /// The last steps before the sink, which have not changed, compute whole rows from these states.
     Rows(FormerStates),
+    /// It need not be known, because the target loses all its rows when it gets the new ones (ADR 76).
+    All,
 }
 
 /// The way in which a run's checkpoints record the keys of a sink.
@@ -141,6 +143,11 @@ impl Backfill {
             && !self.with_gaps.contains(&id)
             && !self.null_columns.contains_key(&id)
             && !self.completed_columns.contains_key(&id)
+    }
+
+    /// True if the contents of the target of sink `id` are replaced.
+    pub fn replaces(&self, id: StepId) -> bool {
+        matches!(self.corrected.get(&id), Some(Correction::All))
     }
 
     /// True if it reads what the former queries have written to sinks.

@@ -4,7 +4,7 @@ use super::roles::{KeyRecord, LogRole, back_to_state, holds_rows};
 use super::supply::has_results_in_state;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_checkpoint::sink_keys::{KeyColumn, SinkKeys};
-use highwater_connector::Changes;
+use highwater_connector::{Changes, Delivery};
 use highwater_core::batch::{type_name, with_weight};
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{Action, Emit, OutputColumn, Plan, RetractionMatching, SinkStep, StepId, Transform, upstream};
@@ -89,7 +89,7 @@ impl<'a> KeyedSink<'a> {
     /// The keys as the log called `name` has them.
     pub fn keys_in_log(&self, name: &str) -> SinkKeys {
         let columns = self.describe_columns(0..);
-        SinkKeys { state: name.to_owned(), is_log: true, columns, count_column: Some(self.key.len()) }
+        SinkKeys { state: name.to_owned(), is_log: true, columns, count_column: Some(self.key.len()), kept_from: None }
     }
 
     /// The step whose state has exactly the keys that the query gives. The state is named after the step.
@@ -112,8 +112,13 @@ impl<'a> KeyedSink<'a> {
         };
         let index_of = |column: &usize| state_key.iter().position(|key| key == column);
         let indices: Vec<usize> = columns.iter().map(index_of).collect::<Option<_>>()?;
-        let keys =
-            SinkKeys { state: step.name.clone(), is_log: false, columns: self.describe_columns(indices), count_column };
+        let keys = SinkKeys {
+            state: step.name.clone(),
+            is_log: false,
+            columns: self.describe_columns(indices),
+            count_column,
+            kept_from: None,
+        };
         state_key.iter().all(|key| columns.contains(key)).then_some((id, keys))
     }
 
@@ -154,4 +159,11 @@ pub(super) fn can_delete(plan: &Plan, id: StepId, sink: &SinkStep) -> bool {
         Changes::All | Changes::Paired => plan.steps[id].emit == Emit::Updating,
         Changes::Upsert | Changes::AppendOnly => false,
     }
+}
+
+/// True if the target of `sink` can lose all its rows and get new ones at once.
+pub(crate) fn can_replace_contents(sink: &SinkStep) -> bool {
+    sink.replaces_by_key()
+        && sink.delivery == Delivery::ExactlyOnce
+        && sink.sink.staging().is_some_and(|staging| staging.can_replace_contents())
 }

@@ -26,7 +26,12 @@ impl Decider<'_> {
     }
 
     fn stored_keys(&self, id: StepId) -> Option<&SinkKeys> {
-        self.suppliers.manifest.sink_keys.get(self.former_name(id)?)
+        let manifest = self.suppliers.manifest;
+        if let (SinkChange::Returned, Action::Sink(sink)) = (self.sink_changes.of(id), &self.plan.steps[id].action) {
+            let target = manifest.targets.former.iter().find(|target| target.is_written_by(sink))?;
+            return Some(&target.kept_keys.as_ref()?.keys);
+        }
+        manifest.sink_keys.get(self.former_name(id)?)
     }
 
     /// The keys that the target of sink `id` had at the checkpoint, with their columns in the order of the present key.

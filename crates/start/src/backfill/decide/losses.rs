@@ -6,7 +6,8 @@ use super::Decider;
 use crate::backfill::derived::is_derived;
 use crate::backfill::dropped_tables::former_state;
 use crate::captions::{describe_outputs, describe_table};
-use crate::comparison::{Advice, Loss, is_sink_of_mirror, removed_sources, successor_of};
+use crate::changed_sinks::is_sink_of_mirror;
+use crate::comparison::{Advice, Loss, removed_sources, successor_of};
 use arrow::datatypes::DataType;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{StepState, StoredLineage};
@@ -67,12 +68,15 @@ impl Decider<'_> {
         if lineage.is_derived == Some(true) {
             let sink = self.former_outputs(lineage).find(|output| self.is_left_uncorrected(*output))?;
             let why = format!("the rows that the old query has written to {} cannot be retracted", self.captions[sink]);
+            if let Some(table) = self.refill_that_corrects(sink) {
+                return Some(Loss::unless_refilled(what, vec![table]).because([why]));
+            }
             // `print` has no target that could be replaced
             let has_target = self.plan.sinks().any(|(id, step)| id == sink && !step.target.name.is_empty());
             return Some(Loss::new(what, if has_target { Advice::NewTarget } else { Advice::Allow }).because([why]));
         }
-        let is_replaced = self.is_replaced_completely(lineage);
-        if is_replaced && self.options.recompute {
+        let is_replaced = self.is_replaced_completely(lineage, &BTreeMap::new());
+        if is_replaced && self.former_outputs(lineage).any(|output| self.is_told_to_recompute(output)) {
             return None;
         }
         let successors = new_steps.filter(|id| {
@@ -90,25 +94,35 @@ impl Decider<'_> {
             Some(id) => vec![format!("{} replaces it", self.captions[id])],
             None => Vec::new(),
         };
+        let uncorrected = self.former_outputs(lineage).filter(|output| self.is_left_uncorrected(*output));
+        let refills: BTreeMap<StepId, String> =
+            uncorrected.filter_map(|output| Some((output, self.refill_that_corrects(output)?))).collect();
+        if !refills.is_empty() && self.is_replaced_completely(lineage, &refills) {
+            return Some(Loss::unless_refilled(what, refills.into_values().collect()).because(why));
+        }
         // --recompute would also affect other outdated queries, and may be refused for them
         let advises_recompute = is_replaced && self.decision.backfill.outdated.is_empty();
         Some(Loss::new(what, if advises_recompute { Advice::Recompute } else { Advice::Allow }).because(why))
     }
 
     /// True if all sinks and views that the state with this `lineage` has fed remain, and their queries are backfilled with all earlier input.
-    fn is_replaced_completely(&self, lineage: &StoredLineage) -> bool {
+    /// The sinks in `refills` count as corrected.
+    fn is_replaced_completely(&self, lineage: &StoredLineage, refills: &BTreeMap<StepId, String>) -> bool {
         let backfill = &self.decision.backfill;
         // a query over the present rows of keyed tables reads no source again, since their states have all of its input
         let needs_no_source = |output: StepId| {
             let is_table_or_derived = |id: StepId| {
                 !self.plan.steps[id].has_state() || source_of(self.plan, id).is_some() || is_derived(self.plan, id)
             };
-            self.options.recompute && !lineage.input_states.is_empty() && self.upstream(output).all(is_table_or_derived)
+            (self.is_told_to_recompute(output) || refills.contains_key(&output))
+                && !lineage.input_states.is_empty()
+                && self.upstream(output).all(is_table_or_derived)
         };
         let is_complete = |output: &StepId| {
             (self.upstream(*output).any(|id| backfill.rereads.contains_key(&id)) || needs_no_source(*output))
                 && !self
                     .upstream(*output)
+                    .filter(|id| !refills.contains_key(id))
                     .any(|id| backfill.outdated.contains_key(&id) || self.decision.lossy.contains(&id))
         };
         !lineage.outputs.is_empty() && self.former_outputs(lineage).filter(is_complete).count() == lineage.outputs.len()

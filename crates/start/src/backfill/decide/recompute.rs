@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Decider<'_> {
     /// True if step `id` is recomputed, provided that it is outdated.
     pub(super) fn recomputes(&self, id: StepId) -> bool {
-        self.options.recompute || self.recomputed_by_default.contains(&id)
+        self.is_told_to_recompute(id) || self.recomputed_by_default.contains(&id)
     }
 
     /// Chooses the steps that are recomputed by default, and notes the columns that the other outdated queries hold.
@@ -28,8 +28,11 @@ impl Decider<'_> {
             self.plan.outputs().filter(is_affected).map(|output| (output, self.steps_to_rebuild(output))).collect();
         // a restart of the same definition must not undo an earlier --from-now
         let is_edited = |output: &StepId| self.upstream(*output).any(|id| self.edited.contains_key(&id));
-        let mut chosen: BTreeSet<StepId> =
-            affected.keys().copied().filter(|output| !self.options.from_now && is_edited(output)).collect();
+        let mut chosen: BTreeSet<StepId> = affected
+            .keys()
+            .copied()
+            .filter(|output| self.is_refilled(*output) || (!self.options.from_now && is_edited(output)))
+            .collect();
         loop {
             let mut kept = BTreeSet::new();
             for (output, steps) in affected.iter().filter(|(output, _)| !chosen.contains(output)) {
@@ -39,7 +42,7 @@ impl Decider<'_> {
             }
             self.recomputed_by_default = chosen.iter().flat_map(|output| &affected[output]).copied().collect();
             let count = chosen.len();
-            for output in chosen.clone() {
+            for output in chosen.clone().into_iter().filter(|output| !self.is_refilled(*output)) {
                 let steps = &affected[&output];
                 if !steps.is_disjoint(&kept) || !self.can_rebuild_exactly(output, steps)? {
                     chosen.remove(&output);
@@ -108,7 +111,7 @@ impl Decider<'_> {
         }
         let obstacle = self.obstacle_to_repeating(id);
         // either flag allows other values
-        let is_forced = self.options.recompute || self.options.drop_state;
+        let is_forced = self.is_told_to_recompute(id) || self.options.drop_state;
         if let Some(obstacle) = obstacle.filter(|_| !is_forced) {
             return Ok(Err(obstacle.to_owned()));
         }

@@ -1,5 +1,6 @@
 //! Decides which sinks are filled, written again or corrected.
 
+use super::refills::advise_refill;
 use super::{Decider, lineages_with};
 use crate::backfill::empty_targets::EmptyTarget;
 use crate::backfill::roles::{Correction, FormerStates, KnownKeys, back_to_state, holds_rows, input_states};
@@ -14,14 +15,22 @@ use std::collections::BTreeSet;
 
 impl Decider<'_> {
     pub(super) fn sink(&mut self, id: StepId, sink: &SinkStep) -> Result<()> {
+        if self.is_refilled(id) && sink.replaces_by_key() {
+            return self.refill(id, sink);
+        }
         if self.is_new(id) {
             return self.new_sink(id, sink);
         }
         let change = self.sink_changes.of(id);
         match change {
             SinkChange::Readdressed => {
-                let note = "is at another address, and resumes as after a failover; to fill another system, rename the table, too";
-                self.decision.outdated.insert(id, note.to_owned());
+                let remedy = if sink.replaces_by_key() {
+                    format!("pass --refill {}", sink.table)
+                } else {
+                    "rename the table, too".to_owned()
+                };
+                let note = "is at another address, and resumes as after a failover";
+                self.decision.outdated.insert(id, format!("{note}; to fill another system, {remedy}"));
             }
             SinkChange::Moved(former) if !sink.replaces_by_key() => return self.moved_sink(id, sink, former),
             SinkChange::Renamed(former) => {
@@ -117,7 +126,7 @@ impl Decider<'_> {
         supplies.is_complete() && (has_same_keys || !self.options.from_now)
     }
 
-    fn write_again(&mut self, id: StepId, supplies: &Supplies, correction: Option<Correction>) {
+    pub(super) fn write_again(&mut self, id: StepId, supplies: &Supplies, correction: Option<Correction>) {
         let what = match correction {
             Some(_) => "loses the rows of the old query, and is written again",
             None => "is written again",
@@ -133,7 +142,7 @@ impl Decider<'_> {
     }
 
     /// The way to remove what the old query has written to sink `id`, which is not new.
-    fn correction(&self, id: StepId, sink: &SinkStep) -> Option<Correction> {
+    pub(super) fn correction(&self, id: StepId, sink: &SinkStep) -> Option<Correction> {
         let keys = self.former_keys(id).map(Correction::Keys);
         let rows = || self.former_states(id, sink).map(Correction::Rows);
         match sink.sink.changes() {
@@ -159,6 +168,7 @@ impl Decider<'_> {
 
     /// Makes the decisions about sinks that depend on those about all other steps.
     pub(super) fn finish_sinks(&mut self) {
+        self.replace_copies();
         self.await_snapshots();
         self.record_keys();
     }
@@ -203,7 +213,7 @@ impl Decider<'_> {
             return Ok(());
         }
         self.new_step(id)?;
-        // a renamed table has the keys that were written under its former name
+        // a renamed table has the keys that were written under its former name, and one that returns those that it has left
         if let Some(keys) = self.former_keys(id) {
             let supplies = self.suppliers.of_inputs(id)?;
             if self.may_delete_keys(&supplies, self.has_same_keys(id)) {
@@ -212,7 +222,8 @@ impl Decider<'_> {
                 self.decision.backfill.outdated.insert(id, KnownKeys::default());
             }
         }
-        if sink.replaces_by_key() && *self.sink_changes.of(id) == SinkChange::Returned {
+        let is_corrected = self.decision.backfill.corrected.contains_key(&id);
+        if sink.replaces_by_key() && !is_corrected && *self.sink_changes.of(id) == SinkChange::Returned {
             let note =
                 "has a target that an earlier definition wrote, and rows that were deleted since then stay there";
             self.decision.outdated.insert(id, format!("{note}; to remove them, {}", advise_refill(sink)));
@@ -288,14 +299,5 @@ impl Decider<'_> {
         self.decision
             .refusals
             .push(error.help(format!("{}; without --recompute it keeps its rows", advise_refill(sink))));
-    }
-}
-
-/// The advice for a `sink` whose former rows cannot be deleted. Only a table with a key is filled again when it is renamed.
-fn advise_refill(sink: &SinkStep) -> &'static str {
-    if sink.replaces_by_key() {
-        "empty its target and rename the table in the definition, and it is filled like a new one"
-    } else {
-        "declare a table with another name and an empty target, and it is filled like any new one"
     }
 }

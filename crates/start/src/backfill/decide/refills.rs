@@ -1,0 +1,105 @@
+//! Decides for the sinks whose targets are to have exactly the rows of their queries: those that `--refill` names, and the copies that a
+//! mirror fills again (ADR 76).
+
+use super::Decider;
+use crate::backfill::roles::Correction;
+use crate::backfill::sink_keys::can_replace_contents;
+use crate::backfill::supply::{Gone, Supplies, Supply};
+use highwater_core::error::{Error, Result, nearest};
+use highwater_plan::{Action, SinkStep, StepId};
+
+impl Decider<'_> {
+    /// True if `--refill` names step `id`.
+    pub(super) fn is_refilled(&self, id: StepId) -> bool {
+        matches!(&self.plan.steps[id].action, Action::Sink(sink) if self.refills.asked.contains(&sink.table))
+    }
+
+    /// True if the user has asked for the results of a fresh run in step `id`, or in a sink behind it.
+    pub(super) fn is_told_to_recompute(&self, id: StepId) -> bool {
+        self.options.recompute
+            || (!self.refills.asked.is_empty() && self.outputs_of(id).any(|output| self.is_refilled(output)))
+    }
+
+    /// The name of step `id`, if it is a sink whose old rows `--refill` would remove.
+    pub(super) fn refill_that_corrects(&self, id: StepId) -> Option<String> {
+        let Action::Sink(sink) = &self.plan.steps[id].action else { return None };
+        can_replace_contents(sink).then(|| sink.table.clone())
+    }
+
+    /// Refuses the names that are not those of keyed sinks.
+    pub(super) fn check_refills(&mut self) {
+        let tables = || self.plan.sinks().map(|(_, sink)| sink.table.as_str());
+        for name in &self.refills.asked {
+            let (reason, advice) = match self.plan.sinks().find(|(_, sink)| sink.table == *name) {
+                Some((_, sink)) if sink.replaces_by_key() => continue,
+                Some((_, sink)) => ("it does not replace its rows by a PRIMARY KEY", advise_refill(sink)),
+                None => match nearest(name, tables()) {
+                    Some(near) => ("the pipeline has no such sink", format!("did you mean '{near}'?")),
+                    None => ("the pipeline has no such sink", "name a table that an INSERT INTO writes".to_owned()),
+                },
+            };
+            self.decision.refusals.push(cannot_refill(name, reason).help(advice));
+        }
+    }
+
+    /// Decides for the keyed `sink` of step `id`, which `--refill` names.
+    pub(super) fn refill(&mut self, id: StepId, sink: &SinkStep) -> Result<()> {
+        let supplies = self.suppliers.of_inputs(id)?;
+        if let Some(Gone { reason, is_gap }) = self.missing_rows(&supplies) {
+            let error = cannot_refill(&sink.table, &format!("it needs the rows that were read so far, but {reason}"));
+            self.decision.refusals.push(error.help(if is_gap {
+                "without this option the target keeps its rows; --accept-gap refills it from the input that is left, and loses the other rows"
+            } else {
+                "without this option the target keeps its rows"
+            }));
+            return Ok(());
+        }
+
+        if can_replace_contents(sink) {
+            self.decision.backfill.corrected.insert(id, Correction::All);
+            self.fill(id, &supplies, "loses all rows in its target, and is written again");
+            return Ok(());
+        }
+        let correction = self.correction(id, sink);
+        if correction.is_none() {
+            let note = "keeps the keys that its query does not give: they are unknown, and its target cannot be replaced at once";
+            self.decision.outdated.insert(id, note.to_owned());
+        }
+        self.write_again(id, &supplies, correction);
+        Ok(())
+    }
+
+    /// The reason why `supplies` would not give all rows that the target should have.
+    fn missing_rows(&self, supplies: &Supplies) -> Option<Gone> {
+        let is_lossy = |supply: &Supply| matches!(supply, Supply::Reread { loss: Some(_), .. });
+        let lossy = supplies.by_step.iter().find(|(_, supply)| is_lossy(supply) && !self.options.accept_gap);
+        let compacted = |(source, _): (&StepId, _)| Gone {
+            reason: format!("compaction may have removed some from {}", self.captions[*source]),
+            is_gap: true,
+        };
+        supplies.gone().cloned().or_else(|| lossy.map(compacted))
+    }
+
+    /// Lets the copies that a mirror fills again keep their rows until the snapshot is complete.
+    pub(super) fn replace_copies(&mut self) {
+        let copies = self.plan.sinks().filter(|(_, sink)| self.refills.copies.contains(&sink.table));
+        self.decision.backfill.corrected.extend(copies.map(|(id, _)| (id, Correction::All)));
+    }
+}
+
+/// The error for a `table` that `--refill` names in vain.
+pub(crate) fn cannot_refill(table: &str, reason: &str) -> Error {
+    Error::invalid(format!("table \"{table}\" cannot be refilled: {reason}"))
+}
+
+/// The advice for a `sink` whose former rows are unknown.
+pub(super) fn advise_refill(sink: &SinkStep) -> String {
+    let table = &sink.table;
+    if can_replace_contents(sink) {
+        format!("pass --refill {table}, which replaces all rows in its target, also those of other writers")
+    } else if sink.replaces_by_key() {
+        format!("empty its target and pass --refill {table}")
+    } else {
+        "declare a table with another name and an empty target, and it is filled like any new one".to_owned()
+    }
+}
