@@ -24,6 +24,7 @@ mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 mod released;
+mod replacement;
 mod runs;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql_targets;

@@ -431,6 +431,24 @@ fn with_database(check: impl FnOnce(&Database)) {
 
 #[test]
 #[ignore = "needs MySQL"]
+fn a_refill_replaces_all_rows_and_the_key_at_once() {
+    with_database(|database| database.check_refills());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_refill_spares_the_rows_that_refer_to_remaining_keys() {
+    with_database(|database| database.check_refill_of_a_referenced_table());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_copy_keeps_its_rows_until_a_refill_brings_those_of_the_new_key() {
+    with_database(|database| database.check_copy_keeps_its_rows_until_it_is_replaced("DROP PRIMARY KEY"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
 fn following_the_advice_after_a_type_change_gives_right_results() {
     with_database(|database| database.check_advice_after_type_changes());
 }

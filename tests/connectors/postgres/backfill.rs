@@ -117,6 +117,26 @@ pub fn with_database(name: &str, check: impl FnOnce(&Database)) {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_refill_replaces_all_rows_and_the_key_at_once() {
+    with_database("refills", |database| database.check_refills());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_refill_spares_the_rows_that_refer_to_remaining_keys() {
+    with_database("refill_referenced", |database| database.check_refill_of_a_referenced_table());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_copy_keeps_its_rows_until_a_refill_brings_those_of_the_new_key() {
+    with_database("refill_copy", |database| {
+        database.check_copy_keeps_its_rows_until_it_is_replaced("DROP CONSTRAINT rekeyed_pkey")
+    });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn following_the_advice_after_a_type_change_gives_right_results() {
     with_database("type_changes", |database| database.check_advice_after_type_changes());
 }
@@ -227,13 +247,13 @@ fn following_the_advice_about_another_target_fills_it() {
 
     sql(&url, "TRUNCATE second");
     let other_address = url.replace("postgres://", "postgresql://");
-    warns(start("a", &other_address, "second", ""), "rename the table, too");
-    fills(start("b", &other_address, "second", ""), "second");
+    warns(start("a", &other_address, "second", ""), "pass --refill a");
+    fills(start("a", &other_address, "second", "--refill a"), "second");
 
     sql(&url, "INSERT INTO first VALUES (9)");
-    warns(start("returned", &url, "first", ""), "empty its target and rename the table");
+    warns(start("returned", &url, "first", ""), "empty its target and pass --refill returned");
     sql(&url, "TRUNCATE first");
-    fills(start("renamed", &url, "first", ""), "first");
+    fills(start("returned", &url, "first", "--refill returned"), "first");
 
     let as_appender = url.replace("postgres@", "appender@");
     let mut refused = start("c", &as_appender, "third", "");

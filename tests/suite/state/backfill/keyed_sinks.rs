@@ -23,6 +23,10 @@ fn recompute() -> StartOptions {
     with(|options| (options.recompute, options.drop_state) = (true, true))
 }
 
+fn refill(table: &str) -> StartOptions {
+    StartOptions { refill: [table.to_owned()].into(), ..StartOptions::default() }
+}
+
 fn start(world: &mut World, statements: &str, options: StartOptions) -> Run {
     world.start(&format!("{} {statements}", view("everyone", "SELECT id, team, age FROM users")), options)
 }
@@ -205,9 +209,36 @@ fn a_changed_primary_key_is_named_and_the_advice_fills_the_table() {
     let by_both = |name: &str| keyed(name, MINORS).replace("KEY (k)", "KEY (k, v)");
     let error = start(&mut world, &by_both("t"), recompute()).error();
     assert!(error.to_string().contains("PRIMARY KEY has changed from (k) to (k, v)"), "{error}");
-    assert!(error.advice().unwrap().contains("empty its target and rename the table"));
-    run(&mut world, &by_both("t2"), StartOptions::default(), &[]);
-    assert_eq!(world.tables["t2"].rows(), world.fresh(MINORS));
+    assert!(error.advice().unwrap().contains("empty its target and pass --refill t"));
+    world.tables.remove("t");
+    run(&mut world, &by_both("t"), refill("t"), &[]);
+    assert_eq!(world.tables["t"].rows(), world.fresh(MINORS));
+}
+
+#[test]
+fn a_refill_writes_all_rows_into_a_target_that_cannot_be_replaced() {
+    let mut world = World::new();
+    run(&mut world, &into_t(TEAMS), StartOptions::default(), &USERS);
+    world.tables["t"].rows.lock().unwrap().clear();
+    let error = start(&mut world, &into_t(TEAMS), refill("everyone")).error();
+    assert!(error.to_string().contains("\"everyone\" cannot be refilled"), "{error}");
+    run(&mut world, &into_t(TEAMS), refill("t"), &[]);
+    assert_eq!(world.tables["t"].rows(), world.fresh(TEAMS));
+}
+
+#[test]
+fn a_sink_that_is_added_again_loses_only_the_keys_that_it_has_left() {
+    // The first has the keys of a state that lives on, and the second a key log.
+    for query in [COPY, ADULTS] {
+        let mut world = World::new();
+        run(&mut world, &into_t(query), StartOptions::default(), &USERS);
+        run(&mut world, "", StartOptions::default(), &[(2, None)]);
+        run(&mut world, "", StartOptions::default(), &[(5, Some((1, 9)))]);
+        world.tables["t"].deletions.lock().unwrap().clear();
+        run(&mut world, &into_t(query), StartOptions::default(), &[]);
+        assert_eq!(world.tables["t"].rows(), world.fresh(query), "{query}");
+        assert_eq!(world.tables["t"].deletions.lock().unwrap().len(), 1, "{query}");
+    }
 }
 
 /// The key of the sink is not known to be unique, so the source gives positions to both queries.
