@@ -180,7 +180,7 @@ pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
     };
     plan.warnings.push(format!(
         "{subject} plan revision {} from an earlier release, without later corrections. To get them, run with \
-         --reprocess beginning; or, after this release has taken a checkpoint, run once with --set plan_revision=3 --allow-dropped-state",
+         --reprocess beginning; or, after this release has taken a checkpoint, run once with --set plan_revision=3 --allow-dropped-state, which drops the state that the corrections change",
         rules.revision.number()
     ));
     plan

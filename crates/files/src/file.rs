@@ -834,7 +834,9 @@ fn replaced(known: &FileSplit) -> Error {
         Part::Followed => (handle::REPLACED, lines::FOLLOW_HELP),
         _ => ("another file was put in the place of the one that was read", "give each file a name of its own"),
     };
-    let help = format!("{help}; to read this one as a new file, start with --accept-gap");
+    let help = format!(
+        "{help}; to read this one as a new file, start with --accept-gap, which loses any unread rows of the old one"
+    );
     Error::invalid(what).within(place_of(&known.path)).help(help)
 }
 

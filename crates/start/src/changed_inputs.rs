@@ -59,8 +59,8 @@ impl ChangedInput {
     pub(super) fn refusal(&self, epoch: Epoch) -> Error {
         let ChangedInput { table, former, present, .. } = self;
         Error::invalid(format!("table \"{table}\" names {present}, but checkpoint {epoch} has read {former}")).help(
-            "change the table back, or read all that it names now: --allow-dropped-state adds those rows to the results so far, \
-             --reprocess beginning recomputes the results",
+            "change the table back, or read all that it names now: --reprocess beginning recomputes the results; \
+             --allow-dropped-state adds those rows to the results so far, and counts any that were in both inputs twice",
         )
     }
 

@@ -80,17 +80,18 @@ impl Advice {
                 "change the definition back, or read the input again with --reprocess beginning; --allow-dropped-state accepts wrong results"
             }
             Advice::Recompute => {
-                "change the definition back, or pass --allow-dropped-state or --recompute: the sources still have all rows for the new query"
+                "change the definition back, or pass --recompute: the sources still have all rows for the new query; \
+                 --allow-dropped-state drops the state without recomputing other changed queries"
             }
             Advice::StopFirst => {
                 "stop the pipeline under its old definition first, which publishes them; --allow-dropped-state gives them up"
             }
-            Advice::Allow => "change the definition back, or pass --allow-dropped-state",
+            Advice::Allow => "change the definition back, or pass --allow-dropped-state, which loses that state",
             Advice::NewTarget => {
                 "give the table another name and an empty target, which is then backfilled; with --allow-dropped-state it keeps its old rows"
             }
             Advice::DeclareNullable => {
-                "declare columns that no query has read before without NOT NULL, or pass --allow-dropped-state"
+                "declare columns that no query has read before without NOT NULL, or pass --allow-dropped-state, which loses the stored rows"
             }
             Advice::DeclareClock => {
                 "in place of now(), read a column of the table: read_at AS PROCTIME(); or read the input again with --reprocess beginning"

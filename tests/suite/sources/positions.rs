@@ -358,7 +358,7 @@ fn a_followed_file_is_read_on_or_from_what_is_there_now() {
     let end = SplitStart { position: Some(8), ..start.clone() };
     assert_eq!(next(end), ["nothing"]);
 
-    let help = "put the file back, or use --accept-gap to continue with what is there now";
+    let help = "put the file back, or use --accept-gap to continue with what is there now, which loses any unread rows of the old file";
     // cut off: what comes now is written from its start
     fs::write(&path, "a\n").unwrap();
     let error = said(directory.path(), &resume(false).unwrap_err());
@@ -395,7 +395,7 @@ fn what_comes_once_cannot_be_read_again() {
                 .map(|mut all| all.remove(0))
         };
         let error = said(directory.path(), &resume(Some(5), false).unwrap_err());
-        let expected = "a stream cannot be read again after a restart: what was read before and what was in flight are lost / start over, or use --accept-gap to continue with new input; a file or a topic can be resumed after a restart";
+        let expected = "a stream cannot be read again after a restart: what was read before and what was in flight are lost / a file or a topic can be resumed after a restart; start over, or use --accept-gap to continue with new input, without what was in flight";
         assert_eq!(error, format!("{place}: {expected}"));
         assert_eq!(resume(Some(5), true).unwrap(), SplitStart::whole(&name));
         let ended = resume(Some(u64::MAX), false).unwrap();

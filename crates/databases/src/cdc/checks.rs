@@ -40,6 +40,7 @@ pub fn check_digits(column: &str, before: Option<i32>, now: Option<i32>) -> Resu
 
 /// The error for a `change` of the table's definition that has changed its rows.
 pub fn unlogged(change: &str) -> Error {
-    Error::gap(format!("{change}, and the log does not say how that changed the rows"))
-        .help(format!("{START_OVER}, or keep the rows as they were read by --accept-gap"))
+    Error::gap(format!("{change}, and the log does not say how that changed the rows")).help(format!(
+        "{START_OVER}, or keep the rows as they were read by --accept-gap, although they differ from the table"
+    ))
 }

@@ -68,7 +68,7 @@ pub(super) fn locate(
     for (gtids, what, first) in gaps.into_iter().filter(|(gtids, ..)| !gtids.is_empty()) {
         let error = Error::gap(format!("the server that has taken over {what}: {gtids}"));
         if !accept_gap {
-            return Err(error.help(format!("{first}{START_OVER}, or keep the rows as they were read by --accept-gap")));
+            return Err(error.help(format!("{first}{START_OVER}, or keep the rows as they were read by --accept-gap, although they differ from the table")));
         }
         warn!(%error, "resuming after a gap");
     }

@@ -195,7 +195,7 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         1412 => Error::unavailable(refusal.message)
             .help("the table was altered during its snapshot, which has to begin again"),
         1236 => Error::gap(refusal.message)
-            .help(format!("if the log was purged, {START_OVER}, or continue with --accept-gap")),
+            .help(format!("if the log was purged, {START_OVER}, or skip the lost changes with --accept-gap")),
         // the host, a connection without TLS, or a setting is refused
         1130 | 1193 | 3159 => invalid,
         _ if refusal.state.starts_with("42") => invalid,

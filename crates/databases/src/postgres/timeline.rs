@@ -76,5 +76,5 @@ impl Forks {
 /// The error for a server that has left the timeline of the cursor at `fork`.
 pub(super) fn forked(fork: u64) -> Error {
     Error::gap(format!("the server was promoted at {}, and lacks the log that was read after that", PgLsn::from(fork)))
-        .help(format!("{START_OVER}, or keep these changes by --accept-gap; synchronized_standby_slots prevents this"))
+        .help(format!("synchronized_standby_slots prevents this; {START_OVER}, or keep these changes by --accept-gap, so that the rows differ from the table"))
 }

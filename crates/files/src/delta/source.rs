@@ -194,7 +194,7 @@ impl DeltaSource {
     ) -> Result<Vec<SplitName>> {
         let actions = log.commit(version)?.ok_or_else(|| {
             let help =
-                "use --accept-gap to continue with the oldest commit, and raise the table's delta.logRetentionDuration";
+                "raise the table's delta.logRetentionDuration, and use --accept-gap to continue with the oldest commit, which loses the rows of those before it";
             log.locate(Error::invalid(format!("the log no longer has version {version}")).help(help))
         })?;
         let before = Arc::clone(schema);

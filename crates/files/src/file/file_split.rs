@@ -174,9 +174,11 @@ impl FileSplit {
             (Some(cause), now) => {
                 let help = match self.part {
                     Part::Stream => {
-                        "start over, or use --accept-gap to continue with new input; a file or a topic can be resumed after a restart"
+                        "a file or a topic can be resumed after a restart; start over, or use --accept-gap to continue with new input, without what was in flight"
                     }
-                    Part::Followed => "put the file back, or use --accept-gap to continue with what is there now",
+                    Part::Followed => {
+                        "put the file back, or use --accept-gap to continue with what is there now, which loses any unread rows of the old file"
+                    }
                     _ => "put the file back as it was, or use --accept-gap to continue without the rest of it",
                 };
                 // a missing file may come back with its disk; a replaced one stays replaced

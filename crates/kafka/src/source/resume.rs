@@ -130,20 +130,21 @@ impl Next {
         Err(Error::invalid(format!(
             "{lost} records were deleted before they could be read: the next one has offset {offset}, and the partition begins at {low} now"
         ))
-        .help("to continue without them, start with --accept-gap; let the topic keep its records for longer"))
+        .help("let the topic keep its records for longer; to continue without these, start with --accept-gap"))
     }
 }
 
 /// The error for a topic that was deleted and created again.
 pub(super) fn recreated() -> Error {
     Error::invalid("it was deleted and created again: its offsets are not those that were read")
-        .help("to read the new topic from its beginning, start with --accept-gap; to start over, remove the pipeline's checkpoints; \
-               if it is a mirror, first set the offsets to resume from in 'scan.startup.specific-offsets'")
+        .help("to start over, pass --reprocess beginning or remove the pipeline's checkpoints; --accept-gap keeps the results, \
+               loses any unread records of the old topic, and reads the new one from its beginning (for a mirror, \
+               first set the offsets to resume from in 'scan.startup.specific-offsets')")
 }
 
 fn topic_deleted() -> Error {
     Error::unavailable("it was read before, and is gone")
-        .help("restore it. To continue without its unread records, create it again and start with --accept-gap, or remove it from 'topic' and start with --allow-dropped-state")
+        .help("restore it. To continue without its unread records, either create it again and start with --accept-gap or remove it from 'topic' and start with --allow-dropped-state")
 }
 
 #[cfg(test)]

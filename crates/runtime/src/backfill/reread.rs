@@ -249,7 +249,7 @@ impl Rereader {
             return Err(Error::invalid(
                 "an update omits values, which only a pipeline that reads in order can complete",
             )
-            .help("recompute all results with --reprocess beginning, or pass --from-now"));
+            .help("recompute all results with --reprocess beginning, or pass --from-now to use only new input"));
         }
         self.bad_records += refused.len();
         if self.step.source.row_order() != RowOrder::Unordered {

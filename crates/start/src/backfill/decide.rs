@@ -351,7 +351,7 @@ impl<'a> Decider<'a> {
                 Error::invalid(format!("{} needs the rows that were read so far, but {reason}", self.captions[id]));
             self.decision.refusals.push(error.help(match is_gap {
                 _ if self.suppliers.is_held(&supplies) => {
-                    "--recompute fills them in for all queries; --from-now starts it with the values that state has"
+                    "--recompute fills them in for all queries; --from-now starts it with only the values that state has"
                 }
                 true => "--accept-gap gives it the rows that are left; --from-now only those that state has",
                 false => "--from-now starts it without them",
@@ -403,7 +403,7 @@ impl<'a> Decider<'a> {
                 source.table
             ));
             self.decision.refusals.push(error.help(
-                "run with --from-now to join only new rows, or with --reprocess beginning to compute all results again",
+                "run with --reprocess beginning to compute all results again, or with --from-now to join only new rows",
             ));
         }
     }
@@ -489,7 +489,7 @@ impl<'a> Decider<'a> {
         let caption = &self.captions[id];
         let error = format!("to be computed again, {caption} needs the rows that were read so far, but {reason}");
         self.decision.refusals.push(Error::invalid(error).help(if *is_gap {
-            "--accept-gap computes it from the rows that are left; without --recompute it keeps its rows"
+            "without --recompute it keeps its rows; --accept-gap computes it from the rows that are left"
         } else {
             "without --recompute it keeps its rows"
         }));

@@ -280,7 +280,7 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
 
     let other = &sales("sales", "other.csv");
     let write_other = Prepare(|world| fs::write(world.folder.path().join("other.csv"), "0,1,100\n").unwrap());
-    let refused = Refused(other, "", "--allow-dropped-state adds those rows … --reprocess beginning recomputes");
+    let refused = Refused(other, "", "--reprocess beginning recomputes … --allow-dropped-state adds those rows");
     check(first, &[write_other, refused, Gives(other, DROP, "t: 0 110"), Gives(other, REPROCESS, "t: 0 100")]);
 
     let finish = Prepare(|world| _ = start(world, &sales("sales", "events.csv"), "").drain());

@@ -249,7 +249,9 @@ impl<'a> Listing<'a> {
         let is_known = position.snapshot_id.is_some() || position == Position::default();
         if jumps && !is_known && !self.accept_gap {
             let error = Error::invalid("the catalog no longer shows the snapshot with which reading was to begin");
-            return Err(error.help("start with --accept-gap to begin with the current snapshot"));
+            return Err(error.help(
+                "start with --accept-gap to begin with the current snapshot, which loses the changes before it",
+            ));
         }
         Ok((jumps && is_known && self.can_list(last.snapshot().as_ref())?).then_some(head))
     }
@@ -274,7 +276,7 @@ impl<'a> Listing<'a> {
                 "branch '{branch}' was rolled back, replaced or removed after its rows were read"
             ));
             return Err(error.help(
-                "start with --accept-gap to continue with its next snapshot; the rows that were read are not retracted",
+                "start with --accept-gap to continue with its next snapshot, without retracting the rows that were read",
             ));
         }
         newer.reverse();

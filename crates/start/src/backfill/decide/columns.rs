@@ -122,7 +122,7 @@ impl Decider<'_> {
                     self.captions[id], self.captions[output]
                 ));
                 self.decision.refusals.push(error.help(
-                    "--accept-gap takes the snapshot in their place; or declare the table a second time for the new query",
+                    "declare the table a second time for the new query; --accept-gap takes the snapshot in their place, and loses them",
                 ));
             }
         }

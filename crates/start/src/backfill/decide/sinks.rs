@@ -231,7 +231,8 @@ impl Decider<'_> {
         if sink.replaces_by_key() || !self.filled.contains(&id) {
             return Ok(());
         }
-        let remedy = if is_appended { "--from-now gives it only the rows to come" } else { "name another target" };
+        let remedy =
+            if is_appended { "pass --from-now, which gives it only the rows to come" } else { "name another target" };
         if *self.sink_changes.of(id) == SinkChange::Returned && !sink.always_backfills {
             let SinkStep { table, target, .. } = sink;
             let error = format!(
@@ -239,12 +240,12 @@ impl Decider<'_> {
                 target.name
             );
             self.decision.refusals.push(Error::invalid(error).help(format!(
-                "{remedy}; or delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again"
+                "delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again; or {remedy}"
             )));
             return Ok(());
         }
         let advice = format!(
-            "{}{remedy}; or empty the target; the table's option 'backfill' = 'always' adds the earlier rows to the existing ones",
+            "{}empty the target; the table's option 'backfill' = 'always' adds the earlier rows to the existing ones; or {remedy}",
             self.advice_on_moved_targets(sink)
         );
         self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
