@@ -14,6 +14,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+import deployment_events
 import events
 import target_events
 from freshness import Summary
@@ -22,8 +23,12 @@ from pipelines import WrongRows
 from rig import Options, Rig
 from system import DrillError
 
-EVENTS = events.EVENTS | target_events.EVENTS
+EVENTS = events.EVENTS | target_events.EVENTS | deployment_events.EVENTS
 log = logging.getLogger("drill")
+
+
+def parse_events(text: str) -> list[str]:
+    return [name for word in text.split(",") for name in (deployment_events.EVENTS if word == "deployments" else [word])]
 
 
 def parse_options() -> Options:
@@ -31,7 +36,7 @@ def parse_options() -> Options:
     parser = argparse.ArgumentParser("run.sh", description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path, help="the path of highwater")
     parser.add_argument("--seed", type=int, default=random.randrange(10000), help="decides the order of events (default: a fresh one)")
-    parser.add_argument("--events", type=lambda text: text.split(","), metavar="A,B", help="run only these events, in this order")
+    parser.add_argument("--events", type=parse_events, metavar="A,B", help="run only these, in this order; `deployments` is all ten")
     parser.add_argument("--rate", type=int, default=100, help="orders per second (default: %(default)s)")
     parser.add_argument("--partitions", type=int, default=48, help="partitions of the input topic (default: %(default)s)")
     parser.add_argument("--backlog", type=int, default=300_000, help="orders of 2 KB that the outage leaves (default: %(default)s)")
