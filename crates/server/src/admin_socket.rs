@@ -177,7 +177,7 @@ impl AdminState {
 fn unless_failed(views: &Views, error: Error) -> Error {
     let Some(failure) = views.failure() else { return error };
     Error::unavailable(format!("the pipeline is ending after an error: {failure}"))
-        .help("repeat the query when the pipeline runs again; `highwater why` shows its state")
+        .help("repeat the query when the pipeline runs again; `highwater why NAME` shows its state")
 }
 
 /// The path of the admin socket of process `process`, if that of process 0 is `first`.

@@ -103,7 +103,7 @@ impl Stored {
             StartFrom::Latest => log.latest_checkpoint(),
             StartFrom::Checkpoint(epoch) => Some(log.checkpoint(*epoch).ok_or_else(|| {
                 Error::invalid(format!("there is no checkpoint {epoch}"))
-                    .help("`highwater state ls` lists those that are kept")
+                    .help("`highwater state ls FILE` lists those that are kept")
             })?),
             StartFrom::Savepoint(name) => {
                 (stored.savepoint_store, stored.checkpoint) = Some(savepoint::open_savepoint(name, store)?).unzip();

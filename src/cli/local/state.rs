@@ -318,7 +318,7 @@ fn rm_all(RmArguments { place, attempts_ended, .. }: &RmArguments, connectors: &
             log.running().filter(|run| run.host != host() || start_ticks(run.process) == Some(run.start_ticks))
     {
         return Err(Error::invalid(format!("the pipeline has not stopped: process {} on {}", run.process, run.host))
-            .help("stop it with `highwater stop`; if it died on another host, remove its state from there"));
+            .help("stop it with `highwater stop FILE`; if it died on another host, remove its state from there"));
     }
     // sources first: only the state records what the pipeline has reserved
     let mut removed = release_all(&planned.plan, &store, &connectors.releasers())?;

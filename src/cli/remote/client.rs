@@ -385,7 +385,7 @@ impl Client {
             let text = causes.map(ToString::to_string).find(|cause| cause.ends_with(')')).unwrap_or_default();
             let reason = text.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
             return Error::invalid(format!("the certificate of {} is not trusted: {reason}", self.place())).help(
-                "name its certificate authority in HIGHWATER_CA or with `highwater context set --ca`, and use a host name that is in the certificate",
+                "name its certificate authority in HIGHWATER_CA or with `highwater context set NAME URL --ca FILE`, and use a host name that is in the certificate",
             );
         }
         if error.is_connect() {

@@ -368,7 +368,7 @@ pub fn remove(arguments: &RemoveArguments) -> Result<()> {
     let client = server.client()?.patient();
     let details: Details = client.get(&["pipelines", name])?;
     let mut what_became_of_state = format!(
-        "; its checkpoints stay in {}\nso does any replication slot: to drop both, submit it again and use `rm --drop-state`",
+        "; its checkpoints stay in {}\nso does any replication slot: to drop both, submit it again and use `highwater rm {name} --drop-state`",
         folder_of(&details)
     );
     if arguments.drop_state {
@@ -431,7 +431,7 @@ fn stop_and_wait(client: &Client, name: &str, options: &StopOptions, timeout: Du
         if clock.monotonic() >= timeout {
             let waited = humantime::format_duration(timeout);
             return Err(Error::unavailable(format!("{name} has not stopped within {waited}"))
-                .help("it is still stopping: `highwater describe` shows the progress"));
+                .help(format!("it is still stopping: `highwater describe {name}` shows the progress")));
         }
         clock.sleep(POLL_INTERVAL);
     }

@@ -92,7 +92,7 @@ fn parse_tokens(
         }
         if of_flink && INFORMATIONAL.iter().any(|words| is_words(&statement, words)) {
             let note = format!(
-                "{} shows nothing in a pipeline: `highwater tables` and `highwater sql` do",
+                "{} shows nothing in a pipeline: `highwater tables FILE` and `highwater sql FILE` do",
                 statement[0].token
             );
             statements.push(Statement { start, kind: Kind::Ignored(note) });
