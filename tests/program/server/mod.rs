@@ -1,6 +1,7 @@
 //! `highwater server`: what is submitted to it runs until somebody stops it, whatever dies meanwhile.
 
 mod accounts;
+mod advice;
 mod backlogs;
 mod commands;
 mod container;
@@ -12,6 +13,8 @@ mod kills;
 mod live;
 #[cfg(feature = "postgres")]
 mod mirrors;
+#[cfg(feature = "postgres")]
+mod mistakes;
 mod outages;
 mod page;
 #[cfg(feature = "postgres")]
@@ -119,7 +122,6 @@ impl Machine {
     }
 
     fn start(&mut self) {
-        let errors = File::create(self.path(&format!("{}.err", self.place()))).unwrap();
         let mut command = self.command(&["server", "--port", "0", "--dir", self.place()]);
         command.args(&self.options);
         if let Some(name) = self.node {
@@ -134,6 +136,12 @@ impl Machine {
                 &format!("{}1", own_network()),
             ]);
         }
+        self.spawn(command);
+    }
+
+    /// Starts the server that `command` describes, and waits for its address.
+    fn spawn(&mut self, mut command: Command) {
+        let errors = File::create(self.path(&format!("{}.err", self.place()))).unwrap();
         self.server = Some(command.stderr(errors).stdout(Stdio::null()).process_group(0).spawn().unwrap());
         self.address = wait_for("address", || {
             let said = self.said();
