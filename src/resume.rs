@@ -7,8 +7,10 @@ pub(crate) mod planner;
 
 use crate::legacy;
 use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::schemas::read_refusals;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::mirrors::digest_of;
 use highwater_plan::{Choices, Connectors, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
@@ -70,6 +72,32 @@ pub fn plan_graph(text: Text, overrides: &[(String, String)], connectors: &dyn C
 
 /// The plan that resumes the checkpoint `from`.
 pub(crate) fn plan_for(planner: &Planner, from: &StartFrom, purpose: Purpose) -> Result<Plan> {
+    let plan = plan_for_checkpoint(planner, from, purpose)?;
+    match purpose {
+        Purpose::Restore | Purpose::Recompute => without_refused_copies(planner, plan),
+        // The plan has a warning already if the store cannot be read.
+        Purpose::Inspect if !plan.mirrors.is_empty() && !plan.choices.is_guess => {
+            Ok(without_refused_copies(planner, plan.clone()).unwrap_or(plan))
+        }
+        _ => Ok(plan),
+    }
+}
+
+/// `plan` without the mirrored tables whose copies an earlier start has found refused by their targets.
+fn without_refused_copies(planner: &Planner, plan: Plan) -> Result<Plan> {
+    let location = planner.settings.checkpoint_store.as_ref().filter(|_| !plan.mirrors.is_empty());
+    let refused_copies = match location.map(|location| Store::existing(location, &planner.settings.name)) {
+        Some(Ok(store)) => read_refusals(&store)?,
+        Some(Err(error)) if error.kind() == ErrorKind::Unavailable => return Err(error),
+        _ => return Ok(plan),
+    };
+    if refused_copies.is_empty() || !plan.copies.iter().any(|copy| refused_copies.contains_key(&digest_of(copy))) {
+        return Ok(plan);
+    }
+    planner.plan(&Choices { refused_copies, ..plan.choices }).map(|plan| legacy::with_warning(planner, plan))
+}
+
+fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) -> Result<Plan> {
     if purpose == Purpose::Manage {
         let reduced = Choices { omits_mirrored_tables: true, ..Choices::default() };
         return plan_for(planner, from, Purpose::Restore).or_else(|error| planner.plan(&reduced).map_err(|_| error));

@@ -2,6 +2,8 @@
 //!
 //! The work is bounded, too: a table that a step does not touch gets no snapshot and no write.
 
+mod isolation;
+
 use crate::migrations::Database;
 use crate::support::sources::{Program, folder_with};
 use rand::seq::SliceRandom;

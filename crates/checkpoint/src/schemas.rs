@@ -6,6 +6,7 @@
 use crate::seal::{seal, unseal};
 use crate::store::Store;
 use highwater_connector::schema_change::{Resync, SchemaChange, TableSchema};
+use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +62,16 @@ impl StoredCopy {
         let cleared = self.stale_columns.iter().cloned().map(SchemaChange::ClearColumn);
         self.pending.iter().cloned().chain(cleared).collect()
     }
+
+    /// The pending changes as a sink gets them. If the copy `is_replaced`, it keeps its rows until then.
+    pub fn changes_to_apply(&self, is_replaced: bool) -> Vec<SchemaChange> {
+        let mut changes = self.pending_changes();
+        if is_replaced {
+            changes.retain(|change| *change != SchemaChange::DeleteRows);
+            changes.push(SchemaChange::ReplaceRows);
+        }
+        changes
+    }
 }
 
 /// See [`StoredCopy::status`].
@@ -90,6 +101,36 @@ impl StoredCopies {
         store.put(&path(generation, are_applied), seal(self)?)?;
         paths_before(store, generation)?.iter().try_for_each(|path| store.delete(path))
     }
+}
+
+/// The refusals of targets to create or alter a copy, by the digests of the copies. Planning sets their tables aside.
+pub fn read_refusals(store: &Store) -> Result<BTreeMap<String, TableStatus>> {
+    let mut refusals = BTreeMap::new();
+    let prefix = refusal_path("");
+    for entry in store.list(FOLDER)? {
+        if let Some(digest) = entry.path.strip_prefix(&prefix)
+            && let Some(bytes) = store.get(&entry.path)?
+        {
+            let status = unseal(&bytes).map_err(|error| store.about(&entry.path, error.help("delete this object")))?;
+            refusals.insert(digest.to_owned(), status);
+        }
+    }
+    Ok(refusals)
+}
+
+/// Records that the target has refused the copy with this `digest`.
+pub fn record_refusal(store: &Store, digest: &str, status: &TableStatus) -> Result<()> {
+    store.create(&refusal_path(digest), seal(status)?).map(drop)
+}
+
+/// Lets the next start try the copy with this `digest` again.
+pub fn delete_refusal(store: &Store, digest: &str) -> Result<()> {
+    store.delete(&refusal_path(digest))
+}
+
+/// It sorts after the records of all generations, so that no release takes it for one of them.
+fn refusal_path(digest: &str) -> String {
+    format!("{FOLDER}/refused-{digest}")
 }
 
 fn path(generation: u64, are_applied: bool) -> String {

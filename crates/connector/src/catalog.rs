@@ -25,6 +25,9 @@ pub const TABLE_VERSION: OptionSpec = OptionSpec::reading(
 /// The value of [`TABLE_VERSION`] for a source that has no rows and never ends. It keeps a mirror without tables running.
 pub const NO_TABLE: &str = "none";
 
+/// As [`NO_TABLE`], for a source that counts as a changelog. It feeds the sink of a query that is set aside.
+pub const NO_CHANGES: &str = "no changes";
+
 /// `sink.auto-create`: whether a missing table is created.
 pub const AUTO_CREATE: OptionSpec = OptionSpec::writing(
     "sink.auto-create",
@@ -91,6 +94,11 @@ pub trait Catalog: Send + Sync {
     /// have no ids needs this.
     fn renames(&self, _splits: &[SplitStart]) -> Result<Vec<Rename>> {
         Ok(Vec::new())
+    }
+    /// True if the source that resumes from `splits` reports a gap when a column is altered and its table rewritten at the same time.
+    /// Unlike a comparison of two starts, it tells that from a new default and a later `VACUUM FULL`.
+    fn notices_rewrites(&self, _splits: &[SplitStart]) -> bool {
+        false
     }
 }
 

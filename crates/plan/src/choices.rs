@@ -4,6 +4,7 @@
 //! at the steps that the state was made for.
 
 use crate::Rules;
+use highwater_connector::table_status::TableStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +38,9 @@ pub struct Choices {
     /// True if mirrors get no tables, and the queries over these are left out. Such a plan needs no catalog, and must not run.
     #[serde(skip)]
     pub omits_mirrored_tables: bool,
+    /// The copies that their targets have refused, by their [digests](crate::mirrors::digest_of). Their tables are set aside.
+    #[serde(skip)]
+    pub refused_copies: BTreeMap<String, TableStatus>,
     /// The columns that were inferred for tables, by name. Planning adds those of new tables, and drops those of tables that are gone.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, InferredColumns>,

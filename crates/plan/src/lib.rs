@@ -127,6 +127,8 @@ pub struct Plan {
     pub copies: Vec<MirrorCopy>,
     /// The tables that its mirrors match and cannot copy. They have no steps.
     pub set_aside: Vec<TableStatus>,
+    /// The keyed sinks whose queries a migration has broken, by name. They get no rows, but keep their keys and publish their records.
+    pub idle_sinks: std::collections::BTreeSet<String>,
     /// Translates queries of the plan's materialized views. None in a plan that cannot have any.
     pub view_planner: Option<&'static dyn ViewPlanner>,
 }

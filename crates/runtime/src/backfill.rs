@@ -6,6 +6,7 @@
 //! All of it has times before the first epoch, and only some steps take rows of such times. No checkpoint has a part of it, so a run that
 //! dies meanwhile leaves nothing, and the next one begins again.
 
+pub(crate) mod closed_windows;
 pub(crate) mod deferred_changes;
 pub(crate) mod edges;
 pub(crate) mod former_keys;

@@ -70,7 +70,7 @@ pub struct Metrics {
     /// Number of epochs in the checkpoint with which the run began.
     restored: AtomicU64,
     /// The tables that planning has set aside, and those whose copies are to be repaired.
-    set_aside: Vec<TableStatus>,
+    set_aside: Mutex<Vec<TableStatus>>,
     repairs: Mutex<Vec<TableStatus>>,
     /// The newest late rows and refused records.
     pub samples: samples::SampleStore,
@@ -443,7 +443,7 @@ impl Metrics {
             sweep_error: Mutex::default(),
             store_latency: OnceLock::new(),
             restored: AtomicU64::new(0),
-            set_aside: tables::report_planned(plan, first),
+            set_aside: Mutex::new(tables::report_planned(plan, first)),
             repairs: Mutex::default(),
             samples: samples::SampleStore::default(),
         }

@@ -8,6 +8,7 @@
 
 pub(crate) mod announcement;
 mod copies;
+mod refused_copies;
 pub(crate) mod sinks;
 mod takeovers;
 
@@ -30,6 +31,7 @@ use highwater_core::fail;
 use highwater_start::beginning::Beginning;
 use highwater_start::unpublished::{Reason, Unpublished};
 use highwater_start::{Purpose, Start, StartFrom, StartOptions, Stored, prepare};
+use refused_copies::expect_copies_accepted;
 use sinks::{expect_targets, pin_sinks};
 use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
@@ -87,9 +89,10 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     let publish = |records: Unpublished| publish_all(local, store, &beginning, &records);
     // The records of an abandoned checkpoint are for the copies as they were, and altering may empty a copy for its new rows.
     unpublished.take_if(|records| records.reason == Reason::Rewound).map_or(Ok(()), publish)?;
-    alter_copies(schemas, local, store)?;
+    let altered = alter_copies(schemas, local, store)?;
     sinks::prepare_replacements(&local.plan, &beginning)?;
     expect_targets(&local.plan, &beginning);
+    expect_copies_accepted(altered, local, store, &beginning)?;
     unpublished.map_or(Ok(()), publish)?;
 
     let resumption = match &mut beginning.manifest {

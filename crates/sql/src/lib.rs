@@ -227,9 +227,12 @@ fn plan_statements(
     let mut printed = 0;
     for statement in statements {
         let start = statement.start;
-        if session.reads_broken(&statement.kind) {
+        let dependent = dependents.note(&statement.kind, &session);
+        // The sink of a query that is set aside stays declared.
+        let is_declared_anyway = dependents.has_worked() && matches!(statement.kind, Kind::CreateTable(_));
+        if session.reads_broken(&statement.kind) && !is_declared_anyway {
             // the error in its input is reported already
-            wrong.extend(dependents.on_broken_input(&statement.kind, &mut session.mirrors));
+            wrong.extend(dependents.on_broken_input(&dependent, &mut session.mirrors));
             session.broken.extend(statement.kind.declared_name());
             wrong.extend(match statement.kind {
                 Kind::Wrong(error, _) => Some(error),
@@ -242,7 +245,6 @@ fn plan_statements(
         session.check_lookup_hints(&statement.kind);
         session.warn_of_other_types(&statement.kind, start);
         let declared_name = statement.kind.declared_name();
-        let is_view = matches!(statement.kind, Kind::CreateView(_));
         let outcome = match statement.kind {
             Kind::Set { .. } | Kind::CreateMirror(_) => Ok(()),
             Kind::Ignored(note) => {
@@ -271,20 +273,17 @@ fn plan_statements(
             Kind::Wrong(error, _) => Err(error),
         };
         if let Err(error) = outcome {
-            wrong.extend(dependents.on_error(
-                declared_name.as_deref().filter(|_| is_view),
-                error,
-                &mut session.mirrors,
-            ));
+            wrong.extend(dependents.on_error(&dependent, error, &mut session.mirrors));
             // a name that is declared twice keeps its first definition
             session.broken.extend(declared_name.filter(|name| !session.is_declared(name)));
         }
     }
     inserts.retain(|query| attempt.only.as_ref().is_none_or(|view| query.table.name == *view));
-    let plan = match inserts.is_empty() {
-        true => None,
-        false => session.steps(&inserts, connectors).map_err(|error| wrong.push(error)).ok().map(with_view_planner),
-    };
+    let mut plan = None;
+    if !inserts.is_empty() {
+        let planned = dependents.plan_steps(inserts, &mut session, connectors);
+        plan = planned.map_err(|error| wrong.push(error)).ok().map(with_view_planner);
+    }
     let plan = plan.map(|plan| dependents.record_in(session.mirrors.add_to(plan)));
     match Error::join(wrong) {
         Some(error) => Err(error),

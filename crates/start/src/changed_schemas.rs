@@ -182,7 +182,7 @@ impl ChangedSchemas {
             self.now.copies.insert(table.step.clone(), copy);
             return Ok(());
         };
-        let Difference { changes, resync, gap } = find_difference(stored, table, renames);
+        let Difference { changes, resync, gap } = find_difference(stored, table, renames, &splits);
         let source = &table.source.source;
         let may_pass_gap = self.accepts_gap || source.snapshots_after_gap() || source.wants_new_snapshot(&splits);
         if let Some(event) = gap.filter(|_| !splits.is_empty() && table.can_resync() && !may_pass_gap) {
@@ -273,13 +273,16 @@ impl ChangedSchemas {
 
     /// True if no copy has to be altered or written again.
     pub(crate) fn are_none(&self) -> bool {
-        // 0.4.0 has not stored the generated columns, and learning of them alters no copy.
-        let without_generated = |stored: &StoredCopies| {
+        // 0.4.0 has not stored the generated columns, and learning of them alters no copy. Nor does a new default.
+        let copied_parts = |stored: &StoredCopies| {
             let mut stored = stored.clone();
-            stored.copies.values_mut().for_each(|copy| copy.schema.generated_columns.clear());
+            for copy in stored.copies.values_mut() {
+                copy.schema.generated_columns.clear();
+                copy.schema.columns.iter_mut().for_each(|column| column.altered_by.clear());
+            }
             stored
         };
-        without_generated(&self.now) == without_generated(&self.before)
+        copied_parts(&self.now) == copied_parts(&self.before)
             && self.now.copies.values().all(|copy| copy.pending_changes().is_empty())
     }
 }
@@ -302,8 +305,14 @@ fn note_stale_columns(copy: &mut StoredCopy, before: &TableSchema, table: &Plann
 }
 
 /// The changes of `table` since `stored`, as far as its mirror applies them.
-fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename]) -> Difference {
+fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename], splits: &[SplitStart]) -> Difference {
     let mut before = stored.schema.clone();
+    if table.mirror.catalog.notices_rewrites(splits) {
+        for old in &mut before.columns {
+            let same = table.schema.columns.iter().find(|new| new.id == old.id && new.source_type == old.source_type);
+            same.iter().for_each(|new| old.altered_by.clone_from(&new.altered_by));
+        }
+    }
     if table.mirror.keeps_removed_rows {
         let kept = table.schema.partitions.iter().filter(|(id, _)| stored.schema.partitions.contains_key(*id));
         before.partitions = kept.map(|(id, partition)| (id.clone(), partition.clone())).collect();
@@ -312,6 +321,17 @@ fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename]) -> 
     let mut difference = Difference::between(&before, table.schema, &present_name);
     for returned in stored.former_columns.iter().filter(|name| table.schema.has_column(name)) {
         difference.replace_column(returned, table.schema);
+    }
+    // A target that ignores case would give a new column the values of a dropped one whose name differs only in case.
+    let dropped = before.columns.iter().map(|old| &old.name).chain(&stored.former_columns);
+    for from in dropped.filter(|name| !table.schema.has_column(name)) {
+        let mut added = table.schema.columns.iter().map(|new| &new.name).filter(|name| !before.has_column(name));
+        let Some(to) = added.find(|name| name.to_lowercase() == from.to_lowercase()) else { continue };
+        let rename = SchemaChange::RenameColumn { from: from.clone(), to: to.clone() };
+        if !difference.changes.contains(&rename) {
+            difference.changes.push(rename);
+            difference.replace_column(to, table.schema);
+        }
     }
     for new in &table.schema.columns {
         if let Some(old) = before.columns.iter().find(|old| old.name == new.name)

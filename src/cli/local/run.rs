@@ -6,6 +6,7 @@ mod choices;
 mod fencing;
 pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
+mod refused_copies;
 mod repairs;
 mod stale_secrets;
 pub(in crate::cli) mod supervisor;
@@ -247,7 +248,7 @@ fn run_version(
     });
     let running = running.map_err(explain)?;
     if process == 0 && !mirrors.is_empty() && !arguments.ask {
-        catalogs::watch(mirrors.clone(), running.control(), Arc::clone(&clock))?;
+        catalogs::watch(mirrors.clone(), &running, Arc::clone(&clock))?;
     }
     if let Some(listener) = listener {
         listener.serve(&running)?;
@@ -281,6 +282,7 @@ fn run_version(
     let probe = store.as_ref().map(fencing::start_probe).transpose()?.flatten();
     let over = Arc::new(AtomicBool::new(false));
     if let Some(store) = store {
+        refused_copies::retry(if arguments.ask { &[] } else { &mirrors }, &store, running.control(), &clock)?;
         repairs::start(copies, &store, &running, &clock)?;
         let (run_control, over) = (running.control(), Arc::clone(&over));
         let listen = move || stop::listen(&store, &run_control, &|| over.load(Ordering::Acquire));

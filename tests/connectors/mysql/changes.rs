@@ -3,6 +3,8 @@
 mod cascades;
 #[cfg(feature = "postgres")]
 mod reconcile;
+#[cfg(feature = "postgres")]
+mod refused_copies;
 mod snapshots;
 
 use crate::http::webhooks::json_lines;
@@ -578,4 +580,16 @@ fn a_quiet_table_stays_caught_up_while_others_are_written() {
     assert!(split.caught_up());
     server.sql("INSERT INTO unwritten VALUES (1, 'a')");
     wait_for(|| (!split.caught_up()).then_some(()));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_change_that_is_not_copied_restarts_nothing() {
+    with_database(|database| database.check_changes_that_are_not_copied());
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_query_that_a_migration_breaks_is_set_aside_and_returns() {
+    with_database(|database| database.check_queries_that_migrations_break("shop"));
 }

@@ -158,6 +158,44 @@ fn the_copies_follow_migrations() {
 }
 
 #[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_table_that_delta_cannot_hold_is_set_aside_until_it_can() {
+    let url = database(
+        "refused_by_delta",
+        "CREATE TABLE busy (id int PRIMARY KEY, part int); INSERT INTO busy VALUES (0, 0);
+        CREATE TABLE t (id int PRIMARY KEY, part int, \"userId\" int); INSERT INTO t SELECT n, n, n FROM generate_series(1, 5) n",
+    );
+    let folder = folder_with(&format!(
+        "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms';
+        CREATE MIRROR m FROM ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = 'public.*')
+        INTO ('connector' = 'delta', 'path' = '{{table}}', 'partition.by' = 'part', 'sink.rolling.interval' = '0 s');"
+    ));
+    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress --log info", None);
+    let await_copy = |run: &mut Program, table: &str| {
+        let expected = sorted(&sql(&url, &format!("SELECT * FROM {table}")));
+        run.until(|_| {
+            _ = std::fs::remove_file(folder.path().join(format!("{table}.csv")));
+            let is_open = folder.path().join(format!("{table}/_delta_log/{:020}.json", 1)).exists();
+            is_open && read_delta(folder.path(), table) == expected
+        });
+    };
+    await_copy(&mut run, "t");
+    for (migration, reason, cure) in [
+        ("ALTER part TYPE text", "its target cannot hold it", "ALTER part TYPE int USING part::int"),
+        ("RENAME part TO piece", "it does not fit the options of its copy", "RENAME piece TO part"),
+        ("ADD userid int", "its copy cannot take a name", "DROP \"userId\""),
+    ] {
+        sql(&url, &format!("ALTER TABLE t {migration}"));
+        run.until(|run| run.log().contains(&format!("public.t is set aside: {reason}")));
+        sql(&url, "DELETE FROM t WHERE id = (SELECT min(id) FROM t); INSERT INTO busy SELECT max(id) + 1, 0 FROM busy");
+        await_copy(&mut run, "busy");
+        sql(&url, &format!("ALTER TABLE t {cure}"));
+        await_copy(&mut run, "t");
+    }
+    run.stop();
+}
+
+#[test]
 #[ignore = "slow, needs PostgreSQL and Iceberg and Python"]
 fn pyiceberg_and_deltalake_read_the_rows_of_the_database() {
     let run = |command: &mut Command| {

@@ -346,3 +346,15 @@ fn events_that_wait_for_their_file_keep_their_columns() {
     let events: String = files.filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok()).collect();
     assert!(events.contains(r#""after":{"id":1,"v":"a"}"#), "{events}");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_change_that_is_not_copied_restarts_nothing() {
+    with_database("mirror_calm", |database| database.check_changes_that_are_not_copied());
+}
+
+#[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_query_that_a_migration_breaks_is_set_aside_and_returns() {
+    with_database("mirror_asked", |database| database.check_queries_that_migrations_break("public"));
+}

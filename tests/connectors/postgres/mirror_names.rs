@@ -242,3 +242,29 @@ fn a_table_keeps_its_copy_when_another_would_get_the_same() {
     assert_eq!(later.copies[0].table.option_value, "public.a_b");
     assert_eq!(later.set_aside[0].reason, "public.a_b and other.a_b would have the same copy");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn columns_that_differ_only_in_case_keep_their_own_values() {
+    let url = database(
+        "cased_columns",
+        "CREATE TABLE t (id int PRIMARY KEY, \"userId\" int, \"Old\" int); INSERT INTO t VALUES (1, 1, 1)",
+    );
+    let copies = database("cased_copies", "SELECT");
+    let into = format!("'connector' = 'postgres', 'url' = '{copies}', 'table-name' = '{{table}}', 'on-drop' = 'drop'");
+    let text = mirror("m", &url, "public.*", &into);
+    let folder =
+        folder_with(&format!("SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms'; {text}"));
+    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress --log info", None);
+    run.until(|_| sql(&copies, "SELECT to_regclass('t') IS NOT NULL").trim() == "t");
+    for migration in [
+        "SELECT",
+        "ALTER TABLE t ADD userid bigint; UPDATE t SET userid = 2",
+        "ALTER TABLE t DROP \"userId\"",
+        "ALTER TABLE t DROP \"Old\", ADD old int",
+    ] {
+        sql(&url, migration);
+        run.until(|_| sql(&copies, "SELECT to_jsonb(t) FROM t") == sql(&url, "SELECT to_jsonb(t) FROM t"));
+    }
+    run.stop();
+}

@@ -40,6 +40,8 @@ pub struct Layout {
     pub heartbeat: Duration,
     /// True if rows that are removed in bulk may stay in the results.
     pub ignores_truncate: bool,
+    /// True if all rows are kept, so that a new snapshot can be compared with them.
+    pub keeps_all_rows: bool,
     /// True if a TRUNCATE retracts the kept rows.
     follows_truncate: bool,
     /// The snapshot that the options ask for.
@@ -132,6 +134,7 @@ impl Layout {
             retracts,
             heartbeat: options.duration(&HEARTBEAT)?,
             ignores_truncate: options.choice(&TRUNCATE)? == "ignore" || !retracts,
+            keeps_all_rows,
             follows_truncate: keeps_all_rows && !options.is_given(&TRUNCATE),
             snapshot: SnapshotId {
                 version: options.whole(&SNAPSHOT_VERSION)?,

@@ -1,23 +1,35 @@
-//! The source of a mirror that has no table yet, or none any more.
+//! The source of a mirror that has no table yet, or none any more, and that of a query which is set aside.
 
 use arrow::datatypes::SchemaRef;
-use highwater_connector::catalog::{NO_TABLE, TABLE_VERSION};
-use highwater_connector::{Context, Owner, Polled, Releaser, Source, Split, SplitStart, Table};
+use highwater_connector::catalog::{NO_CHANGES, NO_TABLE, TABLE_VERSION};
+use highwater_connector::{Context, Gives, Owner, Polled, Releaser, Source, Split, SplitStart, Table};
 use highwater_core::error::Result;
 use std::sync::Arc;
 use std::task::Waker;
 
 /// Returns `source`, unless `table` stands for [no table](NO_TABLE).
 pub fn or_placeholder(source: Arc<dyn Source>, table: &Table) -> Arc<dyn Source> {
-    if table.options.text(&TABLE_VERSION) == Some(NO_TABLE) { Arc::new(Placeholder(source)) } else { source }
+    let gives = match table.options.text(&TABLE_VERSION) {
+        Some(NO_TABLE) => Gives::Rows,
+        Some(NO_CHANGES) => source.gives(),
+        _ => return source,
+    };
+    Arc::new(Placeholder { source, gives })
 }
 
 /// Has no rows and never ends. It lends the mirror's credentials, with which the slots of its former tables are released.
-struct Placeholder(Arc<dyn Source>);
+struct Placeholder {
+    source: Arc<dyn Source>,
+    gives: Gives,
+}
 
 impl Source for Placeholder {
     fn schema(&self) -> SchemaRef {
-        self.0.schema()
+        self.source.schema()
+    }
+
+    fn gives(&self) -> Gives {
+        self.gives
     }
 
     fn bounded(&self) -> bool {
@@ -30,11 +42,11 @@ impl Source for Placeholder {
 
     fn release(&self, owner: &Owner, _splits: &[SplitStart], context: &Context) -> Result<Vec<String>> {
         // This fails while the database is down, so that the record of its slots is not removed.
-        self.0.release(owner, &[], context)
+        self.source.release(owner, &[], context)
     }
 
     fn releaser(&self) -> Option<Arc<dyn Releaser>> {
-        self.0.releaser()
+        self.source.releaser()
     }
 
     fn open(&self, splits: &[SplitStart], _context: &Context) -> Result<Vec<Box<dyn Split>>> {

@@ -134,8 +134,11 @@ impl Alteration<'_> {
             SchemaChange::AllowNull(name) if !self.wanted.key().iter().any(|key| same_name(key, name)) => {
                 self.find(name).filter(|column| column.is_not_null).map(|column| self.ddl.allow_null_clause(column))
             }
-            SchemaChange::DropColumn(name) if self.wanted.type_of(name).is_none() => {
-                Some(format!("DROP COLUMN {}", quote(&self.find(name)?.name)))
+            SchemaChange::DropColumn(name) => {
+                let old = &self.find(name)?.name;
+                let is_written =
+                    self.wanted.names().any(|own| self.find(own).is_some_and(|column| column.name == *old));
+                (!is_written).then(|| format!("DROP COLUMN {}", quote(old)))
             }
             _ => None,
         }
@@ -258,7 +261,7 @@ impl Alteration<'_> {
 
     fn find(&self, name: &str) -> Option<&ExistingColumn> {
         let exact = self.existing.iter().find(|column| column.name == name);
-        exact.or_else(|| self.existing.iter().find(|column| same_name(&column.name, name)))
+        exact.or_else(|| self.existing.iter().find(|column| self.wanted.can_write_to(name, &column.name)))
     }
 
     fn alter(&mut self, clause: Option<String>) -> Result<()> {

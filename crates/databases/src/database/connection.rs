@@ -155,7 +155,7 @@ impl Definition {
 
     /// True if a run can start although the table is unusable because of `error`. A mistake in a new mirror has to fail at once.
     pub fn can_start_aside(&self, error: &Error) -> bool {
-        error.kind() == ErrorKind::Invalid
+        matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Data)
             && self.is_copy.load(Ordering::Relaxed)
             && self.is_resumed.load(Ordering::Relaxed)
     }

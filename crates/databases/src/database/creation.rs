@@ -70,6 +70,12 @@ impl Creation {
         found.map(|(_, type_name)| type_name.as_str())
     }
 
+    /// True if column `name` is, or may be, the `existing` one. PostgreSQL allows names that differ only in case, and each then needs
+    /// its own column.
+    pub fn can_write_to(&self, name: &str, existing: &str) -> bool {
+        name == existing || (same_name(name, existing) && self.names().all(|own| own != existing))
+    }
+
     /// The names of the key's columns.
     pub fn key(&self) -> &[String] {
         &self.key
@@ -85,7 +91,8 @@ impl Creation {
 
     /// The definitions of the columns that are not among the `existing` ones.
     pub fn missing(&self, existing: &[String], quoted: fn(&str) -> String) -> Vec<String> {
-        let missing = self.columns.iter().filter(|(name, _)| !existing.iter().any(|other| same_name(other, name)));
+        let missing =
+            self.columns.iter().filter(|(name, _)| !existing.iter().any(|other| self.can_write_to(name, other)));
         missing.map(|(name, kind)| format!("{} {kind}", quoted(name))).collect()
     }
 

@@ -5,8 +5,8 @@ use super::connection::{Connect, Connection, Definition, Target};
 use super::widening::follow_definitions;
 use highwater_connector::threads::{SharedThread, ThreadPool};
 use highwater_core::batch::Batch;
-use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
+use highwater_core::error::{ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -74,7 +74,7 @@ impl Tables {
             let definitions = Vec::from_iter(due.iter().map(|index| self.definitions[*index].as_ref()));
             let mut connection = (self.connect)()?;
             let watched = self.watch.begin(connection.as_ref(), self.definitions.clone(), clock);
-            let targets = connection.prepare(&definitions);
+            let targets = prepare_all(connection.as_mut(), &definitions);
             let targets = targets.and_then(|targets| follow_definitions(connection.as_mut(), &definitions, targets));
             let targets = watched.end(targets).map_err(|error| error.within(connection.location()))?;
             for ((index, definition), target) in due.into_iter().zip(definitions).zip(targets) {
@@ -119,4 +119,19 @@ impl Tables {
         lock(&self.idle).push(connection);
         Ok(())
     }
+}
+
+/// As [`Connection::prepare`], which creates tables in batches. If the server refuses a batch, its error is traced to the table.
+fn prepare_all(connection: &mut dyn Connection, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
+    let error = match connection.prepare(tables) {
+        Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Data) => error,
+        targets => return targets,
+    };
+    if tables.len() == 1 {
+        return Ok(vec![Err(error)]);
+    }
+    let (first, second) = tables.split_at(tables.len() / 2);
+    let mut targets = prepare_all(connection, first)?;
+    targets.extend(prepare_all(connection, second)?);
+    Ok(targets)
 }

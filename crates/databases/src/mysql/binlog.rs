@@ -373,6 +373,10 @@ impl Decoder<'_> {
     }
 
     fn on_statement(&mut self, statement: &Statement, is_strict: bool, feed: &mut Feed) -> Result<()> {
+        let type_of = |column: &str| {
+            let found = self.relation.columns.iter().find(|(name, ..)| same_name(name, column));
+            found.map(|(_, kind, _)| kind.as_str())
+        };
         match statement.effect(self.target()) {
             Some(Effect::Truncates) => {
                 self.table.child_rows().into_iter().for_each(|rows| rows.clear());
@@ -387,7 +391,7 @@ impl Decoder<'_> {
             Some(Effect::Alters(_))
                 if self.table.layout.snapshots_after_gap
                     && self.table.layout.version.is_some()
-                    && statement.may_change_values(is_strict) =>
+                    && statement.may_change_values(is_strict, type_of) =>
             {
                 Err(unlogged("the table was altered"))
             }

@@ -6,6 +6,9 @@ use mysql::prelude::{FromRow, Queryable};
 use mysql::{Conn, MySqlError, Params};
 use std::time::Duration;
 
+/// The code for a table with more columns than its engine allows.
+const TOO_MANY_COLUMNS: u16 = 1117;
+
 /// The server must refuse a value instead of cutting it, and write 0 as 0. Without gap locks shards do not wait for each other.
 pub(super) const SETTINGS: [&str; 2] = [
     "SET sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1",
@@ -91,7 +94,7 @@ pub(super) fn classify(error: mysql::Error) -> Error {
         (1142 | 1143, _) => invalid_request(&refusal)
             .help("a lookup needs SELECT; a sink needs INSERT, and with a PRIMARY KEY also SELECT, UPDATE and DELETE"),
         (1665, _) => invalid_request(&refusal).help("SET GLOBAL binlog_format = 'ROW'"),
-        (1095, _) | (_, "42") => invalid_request(&refusal),
+        (1095 | TOO_MANY_COLUMNS, _) | (_, "42") => invalid_request(&refusal),
         _ => Error::new(ErrorKind::Unavailable, message),
     };
     converted.caused_by(refusal)

@@ -130,11 +130,25 @@ impl<'a> Statement<'a> {
 
     /// True if this ALTER TABLE may give existing rows other values: by a new column that is not NULL, or by a conversion. Unless it ran in a
     /// session that `is_strict`, MySQL also replaces the texts and NULLs that do not fit a column, where it would otherwise fail.
-    pub(super) fn may_change_values(&self, is_strict: bool) -> bool {
+    ///
+    /// `type_of` gives the types with which the columns are read. A new comment or default repeats that type. Of several statements that
+    /// change a type and change it back, one names another.
+    pub(super) fn may_change_values<'t>(&self, is_strict: bool, type_of: impl Fn(&str) -> Option<&'t str>) -> bool {
         let is_any = |at: usize, words: &[&str]| {
             self.word(at).is_some_and(|word| words.iter().any(|other| same_name(word, other)))
         };
-        let keeps_values = |at: usize| is_strict && is_any(at, &["varchar", "text", "mediumtext", "longtext", "enum"]);
+        // `name` is the place of the column's name before its type.
+        let keeps_values = |name: usize, clause: &Range<usize>| {
+            let words = &self.keywords[clause.clone()];
+            // A NULL becomes the next number or the present time.
+            let fills_nulls = words.contains(&AUTO_INCREMENT)
+                || (is_any(name + 1, &["timestamp"]) && words.windows(2).any(|two| two == [NOT, NULL]));
+            let written = self.tokens.get(name + 1..clause.end).unwrap_or_default();
+            let has_same_type = self.word(name).and_then(&type_of).is_some_and(|known| is_same_type(written, known));
+            is_strict
+                && (is_any(name + 1, &["varchar", "text", "mediumtext", "longtext", "enum"])
+                    || (has_same_type && !fills_nulls))
+        };
         self.clauses().into_iter().any(|clause| {
             let words = &self.keywords[clause.clone()];
             let column = clause.start + 1 + usize::from(words.get(1) == Some(&COLUMN));
@@ -148,8 +162,8 @@ impl<'a> Statement<'a> {
                 }
                 [MODIFY | CHANGE, ..] if words.contains(&AS) => true,
                 [CONVERT, ..] => !is_strict,
-                [MODIFY, ..] => !keeps_values(column + 1),
-                [CHANGE, ..] => !keeps_values(column + 2),
+                [MODIFY, ..] => !keeps_values(column, &clause),
+                [CHANGE, ..] => !keeps_values(column + 1, &clause),
                 _ => is_any(clause.start, &["import"]),
             }
         })
@@ -246,6 +260,32 @@ impl Target<'_> {
     pub(super) fn is_same(&self, one: &str, other: &str) -> bool {
         one == other || (!self.is_case_sensitive && same_name(one, other))
     }
+}
+
+/// True if the definition `written` of a column begins with the type that the catalog calls `known`.
+fn is_same_type(written: &[Token], known: &str) -> bool {
+    let known = Statement::parse(known, "").tokens;
+    parts_of_type(written).is_some_and(|parts| Some(parts) == parts_of_type(&known))
+}
+
+/// The name of the type at the beginning of `tokens`, its numbers or values, and whether it is unsigned.
+fn parts_of_type(tokens: &[Token]) -> Option<(String, &[Token], bool)> {
+    let [Token::Word(word), rest @ ..] = tokens else { return None };
+    let name = match word.value.to_lowercase().as_str() {
+        "integer" => "int".to_owned(),
+        "bool" | "boolean" => "tinyint".to_owned(),
+        "numeric" => "decimal".to_owned(),
+        other => other.to_owned(),
+    };
+    let end = if rest.first() == Some(&Token::LParen) {
+        rest.iter().position(|token| *token == Token::RParen)? + 1
+    } else {
+        0
+    };
+    let is_unsigned = rest.get(end).is_some_and(|token| keyword(token) == UNSIGNED);
+    // The number of an integer is only a width for display.
+    let arguments = if name.ends_with("int") { &[] } else { &rest[..end] };
+    Some((name, arguments, is_unsigned))
 }
 
 fn keyword(token: &Token) -> Keyword {

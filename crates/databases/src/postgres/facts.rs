@@ -31,6 +31,9 @@ pub(super) struct Facts {
     /// The columns that are read, by name.
     columns: BTreeMap<String, Column>,
     partitions: Digest,
+    /// Only for the tables of a mirror that take snapshots, and not in the facts of 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    storage: Option<Storage>,
     /// The [flaws](Relation::flaws) that the table had when these facts were adopted.
     tolerated: BTreeSet<String>,
     /// The timeline of the cursor.
@@ -66,6 +69,16 @@ impl Column {
     }
 }
 
+/// What shows that `ALTER … USING` has rewritten a column. A new default changes only the column's row in the catalog, and `VACUUM FULL`
+/// only the files, so these are told from it unless both happen between two checks.
+#[derive(Clone, Serialize, Deserialize)]
+struct Storage {
+    /// The files of the table and of its partitions.
+    files: Digest,
+    /// The transactions that have last altered the columns.
+    alterations: BTreeSet<String>,
+}
+
 /// Rows of the catalog in the order of their oids, each with a text.
 type Entries = Vec<(u32, String)>;
 
@@ -97,6 +110,7 @@ impl Facts {
             tolerated.insert(name.to_owned());
         }
         Ok(Facts {
+            storage: check_storage(client, relation, layout, None)?,
             columns: columns(client, relation)?.into_iter().map(|(name, (column, _))| (name, column)).collect(),
             partitions: Digest::of(&partitions(client, relation)?),
             publication: relation.check_published(client, layout)?,
@@ -132,7 +146,13 @@ impl Facts {
         {
             return Err(error);
         }
-        Ok(Facts { publication, partitions: Digest::of(&partitions), ..columns })
+        let storage = check_storage(client, relation, layout, Some(self))?;
+        Ok(Facts { publication, partitions: Digest::of(&partitions), storage, ..columns })
+    }
+
+    /// See [`Catalog::notices_rewrites`](highwater_connector::catalog::Catalog::notices_rewrites).
+    pub(super) fn notices_rewrites(&self) -> bool {
+        self.storage.is_some()
     }
 
     /// As [`Facts::check`], for the columns alone.
@@ -184,6 +204,40 @@ impl Facts {
         let query = "SELECT FROM pg_publication WHERE pubname::text = $1 AND oid <> $2";
         Ok(!client.query(query, &[&relation.publication, &self.publication.oid])?.is_empty())
     }
+}
+
+/// The table's storage, if `layout` follows it. Fails if a column of the facts `before` may have been rewritten since.
+fn check_storage(
+    client: &Client,
+    relation: &Relation,
+    layout: &Layout,
+    before: Option<&Facts>,
+) -> Result<Option<Storage>> {
+    if layout.version.is_none() || !layout.keeps_all_rows {
+        return Ok(None);
+    }
+    // Two queries could each see one half of a rewrite.
+    let query = format!(
+        "SELECT c.oid, c.relfilenode::text, NULL FROM {TREE} UNION ALL \
+         SELECT attrelid, xmin::text, attname::text FROM pg_attribute WHERE attrelid = $1 AND attname::text = ANY ($2) ORDER BY 1"
+    );
+    let mut files = Entries::new();
+    let mut alterations = BTreeMap::<String, String>::new();
+    for row in client.query(&query, &[&relation.oid, &relation.column_names()])? {
+        match row.get(2) {
+            Some(column) => _ = alterations.insert(column, row.get(1)),
+            None => files.push((row.get(0), row.get(1))),
+        }
+    }
+
+    if let Some(Facts { storage: Some(storage), columns, .. }) = before
+        && !storage.files.is_kept_in(&files)
+        && let Some((name, _)) =
+            alterations.iter().find(|(name, by)| columns.contains_key(*name) && !storage.alterations.contains(*by))
+    {
+        return Err(unlogged(&format!("column \"{name}\" was altered and the table rewritten")));
+    }
+    Ok(Some(Storage { files: Digest::of(&files), alterations: alterations.into_values().collect() }))
 }
 
 /// The columns that are read, with the values of their enums.

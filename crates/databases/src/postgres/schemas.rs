@@ -1,15 +1,17 @@
 //! The catalog as a mirror follows it (ADR 63).
 //!
-//! The transaction id in a catalog row changes with every alteration, also with one that is undone later or, as `ALTER … USING` can, leaves
-//! the definition as it was.
+//! A version covers only what a plan depends on, so a new default or privilege restarts nothing. `ALTER … USING` can change values and leave
+//! the definition as it was; the source's [facts](super::facts) notice that.
 
+use super::facts::Facts;
 use super::server::{Client, Server};
 use super::target::{TableName, quoted};
 use super::{PUBLICATION_NAME, ddl};
+use crate::cdc;
 use crate::scan::CHANGES;
 use highwater_connector::catalog::{Catalog, CatalogColumn, DescribedTable, TableFilter, Versions};
 use highwater_connector::schema_change::{ColumnSchema, Partition, TableSchema};
-use highwater_connector::{Context, Options};
+use highwater_connector::{Context, Options, SplitStart};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
@@ -20,7 +22,8 @@ use tokio_postgres::Row;
 /// The version of table `c` of `pg_class`. It covers the columns, the key and the partitions.
 pub(super) const VERSION: &str = "\
 left(encode(sha256(convert_to(concat_ws(' ', c.oid, c.relreplident, c.relpersistence, \
-  (SELECT string_agg(a.xmin::text, ',' ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0), \
+  (SELECT string_agg(concat_ws(':', a.attnum, quote_ident(a.attname), a.atttypid, a.atttypmod, a.attndims, a.attnotnull, \
+    a.attgenerated <> ''), ',' ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped), \
   (SELECT string_agg(concat(i.indkey, i.indimmediate, i.indisreplident), ',' ORDER BY i.indisprimary) FROM pg_index i \
     WHERE i.indrelid = c.oid AND (i.indisprimary OR i.indisreplident)), \
   CASE WHEN c.relkind = 'p' THEN (WITH RECURSIVE below(oid, attached) AS (SELECT c.oid, '' UNION ALL \
@@ -123,6 +126,10 @@ impl Catalog for PostgresCatalog {
         };
         Ok(listed?.into_iter().map(entry).collect())
     }
+
+    fn notices_rewrites(&self, splits: &[SplitStart]) -> bool {
+        splits.iter().filter_map(cdc::facts::<Facts>).any(|facts| facts.notices_rewrites())
+    }
 }
 
 impl PostgresCatalog {
@@ -189,7 +196,7 @@ impl PostgresCatalog {
             }
             "children" => Error::invalid("other tables inherit from it, and its changes lack their rows"),
             "identity" => Error::invalid(
-                "it has no replica identity, so the server would refuse UPDATE and DELETE if it were published",
+                "it has no primary key or other index as its replica identity, so the server would refuse UPDATE and DELETE if it were published",
             )
             .help(format!("make a primary key its replica identity, or ALTER TABLE {table} REPLICA IDENTITY FULL")),
             _ => Error::invalid(format!("it is not in publication \"{}\"", self.publication))

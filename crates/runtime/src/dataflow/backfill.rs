@@ -2,6 +2,7 @@
 
 use super::Dataflow;
 use super::stateful::Feed;
+use crate::backfill::closed_windows::{OnlyClosed, at_end_of_past, with_window_ends};
 use crate::backfill::deferred_changes::defer_changes;
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::former_keys::{UndoEntries, read_former_keys};
@@ -148,9 +149,13 @@ impl<'scope> Dataflow<'scope, '_> {
         if !local.backfill().repeated.contains(&id) {
             return Ok(rows);
         }
-        let operator = operator_of(plan, id, local.worker, local.context.workers)?;
+        let step = &plan.steps[id];
+        let extended =
+            step.updates_open_windows().then(|| Local { plan: Arc::new(with_window_ends(plan, id)), ..local.clone() });
+        let own = extended.as_ref().unwrap_or(local);
+        let operator = operator_of(&own.plan, id, local.worker, local.context.workers)?;
         let operator = operator.ok_or_else(|| Error::internal("a step to repeat has no operator"))?;
-        let mut state = OperatorState::new(id, operator, false, local);
+        let mut state = OperatorState::new(id, operator, false, own);
         state.hide_from_metrics();
         let past = (0..plan.steps[id].inputs.len()).map(|n| before(self.output_for(id, n), local.first_epoch()));
         let screened = |rows| match plan.source_of_failing_rows(id) {
@@ -160,9 +165,14 @@ impl<'scope> Dataflow<'scope, '_> {
         let sources = plan.watermark_sources(id);
         let (reports, watermarks) = (self.past_reports_of(&sources), self.watermarks(id, &sources));
         let feed = Feed { rows: past.map(screened).collect(), reports, watermarks };
-        let prelude = Prelude::Repetition(local.beginning().mark_of(&plan.steps[id].name));
-        let repeated = self.operator(id, feed, Rc::new(RefCell::new(state)), None, prelude);
-        Ok(self.scope.concatenate([repeated.rows, rows]))
+        let mark = local.beginning().mark_of(&step.name);
+        let repeated = self.operator(id, feed, Rc::new(RefCell::new(state)), None, Prelude::Repetition(mark)).rows;
+        if extended.is_none() {
+            return Ok(self.scope.concatenate([repeated, rows]));
+        }
+        let site = Site { input: edge_schema(&own.plan, id), ..self.uncounted_site(id) };
+        let closed = stateless(repeated, site, OnlyClosed(step.operator_mark(mark)));
+        Ok(self.scope.concatenate([closed, at_end_of_past(rows, local.first_epoch())]))
     }
 
     /// Builds the changes that undo what the former queries have written to the corrected sinks.

@@ -40,11 +40,19 @@ impl Metrics {
         *current = statuses;
     }
 
+    /// Records that a table without steps is set aside, or with `None` that it is gone.
+    pub fn set_unplanned_table(&self, table: &str, status: Option<TableStatus>) {
+        let mut current = lock(&self.set_aside);
+        status.iter().filter(|status| !current.contains(status)).for_each(log);
+        current.retain(|old| old.table != table);
+        current.extend(status);
+    }
+
     /// The statuses that this process knows.
     pub(super) fn table_statuses(&self) -> Vec<TableStatus> {
         let counters = self.steps.iter().flat_map(|step| step.counters());
         let mut statuses: Vec<_> = counters.filter_map(|(_, cells)| lock(&cells.table_status).clone()).collect();
-        statuses.extend_from_slice(&self.set_aside);
+        statuses.extend_from_slice(&lock(&self.set_aside));
         statuses.extend_from_slice(&lock(&self.repairs));
         deduplicate(&mut statuses);
         statuses

@@ -5,6 +5,7 @@
 //! ```
 //! A crash repeats the pending changes. The correction of the rows is repeated until a checkpoint has it.
 
+use super::refused_copies::AlteredCopies;
 use crate::context::local::Local;
 use highwater_checkpoint::repairs::Repair;
 use highwater_checkpoint::store::Store;
@@ -20,8 +21,8 @@ use tracing::warn;
 /// Interval at which changes that a target has refused are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Stores the schemas, and alters the copies.
-pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &Store) -> Result<()> {
+/// Stores the schemas, and alters the copies. Returns those that had changes.
+pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &Store) -> Result<AlteredCopies> {
     let plan = local.plan.as_ref();
     if schemas.now != schemas.before {
         schemas.now.write(store, schemas.generation, false)?;
@@ -35,14 +36,12 @@ pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &S
     }
     let mut has_applied = false;
     let mut refused = Vec::new();
+    let mut altered = AlteredCopies::new();
     for (id, sink) in plan.sinks() {
         let copy = schemas.now.copies.get_mut(&plan.steps[id].name);
         let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
-        let mut changes = copy.pending_changes();
-        if schemas.replaced.contains(&sink.table) {
-            changes.retain(|change| *change != SchemaChange::DeleteRows);
-            changes.push(SchemaChange::ReplaceRows);
-        }
+        let is_replaced = schemas.replaced.contains(&sink.table);
+        let changes = copy.changes_to_apply(is_replaced);
         fail::point("schemas.stored")?;
         let is_comparable =
             plan.copies.iter().any(|copy| copy.sink == sink.table && copy.comparison_obstacle().is_none());
@@ -55,11 +54,16 @@ pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &S
                 }
                 copy.pending.clear();
                 copy.stale_columns.clear();
+                altered.insert(id, Ok(()));
             }
             // The publisher sets the copy aside if rows do not fit it.
-            Err(error) if error.kind() != ErrorKind::Unavailable && (is_comparable || is_harmless) => {
+            Err(error) if error.kind() != ErrorKind::Unavailable && !is_replaced && (is_comparable || is_harmless) => {
                 warn!("{error}; this is tried again while the other tables continue");
                 refused.push((Arc::clone(&sink.sink), changes));
+                altered.insert(id, Ok(()));
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Data) => {
+                _ = altered.insert(id, Err(error))
             }
             Err(error) => return Err(error.external()),
         }
@@ -67,7 +71,10 @@ pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &S
         has_applied = true;
     }
     retry_in_background(refused, local)?;
-    if has_applied { schemas.now.write(store, schemas.generation, true) } else { Ok(()) }
+    if has_applied {
+        schemas.now.write(store, schemas.generation, true)?;
+    }
+    Ok(altered)
 }
 
 /// Tries the `refused` changes until one sink takes them, and then restarts the run, which repairs that copy.

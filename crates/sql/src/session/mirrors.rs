@@ -1,6 +1,7 @@
 //! Expands `CREATE MIRROR` into statements: for each table of the database that its patterns match, a table to read it, one to write its copy,
 //! and an INSERT. The catalog is read whenever the pipeline is planned, so each start finds the tables and columns that exist then.
 
+mod idle_sinks;
 mod patterns;
 mod placeholders;
 mod targets;
@@ -25,10 +26,11 @@ use highwater_connector::table_status::TableStatus;
 use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
-use highwater_plan::mirrors::{Mirror as FollowedMirror, SharedFilter};
+use highwater_plan::mirrors::{Mirror as FollowedMirror, RefusedCopy, SharedFilter, digest_of};
 use highwater_plan::{Choices, Connectors, Plan};
 use patterns::{ColumnPattern, TablePatterns};
 use sqlparser::ast::Ident;
+use sqlparser::tokenizer::Span;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use trial::Trial;
@@ -72,6 +74,10 @@ pub(crate) struct Expanded {
     pub warnings: Vec<String>,
     /// See [`Choices::mirrored_tables`].
     mirrored_tables: BTreeSet<String>,
+    /// See [`Plan::idle_sinks`].
+    pub idle_sinks: BTreeSet<String>,
+    /// For each of `mirrors`, the options after FROM and the place of its name.
+    origins: Vec<(OptionTexts, Span)>,
 }
 
 impl Expanded {
@@ -85,7 +91,13 @@ impl Expanded {
     pub fn add_to(self, mut plan: Plan) -> Plan {
         plan.warnings.extend(self.warnings);
         plan.choices.mirrored_tables = self.mirrored_tables;
-        Plan { mirrors: self.mirrors, copies: self.copies, set_aside: self.set_aside, ..plan }
+        Plan {
+            mirrors: self.mirrors,
+            copies: self.copies,
+            set_aside: self.set_aside,
+            idle_sinks: self.idle_sinks,
+            ..plan
+        }
     }
 }
 
@@ -164,11 +176,16 @@ impl<'a> Mirror<'a> {
             unmatched = vec![error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'")];
         }
 
-        let mut trial = Trial::new(self);
+        let has_obstacle = tables.iter().filter(|table| table.obstacle.is_some());
+        let unreadable =
+            has_obstacle.map(|table| (table.version_entry().0, table.table.option_value.clone())).collect();
         for table in &mut tables {
             let unreadable = table.obstacle.take().filter(|_| catalog.is_some());
-            table.obstacle = self.find_obstacle(table).or(unreadable).or_else(|| trial.check_names(&table.table).err());
+            table.obstacle = self.find_obstacle(table).or(unreadable);
         }
+        let mut trial = Trial::new(self);
+        trial.check_tables(&mut tables, choices.mirror_definition == Some(digest_of_text(self.text)));
+        let refused = self.set_refused_aside(&mut tables, &mut trial, choices)?;
         self.assign_targets(&mut tables, choices, expanded)?;
 
         if catalog.is_none() {
@@ -193,28 +210,54 @@ impl<'a> Mirror<'a> {
         let mut statements = if tables.is_empty() { self.placeholder()? } else { Vec::new() };
         let mut schemas = BTreeMap::new();
         for DescribedTable { table, schema, version, .. } in tables {
-            let from = self.source_options(&table, catalog.is_some().then_some(version.as_str()));
-            let into = self.copy_options(&table)?;
-            statements.extend(self.copy_statements(&table, from.clone(), into.clone())?);
-            let [source, sink] = ["from", "into"].map(|side| self.declared_name(&table, side));
-            schemas.insert(source.clone(), schema);
-            let into = translated(into, false, self.connectors.specs()).options;
-            expanded.copies.push(MirrorCopy { table, source, sink, from, into });
+            let copy = self.copy_of(table, catalog.is_some().then_some(version.as_str()))?;
+            statements.extend(self.copy_statements(&copy.table, copy.from.clone(), self.copy_options(&copy.table)?)?);
+            schemas.insert(copy.source.clone(), schema);
+            expanded.copies.push(copy);
         }
         if let Some(catalog) = catalog {
             let keeps_removed_rows = text_of(&self.from, "scan.truncate") == "ignore";
             let name = self.name();
+            expanded.origins.push((self.from.clone(), self.statement.name.span));
             expanded.mirrors.push(FollowedMirror {
                 name,
                 catalog,
                 is_wanted,
                 versions,
                 schemas,
+                unreadable,
+                refused,
                 drops,
                 keeps_removed_rows,
             });
         }
         Ok(statements)
+    }
+
+    /// The two sides of `table`, whose migrations are followed if it has a `version`.
+    fn copy_of(&self, table: CatalogTable, version: Option<&str>) -> Result<MirrorCopy> {
+        let from = self.source_options(&table, version);
+        let into = translated(self.copy_options(&table)?, false, self.connectors.specs()).options;
+        let [source, sink] = ["from", "into"].map(|side| self.declared_name(&table, side));
+        Ok(MirrorCopy { table, source, sink, from, into })
+    }
+
+    /// Gives an obstacle to those of `tables` whose copies a start has found [refused](Choices::refused_copies), and returns these.
+    fn set_refused_aside(
+        &self,
+        tables: &mut [DescribedTable],
+        trial: &mut Trial,
+        choices: &Choices,
+    ) -> Result<Vec<RefusedCopy>> {
+        let mut refused = Vec::new();
+        for table in tables.iter_mut().filter(|table| table.obstacle.is_none() && !choices.refused_copies.is_empty()) {
+            let copy = self.copy_of(table.table.clone(), Some(&table.version))?;
+            let digest = digest_of(&copy);
+            let Some(TableStatus { reason, advice, .. }) = choices.refused_copies.get(&digest) else { continue };
+            table.obstacle = Some(advice.iter().cloned().fold(Error::invalid(reason.clone()), Error::help));
+            refused.push(RefusedCopy { digest, sink: trial.plan_sink(&copy.table)?, source: copy.source });
+        }
+        Ok(refused)
     }
 
     /// False if the mirror ends by itself, or is told to keep the columns with which it starts.
@@ -402,6 +445,11 @@ impl<'a> Mirror<'a> {
     fn parse(&self, sql: &str) -> Result<Statement> {
         parse_generated(self.text, sql, self.statement.name.span)
     }
+}
+
+/// See [`Choices::mirror_definition`].
+pub(crate) fn digest_of_text(text: Text) -> String {
+    blake3::hash(text.sql.as_bytes()).to_hex()[..16].to_owned()
 }
 
 /// Gives type STRING to the times of day in a table, for which Delta Lake has no type.

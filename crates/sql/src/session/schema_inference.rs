@@ -46,6 +46,10 @@ const RECORDS: usize = 1000;
 /// The option with the columns that are in names of directories.
 const PARTITION: &str = "partition.by";
 
+/// The [input](InferredColumns::input) of a keyed table that a query fills beside a mirror. Its columns are stored for the time when a
+/// migration has broken that query.
+const OF_QUERY: &str = "query";
+
 /// Columns with their names as the data spells them.
 type Columns = Vec<Field>;
 
@@ -79,9 +83,21 @@ impl Session<'_> {
         let options = self.valid_options(table, connectors);
         let (name, at) = (normal(&table.name), table.name.span.start);
         if let Some(query) = &table.query {
-            let (mut columns, text_types) = self.columns_of_query(query, at)?;
-            if let Some(options) = &options {
-                self.choose_target_types(&name, &mut columns, text_types, options, connectors)?;
+            let beside_mirror = !self.mirrors.mirrors.is_empty() && !table.primary_key.is_empty();
+            let columns = match self.columns_of_query(query, at) {
+                Ok((mut columns, text_types)) => {
+                    if let Some(options) = &options {
+                        self.choose_target_types(&name, &mut columns, text_types, options, connectors)?;
+                    }
+                    columns
+                }
+                // Its INSERT has the same error, and is set aside if a migration is the cause.
+                Err(error) => self.chosen_columns(&name, OF_QUERY).filter(|_| beside_mirror).ok_or(error)?,
+            };
+            if beside_mirror && let Ok(columns) = stored::encode(&columns) {
+                self.choices
+                    .columns
+                    .insert(name, InferredColumns { input: OF_QUERY.to_owned(), columns, after_0_4: true });
             }
             return self.declare(table, columns, false);
         }

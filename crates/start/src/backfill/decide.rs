@@ -6,9 +6,11 @@
 
 mod columns;
 mod edits;
+mod idle_sinks;
 mod input_states;
 mod key_records;
 mod losses;
+mod open_windows;
 mod recompute;
 pub(crate) mod refills;
 mod sinks;
@@ -131,6 +133,8 @@ struct Decider<'a> {
     edited: BTreeMap<StepId, String>,
     /// The steps that need no `--recompute`.
     recomputed_by_default: BTreeSet<StepId>,
+    /// The unchanged steps over open windows that are computed again, because later steps need their closed windows.
+    reopened: BTreeSet<StepId>,
     /// The steps that replay the rows which they have emitted, only with wider or further columns.
     with_same_rows: BTreeSet<StepId>,
     /// The steps that get some past.
@@ -189,6 +193,7 @@ impl<'a> Decider<'a> {
             stored,
             edited: BTreeMap::new(),
             recomputed_by_default: BTreeSet::new(),
+            reopened: BTreeSet::new(),
             with_same_rows: BTreeSet::new(),
             filled: BTreeSet::new(),
             completed: BTreeSet::new(),
@@ -208,8 +213,10 @@ impl<'a> Decider<'a> {
         let resynced = self.suppliers.resyncs.iter().filter(|(_, resync)| **resync != Resync::None);
         self.decision.snapshots.extend(resynced.map(|(table, _)| table.clone()));
         self.choose_recomputed()?;
+        self.choose_reopened();
         for (id, step) in plan.steps.iter().enumerate() {
             match &step.action {
+                Action::Sink(sink) if plan.idle_sinks.contains(&sink.table) => self.keep_idle(id, sink),
                 Action::Sink(sink) => self.sink(id, sink)?,
                 _ if holds_rows(step) => self.state(id)?,
                 _ => {}
@@ -231,7 +238,8 @@ impl<'a> Decider<'a> {
     }
 
     fn finish(mut self, comparison: &Comparison) -> Decision {
-        let losses = self.find_losses(&comparison.matches);
+        let mut losses = self.find_losses(&comparison.matches);
+        losses.extend(self.find_losses_of_idle_sinks());
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
         decision.recomputes_nothing = options.recompute && decision.pasts.is_empty();
@@ -253,7 +261,9 @@ impl<'a> Decider<'a> {
             find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), !edited.is_empty());
         let (dropped, refusal) = comparison.describe_losses(losses);
         decision.dropped = dropped;
-        decision.refusal_of_losses = refusal.filter(|_| !options.drop_state);
+        decision.refusal_of_losses = refusal
+            .filter(|_| !options.drop_state)
+            .map(|refusal| idle_sinks::blame_migration(plan, &decision.edited, &decision.dropped).unwrap_or(refusal));
         decision
     }
 
@@ -264,7 +274,7 @@ impl<'a> Decider<'a> {
         }
         let is_outdated = self.is_outdated(id);
         let follows_new_changelog = self.follows_new_changelog(id);
-        let is_chosen = is_outdated && self.recomputes(id);
+        let is_chosen = (is_outdated && self.recomputes(id)) || self.reopened.contains(&id);
         // it has the state of a query that is gone
         let serves_only_new = is_outdated && self.outputs_of(id).all(|output| self.is_new(output));
         let is_orphaned = self.drops_state
@@ -309,7 +319,7 @@ impl<'a> Decider<'a> {
     fn remedy(&self, id: StepId) -> &'static str {
         let is_lost = |before: StepId| match &self.plan.steps[before].action {
             Action::Source(source) => !self.suppliers.can_reread(source) && self.suppliers.kept_by.is_empty(),
-            _ => self.plan.steps[before].keeps_only_open_windows() && self.is_up_to_date(before),
+            _ => false,
         };
         let is_inexact = |step: &StepId| self.is_outdated(*step) || self.decision.backfill.began_late.contains(step);
         let mut outdated = self.upstream(id).filter(|step| *step == id || is_inexact(step));
@@ -352,6 +362,9 @@ impl<'a> Decider<'a> {
             self.decision.refusals.push(error.help(match is_gap {
                 _ if self.suppliers.is_held(&supplies) => {
                     "--recompute fills them in for all queries; --from-now starts it with only the values that state has"
+                }
+                false if self.could_reopen(&supplies) => {
+                    "--recompute computes the closed windows again; --from-now starts it without them"
                 }
                 true => "--accept-gap gives it the rows that are left; --from-now only those that state has",
                 false => "--from-now starts it without them",
@@ -442,7 +455,7 @@ impl<'a> Decider<'a> {
         for (from, supply) in &supplies.by_step {
             let completes = matches!(supply, Supply::StateAndSnapshot(_) | Supply::StateAndInput);
             self.completed.extend(completes.then_some(*from));
-            if completes || matches!(supply, Supply::State | Supply::PartOfState(_)) {
+            if completes || matches!(supply, Supply::State | Supply::PartOfState(_) | Supply::StateAndRepeated) {
                 backfill.from_state.insert(*from);
             }
             match supply {
@@ -453,7 +466,7 @@ impl<'a> Decider<'a> {
                     backfill.converted.extend(dropped.is_converted().then(|| (*from, (**dropped).clone())));
                 }
                 Supply::KeptBy(state) => _ = backfill.kept_by.insert(*from, *state),
-                Supply::Repeated => _ = backfill.repeated.insert(*from),
+                Supply::Repeated | Supply::StateAndRepeated => _ = backfill.repeated.insert(*from),
                 Supply::Reread { splits, .. } => _ = backfill.rereads.insert(*from, splits.clone()),
                 Supply::Nothing | Supply::State | Supply::PartOfState(_) | Supply::Gone(_) => {}
             }

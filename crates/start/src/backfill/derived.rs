@@ -12,7 +12,10 @@ use highwater_plan::{Action, Grouping, JoinScope, Plan, PresentEpochs, Step, Ste
 pub(super) fn is_derived(plan: &Plan, id: StepId) -> bool {
     let step = &plan.steps[id];
     if let Some(table) = source_of(plan, id) {
-        return table.source.log().is_some() && !table.source.skips_earlier_rows() && !depends_on_history(step);
+        // Such a table feeds an idle sink, and has no rows.
+        let is_placeholder = plan.is_of_mirror(&table.table) && table.source.log().is_none();
+        let has_snapshots = table.source.log().is_some() && !table.source.skips_earlier_rows();
+        return is_placeholder || (has_snapshots && !depends_on_history(step));
     }
     let gives_all_rows = |before: StepId| {
         let step = &plan.steps[before];

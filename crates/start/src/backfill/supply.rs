@@ -48,6 +48,8 @@ pub(super) enum Supply {
     KeptBy(StepId),
     /// A second operator computes it from what its inputs give.
     Repeated,
+    /// Its state has the open windows, and a second operator computes the closed ones from what its inputs give.
+    StateAndRepeated,
     /// It is a source, and reads these splits again.
     Reread { splits: Vec<PastSplit>, loss: Option<Loss> },
     /// It is the source of a table that has lost its state, and takes a new snapshot.
@@ -93,7 +95,7 @@ impl Supply {
 
     /// True if the step needs what its inputs give.
     pub(super) fn reads_inputs(&self) -> bool {
-        matches!(self, Supply::Passed | Supply::StateAndInput | Supply::Repeated)
+        matches!(self, Supply::Passed | Supply::StateAndInput | Supply::Repeated | Supply::StateAndRepeated)
     }
 }
 
@@ -142,6 +144,7 @@ impl Supplies {
                     format!("only the newest versions in {caption}")
                 }
                 Supply::State | Supply::StateAndInput | Supply::PartOfState(_) => format!("the state of {caption}"),
+                Supply::StateAndRepeated => format!("the open windows of {caption}"),
                 Supply::KeptBy(state) => format!("the state of {}, in no order", captions[*state]),
                 Supply::Snapshot(dropped) if dropped.recovery == Recovery::SnapshotOnly => {
                     format!(
@@ -320,6 +323,7 @@ impl Suppliers<'_> {
             }
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
             Action::DropClosed(_) => Supply::Passed,
+            _ if step.updates_open_windows() => self.of_open_windows(id)?,
             _ if step.keeps_only_open_windows() => only_open_windows(caption),
             Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions(_)
                 if step.forgets() && has_results_in_state(step) =>
@@ -340,6 +344,21 @@ impl Suppliers<'_> {
         let supply = self.or_kept_rows(id, supply)?;
         self.known.insert(id, supply.clone());
         Ok(supply)
+    }
+
+    /// The supply of step `id`, a GROUP BY that has only its open windows. Later retractions have to match those, so they come from state.
+    fn of_open_windows(&mut self, id: StepId) -> Result<Supply> {
+        let caption = &self.captions[id];
+        if self.source_by_processing_time(id).is_some() {
+            return Ok(only_open_windows(caption));
+        }
+        Ok(match self.of_inputs(id)?.gone() {
+            None => Supply::StateAndRepeated,
+            Some(Gone { reason, is_gap }) => Supply::PartOfState(Gone {
+                reason: format!("{caption} has only the open windows, and {reason}"),
+                is_gap: *is_gap,
+            }),
+        })
     }
 
     /// The table of source step `id`, if it has lost its state and a new snapshot is to replace that.
@@ -471,7 +490,7 @@ fn only_open_windows(caption: &str) -> Supply {
 }
 
 /// True if step `id` loses the rows of closed windows, which a later [`Action::DropClosed`] hides.
-fn is_within_open_windows(plan: &Plan, id: StepId) -> bool {
+pub(super) fn is_within_open_windows(plan: &Plan, id: StepId) -> bool {
     let mut before =
         upstream(&plan.steps, id, |step| if matches!(step.action, Action::DropClosed(_)) { &[] } else { &step.inputs });
     before.any(|id| matches!(&plan.steps[id].action, Action::CollectionInput(spec) if spec.presence == PresentEpochs::WhileOpen))

@@ -1,0 +1,49 @@
+//! Decides for the sinks whose queries a migration has broken (ADR 63).
+//!
+//! Such a sink is an outdated one: it keeps its rows, and a log keeps their keys. So the query's return is an edit like any other, which
+//! corrects the sink. That is exact only if the query's rows follow from the rows of tables.
+
+use super::Decider;
+use super::refills::cannot_refill;
+use crate::backfill::roles::KnownKeys;
+use crate::comparison::{Advice, Loss};
+use highwater_core::error::Error;
+use highwater_plan::{Plan, SinkStep, StepId};
+use std::collections::BTreeSet;
+
+impl Decider<'_> {
+    pub(super) fn keep_idle(&mut self, id: StepId, sink: &SinkStep) {
+        if self.is_refilled(id) {
+            let error = cannot_refill(&sink.table, "a migration has broken its query");
+            self.decision.refusals.push(error.help("correct the table or the definition first"));
+        }
+        if !self.is_new(id) {
+            self.decision.backfill.outdated.insert(id, KnownKeys::default());
+        }
+    }
+
+    /// The losses of the sinks that become idle now, and that could not be corrected later.
+    pub(super) fn find_losses_of_idle_sinks(&self) -> Vec<Loss> {
+        let idle = self.plan.sinks().filter(|(_, sink)| self.plan.idle_sinks.contains(&sink.table));
+        let is_lost = |id: &StepId| {
+            self.edited.contains_key(id)
+                && (self.stored[id].is_derived != Some(true) || self.former_keys(*id).is_none())
+        };
+        let loss = |id: StepId| Loss::new(format!("the query of {}", self.captions[id]), Advice::Allow);
+        idle.map(|(id, _)| id).filter(is_lost).map(loss).collect()
+    }
+}
+
+/// The refusal to lose the `dropped` states, if one of the `edited` steps is a sink that becomes idle. The definition has not changed
+/// then, so the start is repeated until the table or the definition is corrected.
+pub(super) fn blame_migration(plan: &Plan, edited: &BTreeSet<StepId>, dropped: &[String]) -> Option<Error> {
+    let (_, sink) = plan.sinks().find(|(id, sink)| plan.idle_sinks.contains(&sink.table) && edited.contains(id))?;
+    let status = plan.set_aside.iter().rfind(|status| status.table == sink.table)?;
+    let error = Error::invalid(format!(
+        "a migration has broken the query of table \"{}\", and setting it aside would drop the state of {}: {}",
+        sink.table,
+        dropped.join(", "),
+        status.reason
+    ));
+    Some(error.external().help("correct the table or the definition; --allow-dropped-state lets the other tables continue, and loses that state"))
+}
