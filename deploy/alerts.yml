@@ -7,7 +7,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Pipeline {{ $labels.pipeline }} has failed and waits for a person"
-          description: "`highwater describe {{ $labels.pipeline }}` says why. Once it is mended: `highwater start {{ $labels.pipeline }}`."
+          description: "`highwater describe {{ $labels.pipeline }}` says why, and for a bad record it names the `highwater repair` that skips it. After any other fix: `highwater start {{ $labels.pipeline }}`."
       - alert: HighwaterPipelineRestarts
         expr: max by (pipeline) (highwater_pipeline_status{status="restarting"}) == 1 or max by (pipeline) (increase(highwater_pipeline_attempts_total[15m])) >= 5
         for: 5m
@@ -134,7 +134,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Pipeline {{ $labels.pipeline }} has dropped late rows in the last 10 minutes"
-          description: "Its results lack these rows. The web console has samples; a longer watermark delay waits for such rows."
+          description: "Its results lack these rows. The web console has samples; a longer watermark delay waits for such rows. If a row from the future has moved the watermark, `highwater why {{ $labels.pipeline }}` names the table for `highwater repair {{ $labels.pipeline }} --reset-watermark`."
       - alert: HighwaterSlotHoldsLog
         # The range bridges the attempts of a pipeline that keeps restarting.
         expr: max by (pipeline) (max_over_time(highwater_pipeline_retained_log_bytes[3m])) > 1024 * 1024 * 1024

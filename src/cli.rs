@@ -21,6 +21,7 @@ mod log_filter;
 mod log_lines;
 mod python_api;
 mod remote;
+mod repair_flags;
 mod server;
 mod shell;
 mod signals;
@@ -35,7 +36,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::child;
 use local::run::progress;
-use local::{diff, explain, init, reconcile, replay, run, state, stop, tables, test, verify};
+use local::{diff, explain, init, reconcile, repair, replay, run, state, stop, tables, test, verify};
 use remote::{context, node, pipelines, query, rollback, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
@@ -89,6 +90,8 @@ enum Command {
     Submit(submit::Arguments),
     /// Return a pipeline on a server to an earlier version, with the files that it had
     Rollback(rollback::Arguments),
+    /// Skip a bad record, reset a table's watermark, or refill a sink
+    Repair(repair::Arguments),
     /// List the pipelines on a server
     Ls(pipelines::ListArguments),
     /// Show the status, attempts, versions and checkpoints of a pipeline on a server
@@ -229,6 +232,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Token(arguments) => credentials::token(&arguments),
         Command::Submit(arguments) => submit::run(&arguments),
         Command::Rollback(arguments) => rollback::run(&arguments),
+        Command::Repair(arguments) => repair::run(&arguments, extensions),
         Command::Ls(arguments) => pipelines::list(&arguments),
         Command::Describe(arguments) => pipelines::describe(&arguments),
         Command::Why(arguments) => why::run(&arguments),

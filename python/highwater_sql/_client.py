@@ -45,6 +45,10 @@ class Client:
         """Returns to the earlier version that ran last, or to the version `to`, with the files that it had."""
         return self._json("rollback", *flags(**options), "--", name)
 
+    def repair(self, name: str, **options: Any) -> Any:
+        """Makes the repairs `skip_record`, `reset_watermark` and `refill`, each a text or a list of them. Also takes `wait` and `dry_run`."""
+        return self._json("repair", *flags(**options), "--", name)
+
     def pipelines(self) -> Any:
         return self._json("ls")
 
@@ -100,7 +104,8 @@ class Client:
 
 def flags(**options: Any) -> list[str]:
     given = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None and value is not False}
-    return [flag if value is True else f"{flag}={value}" for flag, value in given.items()]
+    pairs = [(flag, each) for flag, value in given.items() for each in (value if isinstance(value, (list, tuple)) else [value])]
+    return [flag if value is True else f"{flag}={value}" for flag, value in pairs]
 
 
 def finish(process: subprocess.Popen[bytes], text: str = "") -> bytes:

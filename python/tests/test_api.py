@@ -311,6 +311,11 @@ def test_the_client_submits_with_the_code_queries_and_subscribes(project, monkey
         client.query("p", "SELECT * FROM totl")
     with pytest.raises(hw.InvalidError, match="did you mean"):
         next(client.subscribe("p", "totl"))
+    with Path("t.jsonl").open("a") as rows:
+        rows.write('{"n": "x"}\n{"n": 1}\n')
+    advice = project.wait_for(lambda: client.describe("p").get("error"))["help"]
+    assert "skips" in client.repair("p", skip_record=[advice.split("--skip-record ")[1].split("`")[0]], wait=True)["effects"][0]
+    project.wait_for(lambda: client.query("p", "SELECT m FROM total") == [{"m": 3 * 2**58 + 1}])
     client.stop("p")
     client.remove("p")
     assert client.pipelines() == []

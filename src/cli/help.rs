@@ -5,7 +5,7 @@ use clap::Command;
 /// Each heading with its commands. Every command that is not hidden is in one.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Write a pipeline", &["init", "check", "explain", "tables", "functions", "sql", "test"]),
-    ("Run and change it", &["run", "stop", "savepoint", "state", "diff", "replay"]),
+    ("Run and change it", &["run", "stop", "repair", "savepoint", "state", "diff", "replay"]),
     ("Keep it running on a server", &["server", "submit", "rollback", "start", "restart", "rm"]),
     ("Monitor and query pipelines", &["ls", "describe", "why", "top", "logs", "query", "reconcile"]),
     ("Administer servers", &["context", "node", "audit", "token", "certs"]),

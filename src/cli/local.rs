@@ -7,6 +7,7 @@ pub(super) mod explain;
 pub(super) mod init;
 pub(super) mod plan_format;
 pub(super) mod reconcile;
+pub(super) mod repair;
 pub(super) mod replay;
 pub(super) mod run;
 pub(super) mod state;

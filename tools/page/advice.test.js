@@ -60,6 +60,20 @@ test("a table that names another input", async () => {
   await shows(page, "42");
 });
 
+test("a bad record is skipped by a repair, after its effect is shown", async () => {
+  write("bad.jsonl", 100, '"five"', 7);
+  await api("PUT", "pipelines/bad", { definition: ordersIn("bad.jsonl") + TOTALS });
+  const page = await open("#/pipelines/bad");
+  await page.getByRole("button", { name: /^Skip record orders:/ }).click();
+  await until(() => hasFocus(page.getByRole("textbox", { name: "Skip record" })));
+  await assertNoFlags(page);
+  await page.getByRole("button", { name: "Show effects" }).click();
+  await page.getByRole("list", { name: "Effects" }).getByText("which is lost").waitFor();
+  assert.equal((await api("GET", "pipelines/bad")).status, "failed");
+  await page.getByRole("button", { name: "Repair", exact: true }).click();
+  await shows(page, "107");
+});
+
 test("a step that holds rows of the old query", async () => {
   write("old.jsonl", 100, 5);
   const before = ordersIn("old.jsonl") + TOTALS;

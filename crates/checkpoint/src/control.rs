@@ -3,7 +3,7 @@
 //! A request is an object that the generation polls for. The response is the `Stop` record in the log, or else a [`LeftBacklog`].
 
 use crate::seal::{seal, unseal};
-use crate::store::Store;
+use crate::store::{Store, nonce};
 use bytes::Bytes;
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,56 @@ impl StopRequest {
         // an object that cannot be parsed is still a stop request
         let read = |bytes: Bytes| serde_json::from_slice(&bytes).unwrap_or(StopRequest { drain: false });
         Ok(store.get(&path(generation))?.map(read))
+    }
+}
+
+/// Repairs for the next start of a pipeline that no server runs, each as the value of its flag. The run deletes the request once a
+/// checkpoint has their effect.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestedRepairs {
+    /// The records to skip.
+    pub skip_record: Vec<String>,
+    /// The tables whose watermarks are lowered.
+    pub reset_watermark: Vec<String>,
+    /// The sinks to refill.
+    pub refill: Vec<String>,
+}
+
+/// The [`StopRequest`] of a repair. It takes the place of a plain one, so that a run has only one object to poll for.
+const RESTART: &[u8] = br#"{"drain":false,"restart":true}"#;
+
+const REPAIRS_PREFIX: &str = "control/repair-";
+
+impl RequestedRepairs {
+    /// Stores the request, and returns its path.
+    pub fn send(&self, store: &Store) -> Result<String> {
+        let path = format!("{REPAIRS_PREFIX}{}.json", nonce()?);
+        store.create(&path, seal(self)?)?;
+        Ok(path)
+    }
+
+    /// The open requests, each with its path, oldest first.
+    pub fn list(store: &Store) -> Result<Vec<(String, Self)>> {
+        let mut entries = store.list("control")?;
+        entries.retain(|entry| entry.path.starts_with(REPAIRS_PREFIX));
+        entries.sort_by_key(|entry| entry.modified);
+        let mut requests = Vec::new();
+        for entry in entries {
+            let Some(bytes) = store.get(&entry.path)? else { continue };
+            let request = unseal(&bytes).map_err(|error| store.about(&entry.path, error))?;
+            requests.push((entry.path, request));
+        }
+        Ok(requests)
+    }
+
+    /// Asks `generation` to stop, and its supervisor to start the next one.
+    pub fn ask_for_restart(store: &Store, generation: u64) -> Result<()> {
+        store.create(&path(generation), Bytes::from_static(RESTART)).map(drop)
+    }
+
+    /// True if the request to stop `generation` is one for a restart.
+    pub fn is_restart(store: &Store, generation: u64) -> bool {
+        store.get(&path(generation)).is_ok_and(|bytes| bytes.is_some_and(|bytes| bytes == RESTART))
     }
 }
 

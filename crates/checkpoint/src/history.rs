@@ -63,7 +63,7 @@ impl RecordedEpochs {
         let after = |at: usize| {
             Manifest::read(store, &chain[at].manifest_ref()).map(|manifest| (Some(manifest), &chain[at + 1..]))
         };
-        let (checkpoint, records) = match begin {
+        let (mut checkpoint, records) = match begin {
             ReplayStart::Checkpoint(epoch) => {
                 let at = chain.iter().position(|committed| committed.epoch == epoch);
                 after(at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?)?
@@ -96,6 +96,7 @@ impl RecordedEpochs {
                 Error::invalid(format!("nothing is recorded after checkpoint {first_epoch}")).help(help),
             ));
         }
+        checkpoint.iter_mut().for_each(|manifest| manifest.lower_splits(&bindings[0].lowered_watermarks()));
         let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
         // splits come and go, but each is in at least one manifest
         let mut note = |manifest: &Manifest| {
@@ -113,6 +114,34 @@ impl RecordedEpochs {
         fingerprints.extend(generations(&log, records));
         fingerprints.dedup();
         Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints, has_changes })
+    }
+
+    /// The checkpoints within the range after which a watermark was lowered.
+    fn resets(&self) -> impl DoubleEndedIterator<Item = Epoch> {
+        self.bindings.windows(2).filter(|two| !two[1].lowered_watermarks().is_empty()).map(|two| two[0].epoch)
+    }
+
+    /// Cuts the range wherever a watermark was lowered. That happens only while a checkpoint is restored, so each part is replayed from its own.
+    pub fn split_at_resets(self, store: &Store) -> Result<Vec<RecordedEpochs>> {
+        let mut parts = vec![self];
+        while let Some(rest) = parts.last_mut()
+            && let Some(checkpoint) = { rest.resets().next() }
+        {
+            let next = RecordedEpochs::read(store, ReplayStart::Checkpoint(checkpoint), Some(rest.last()))?;
+            rest.bindings.retain(|binding| binding.epoch <= checkpoint);
+            rest.ended = false;
+            parts.push(next);
+        }
+        Ok(parts)
+    }
+
+    /// Refuses a range within which a watermark was lowered, for a replay that cannot be [cut](RecordedEpochs::split_at_resets) there.
+    pub fn expect_no_reset(&self) -> Result<()> {
+        let Some(checkpoint) = self.resets().next_back() else { return Ok(()) };
+        Err(Error::invalid(format!(
+            "a watermark was reset after checkpoint {checkpoint}, which is within these epochs"
+        ))
+        .help(format!("begin there, with --from {checkpoint}")))
     }
 
     /// Removes the records of `tables` from the range.
@@ -149,6 +178,9 @@ fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, reco
         let is_too_many = records > 0 && records + records_of(committed.bindings) > records_max;
         if is_too_many || before.is_some_and(|before| is_changed(&before, last)) {
             return Ok(at + 1);
+        }
+        if committed.bindings.first().is_some_and(|binding| !binding.lowered_watermarks().is_empty()) {
+            return Ok(at);
         }
         records += records_of(committed.bindings);
     }

@@ -9,6 +9,7 @@ use crate::store::{Store, nonce};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, SplitReport, Watermark};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// A record of the log: an event in the life of the pipeline.
@@ -79,11 +80,11 @@ pub enum Record {
         /// `finished` or `stopped`, for display.
         how: String,
     },
-    /// A row is left out: one of the input that crashes the process each time, or one that a sink refuses permanently.
+    /// A row is left out: one of the input that crashes the process each time or that a user skips, or one that a sink refuses permanently.
     SkipRow {
         /// Table of the source or sink.
         table: String,
-        /// Split that has the row; for a sink, its checkpoint and shard.
+        /// Split that has the row, or the digest by which a user has named it; for a sink, its checkpoint and shard.
         split: String,
         /// Position of the row in the split; for a sink, the number of the first refused record.
         position: u64,
@@ -165,6 +166,11 @@ pub struct Binding {
 }
 
 impl Binding {
+    /// The tables whose watermarks were lowered before the epoch, each with its new one.
+    pub fn lowered_watermarks(&self) -> BTreeMap<String, Watermark> {
+        self.sources.iter().filter_map(|bound| Some((bound.source.clone(), bound.lowered_to?))).collect()
+    }
+
     /// The number of records that were read in the epoch.
     pub fn records(&self) -> u64 {
         self.sources.iter().flat_map(|source| &source.splits).map(|split| split.rows).sum()
@@ -193,6 +199,9 @@ pub struct SourceBinding {
     /// See [`Report::ceiling`](highwater_core::time::Report::ceiling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ceiling: Option<Ceiling>,
+    /// Set in the first epoch of a run that has lowered the table's watermark: the value that it begins with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lowered_to: Option<Watermark>,
     /// The splits that have rows in the epoch, or whose position, watermark or idle state has changed.
     pub splits: Vec<SplitReport>,
 }

@@ -389,6 +389,15 @@ impl Manifest {
         self.waiting.retain(|rows| !targets.get(&rows.step).is_some_and(|target| target.is_published));
     }
 
+    /// Lowers the watermarks of the splits of each table in `lowered` to its value there. Those of the steps stay.
+    pub fn lower_splits(&mut self, lowered: &BTreeMap<String, Watermark>) {
+        for source in &mut self.sources {
+            let Some(to) = lowered.get(&source.table) else { continue };
+            let marks = source.splits.iter_mut().map(|split| &mut split.watermark).chain([&mut source.reached]);
+            marks.filter(|mark| **mark != Watermark::END).for_each(|mark| *mark = (*mark).min(*to));
+        }
+    }
+
     /// The distinct objects with state: deltas, bases and SSTables.
     pub fn state_objects(&self) -> impl Iterator<Item = &ObjectRef> {
         // workers share SSTables after their number has changed

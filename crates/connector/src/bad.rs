@@ -154,6 +154,14 @@ impl RecordMap {
         self.kept.as_ref().and_then(|kept| kept.get(row).copied()).unwrap_or(row)
     }
 
+    /// For each row, the position of its record. `position_of` returns that of each of the poll's `records`.
+    pub fn positions(&self, records: usize, position_of: impl Fn(usize) -> u64) -> Vec<u64> {
+        match &self.kept {
+            Some(kept) => kept.iter().copied().map(position_of).collect(),
+            None => (0..records).map(position_of).collect(),
+        }
+    }
+
     /// The bad records. A second call returns none.
     pub fn take_bad(&mut self) -> Vec<BadRecord> {
         std::mem::take(&mut self.bad)

@@ -155,6 +155,11 @@ pub trait Source: Send + Sync {
     fn describe(&self, split: &str) -> Option<String> {
         self.wrapped()?.describe(split)
     }
+    /// Identifies the records that the positions of `split` refer to, if its name also says what differs between two listings, such as the
+    /// size of a file.
+    fn stable_name(&self, split: &str) -> Option<String> {
+        self.wrapped()?.stable_name(split)
+    }
     /// The input that the table names, in words and without secrets: `topic "words"`. Checkpoints record it, so that a definition
     /// which names another one is refused.
     fn input(&self) -> Option<String> {
@@ -491,7 +496,7 @@ pub trait Split {
     /// # Errors
     /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) for a bad record, with its place (topic, partition and
     /// offset, or file and line) and the reason; [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) when
-    /// the source is gone permanently.
+    /// the source is gone permanently. Users can skip a bad record whose error has its [position](Error::at_position).
     fn poll(&mut self, rows_max: usize) -> Result<Polled>;
     /// The position of the next row: an offset, a line. A split that is opened with it as [`SplitStart::position`] continues
     /// with that row.
@@ -529,6 +534,15 @@ pub trait Split {
     /// The origin of row `row` of the last polled batch, in separate fields.
     fn origin(&self, row: usize) -> Origin {
         self.wrapped().map_or_else(|| Origin { place: self.place(row), ..Origin::default() }, |split| split.origin(row))
+    }
+    /// The position of the record of each row of the last polled batch. Only needed if positions do not count the rows.
+    fn row_positions(&self) -> Option<Vec<u64>> {
+        self.wrapped()?.row_positions()
+    }
+    /// Asks the following polls to give the record at `position` a batch of its own; `None` ends that. If it returns false, the split is
+    /// polled row by row up to there.
+    fn isolate(&mut self, position: Option<u64>) -> bool {
+        self.wrapped_mut().is_some_and(|split| split.isolate(position))
     }
     /// The raw record of row `row` of the last polled batch, if it is still in memory.
     fn record(&self, row: usize) -> Option<Vec<u8>> {

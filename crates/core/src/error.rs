@@ -72,9 +72,11 @@ pub struct Error {
     gap: Option<Gap>,
     external: bool,
     replan: bool,
+    /// Boxed, because every `Result` is as large as its error.
+    position: Option<Box<u64>>,
     message: Box<str>,
     /// Innermost first: each module that the error crosses pushes one.
-    places: Vec<String>,
+    places: Box<[String]>,
     excerpt: Option<Box<Excerpt>>,
     help: Option<Box<str>>,
     /// Other errors in the same text.
@@ -97,8 +99,9 @@ impl Error {
             gap: None,
             external: false,
             replan: false,
+            position: None,
             message: message.into().into(),
-            places: Vec::new(),
+            places: Box::default(),
             excerpt: None,
             help: None,
             also: Box::default(),
@@ -149,8 +152,19 @@ impl Error {
 
     /// Adds context: `step "count"`, `topic "words", partition 2, offset 17`.
     pub fn within(mut self, place: impl Into<String>) -> Self {
-        self.places.push(place.into());
+        self.places = self.places.into_iter().chain([place.into()]).collect();
         self
+    }
+
+    /// Says that the error is about the record at `position` of a split, and that the split can continue behind that record.
+    #[must_use]
+    pub fn at_position(self, position: u64) -> Self {
+        Error { position: Some(Box::new(position)), ..self }
+    }
+
+    /// The position that was given to [`Error::at_position`].
+    pub fn position(&self) -> Option<u64> {
+        self.position.as_deref().copied()
     }
 
     /// Puts the subject of the message before it: `option 'rows'`.
@@ -161,7 +175,7 @@ impl Error {
 
     /// Adds the place in a text that the error is about.
     pub fn at(mut self, excerpt: Excerpt) -> Self {
-        self.places.push(excerpt.to_string());
+        self = self.within(excerpt.to_string());
         self.excerpt.get_or_insert_with(|| Box::new(excerpt));
         self
     }

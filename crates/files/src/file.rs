@@ -712,6 +712,10 @@ impl Source for FileSource {
         Some(format!("file \"{}\"", FileSplit::parse(split).ok()?.path))
     }
 
+    fn stable_name(&self, split: &str) -> Option<String> {
+        FileSplit::parse(split).ok().map(|split| split.stable_name())
+    }
+
     fn input(&self) -> Option<String> {
         Some(format!("path '{}'", self.path))
     }

@@ -92,6 +92,7 @@ fn some_records() -> Vec<Record> {
             waits: false,
             waking: true,
             ceiling: Some(Default::default()),
+            lowered_to: Some(Watermark::at(2)),
             when_all_idle: Watermark::NONE,
             reached: Watermark::at(4),
             floor: Watermark::at(3),

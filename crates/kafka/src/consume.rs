@@ -167,6 +167,16 @@ impl Messages {
         Some(item_of(unsafe { &*message }))
     }
 
+    /// The offset of the item that [`Messages::pop`] returns next, if that is a record.
+    pub(crate) fn next_offset(&self) -> Option<i64> {
+        let message = *self.taken.get(self.next)?;
+        // SAFETY: the message is alive until `self` is dropped.
+        match item_of(unsafe { &*message }) {
+            QueueItem::Record(record) => Some(record.offset()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.taken.len()
     }

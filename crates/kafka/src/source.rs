@@ -534,6 +534,10 @@ impl Source for KafkaSource {
         PartitionRange::named(split).ok().map(|share| share.place())
     }
 
+    fn stable_name(&self, split: &str) -> Option<String> {
+        PartitionRange { start: 0, end: None, ..PartitionRange::named(split).ok()? }.name().ok()
+    }
+
     fn input(&self) -> Option<String> {
         Some(self.topics.describe())
     }

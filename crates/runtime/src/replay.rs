@@ -32,7 +32,8 @@ use highwater_core::time::{Clock, Epoch, Watermark};
 use highwater_plan::{Action, Emit, Plan, Route, SourceStep, Step, StepId};
 use highwater_start::backfill::decision::state_names;
 use highwater_start::beginning::{Beginning, migrations, skips};
-use std::collections::{BTreeMap, BTreeSet};
+use highwater_start::lowered_watermarks::lower_steps;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
@@ -69,7 +70,13 @@ pub struct RunningReplay {
     extras: Extras,
     running: Running,
     results: Receiver<EpochResults>,
+    /// The parts of the range that follow a reset of a watermark. Each is started when the one before it has ended.
+    later: VecDeque<StartPart>,
+    /// The error of a part that has ended, or could not start.
+    failure: Option<Error>,
 }
+
+type StartPart = Box<dyn FnOnce() -> Result<RunningReplay> + Send>;
 
 /// The tables that `plan` writes, in the order of its steps.
 pub fn written(plan: &Plan) -> Vec<Written> {
@@ -112,16 +119,29 @@ pub fn start(
         return Err(Error::invalid("the pipeline writes no table, so there is nothing to replay")
             .help("`highwater run FILE --ask` queries its views"));
     }
+    let context = Context { embedded_broker, clock, workers };
+    let mut parts = recorded.split_at_resets(store)?.into_iter();
+    let first = parts.next().ok_or_else(|| Error::internal("a replay has no epochs"))?;
+    let deferred = |part| -> StartPart {
+        let (plan, store, context) = (plan.clone(), store.clone(), context.clone());
+        Box::new(move || start_part(plan, &store, part, &context))
+    };
+    let later = parts.map(deferred).collect();
+    Ok(RunningReplay { later, ..start_part(plan, store, first, &context)? })
+}
+
+/// Starts to replay epochs between which no watermark was lowered.
+fn start_part(plan: Plan, store: &Store, recorded: RecordedEpochs, context: &Context) -> Result<RunningReplay> {
     let matches = fit(&plan, &recorded)?;
     let states = recorded.checkpoint.as_ref().map(|manifest| state_names(manifest, &matches)).unwrap_or_default();
-    let context = Context { embedded_broker, clock, workers };
-    let splits = splits(plan.sources().map(|(_, step)| step), &recorded, &context)?;
+    let splits = splits(plan.sources().map(|(_, step)| step), &recorded, context)?;
     let mut beginning =
         Beginning::for_replay(recorded.checkpoint.clone(), states, recorded.first(), skips(&Log::read(store)?));
     beginning.migrations = migrations(&matches);
+    lower_steps(&plan, &mut beginning, recorded.bindings[0].lowered_watermarks());
     let replay =
         |results| Replay { recorded, splits, results, extras: Extras::default(), beginning, store: store.clone() };
-    launch(plan, replay, &context)
+    launch(plan, replay, context)
 }
 
 /// Starts the workers of the `replay` that sends its results to a channel.
@@ -133,7 +153,7 @@ fn launch(plan: Plan, replay: impl FnOnce(Sender<EpochResults>) -> Replay, conte
     let (embedded_broker, replay) = (context.embedded_broker.clone(), Some(Arc::new(replay)));
     let environment = Environment { embedded_broker, replay, ..Environment::new(Arc::clone(&context.clock)) };
     let running = start_with(plan, Workers::Threads(context.workers), environment)?;
-    Ok(RunningReplay { tables, first, with_past, extras, running, results })
+    Ok(RunningReplay { tables, first, with_past, extras, running, results, later: VecDeque::new(), failure: None })
 }
 
 /// A table with all its rows.
@@ -170,6 +190,23 @@ impl RunningReplay {
     /// Waits for the next epoch that has results; `None` at the end.
     pub fn next_epoch(&mut self) -> Option<EpochResults> {
         loop {
+            if let Some(results) = self.next_of_part() {
+                return Some(results);
+            }
+            let start_next =
+                self.later.pop_front().filter(|_| self.failure.is_none() && !self.running.control().failed())?;
+            match start_next() {
+                Ok(next) => {
+                    self.results = next.results;
+                    self.failure = std::mem::replace(&mut self.running, next.running).wait().1.err();
+                }
+                Err(error) => self.failure = Some(error),
+            }
+        }
+    }
+
+    fn next_of_part(&mut self) -> Option<EpochResults> {
+        while self.failure.is_none() {
             match self.results.recv_timeout(CHECK_INTERVAL) {
                 Ok(results) => return Some(results),
                 // results that were sent before the end are still in the channel
@@ -178,6 +215,7 @@ impl RunningReplay {
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
         }
+        None
     }
 
     /// What the sources of a [stateless] replay have read in its closed epochs, in their order.
@@ -190,11 +228,12 @@ impl RunningReplay {
 
     /// Ends the replay, even if there are more epochs. Returns the last counters, and the error if it failed.
     pub fn finish(self) -> (Snapshot, Result<()>) {
-        let RunningReplay { running, results, .. } = self;
+        let RunningReplay { running, results, failure, .. } = self;
         running.control().stop();
         // without a receiver no worker blocks on a full channel
         drop(results);
-        running.wait()
+        let (counters, result) = running.wait();
+        (counters, failure.map_or(result, Err))
     }
 }
 

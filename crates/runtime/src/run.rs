@@ -141,6 +141,8 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
         }
     };
     let budget = Budget::of(&plan.settings, count, &environment.offload)?;
+    let repairs = environment.start_options.repairs.clone();
+    repairs.check(&plan)?;
     let recovery = environment.recovery(&plan)?;
     let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
     if let Recovery::Checkpoints(options) = &recovery {
@@ -169,6 +171,7 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
     let context = Context { embedded_broker, clock: Arc::clone(&clock), workers: all };
     let mut shared = ProcessContext::new(plan, context, local, &control, &metrics, Arc::clone(&budget), recovery);
     shared.peers = others.as_ref().map(|others| others.peers.clone());
+    shared.repairs = repairs;
     let view_store = Arc::clone(&shared.view_store);
     let work = move |worker: &mut timely::worker::Worker| {
         let step = |worker: &mut timely::worker::Worker| {

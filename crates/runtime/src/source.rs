@@ -34,6 +34,7 @@ mod sampler;
 pub(crate) mod shared;
 mod sink_backlogs;
 mod skipped_records;
+pub(crate) mod skipping;
 pub(crate) mod snapshots;
 mod spool;
 pub(crate) mod start_positions;
@@ -41,7 +42,7 @@ pub(crate) mod stored_columns;
 mod waking;
 
 use crate::context::file_scans;
-use crate::context::local::Local;
+use crate::context::local::{Local, Located};
 use crate::epochs::orders::{AssignedSplit, Order};
 use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
@@ -366,14 +367,14 @@ impl Split for EndedSplit {
     }
 }
 
-/// `step` with a source that notes the rows which it reads, and leaves out those that have crashed earlier runs.
-pub(crate) fn tracked(mut step: SourceStep, last_read: &LastRead, local: &Local) -> SourceStep {
+/// `step` with a source that notes the rows which it reads, and leaves out those that are skipped.
+pub(crate) fn tracked(step: SourceStep, last_read: &LastRead, local: &Local) -> SourceStep {
+    let mut step = skipping::with_skips(step, local);
     if let Some(checkpoints) = local.mode.restores_from() {
         step.source = Arc::new(poison_row::TrackedSource {
             table: step.table.clone(),
             source: step.source,
             last: Arc::clone(last_read),
-            skips: checkpoints.beginning.skips.clone(),
             isolate: checkpoints.isolate.clone(),
         });
     }
@@ -701,9 +702,12 @@ impl Reader {
         }
     }
 
-    /// The place of the record for which the later `step` has failed with `error`, if it is one of the last turn.
-    fn locate(&self, step: StepId, error: &Error) -> Option<String> {
+    /// The record for which the later `step` has failed with `error`, if it is one of the last turn.
+    fn locate(&self, step: StepId, error: &Error) -> Option<Located> {
         let rehearsal = Rehearsal::after_failure(&self.local.plan, self.id, step, &self.local.context);
-        self.emitted.iter().find_map(|batch| Some(batch.place(rehearsal.find(&batch.rows, error)?)))
+        let (batch, row) = self.emitted.iter().find_map(|batch| Some((batch, rehearsal.find(&batch.rows, error)?)))?;
+        let position = batch.positions.as_ref().and_then(|positions| positions.get(row));
+        let record = position.and_then(|position| skipping::record_id(&self.step, &batch.split, *position));
+        Some(Located { place: batch.place(row), record })
     }
 }

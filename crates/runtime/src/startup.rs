@@ -28,7 +28,8 @@ use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
-use highwater_start::beginning::Beginning;
+use highwater_start::beginning::{Beginning, skips};
+use highwater_start::suspect::Skip;
 use highwater_start::unpublished::{Reason, Unpublished};
 use highwater_start::{Purpose, Start, StartFrom, StartOptions, Stored, prepare};
 use refused_copies::expect_copies_accepted;
@@ -71,6 +72,7 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
     let start = prepare(plan, stored, options, Purpose::Run(store, generation), context)?;
     start.accept(plan)?;
     start.report(plan);
+    record_skips(&mut log, &start.beginning).map_err(within)?;
     let mut beginning = execute(local, store, start, options)?;
 
     match (&beginning.manifest, beginning.rewind) {
@@ -135,6 +137,16 @@ fn append_start(local: &Local, store: &Store, log: &mut Log, beginning: &Beginni
         make_room(store, local.plan.settings.checkpoint_retain, local.context.clock.wall());
     }
     generation
+}
+
+/// Appends the skips of `beginning` that the log lacks, so that later runs, followers and replays leave their records out, too.
+fn record_skips(log: &mut Log, beginning: &Beginning) -> Result<()> {
+    let known = skips(log);
+    for Skip { table, split, position, reason } in beginning.skips.iter().filter(|skip| !known.contains(skip)).cloned()
+    {
+        log.append(beginning.generation, Record::SkipRow { table, split, position, reason })?;
+    }
+    Ok(())
 }
 
 /// Copies the objects of a savepoint into `store`, so that later checkpoints can name them.

@@ -3,7 +3,8 @@
 pub(crate) mod indexes;
 pub(crate) mod joined_deltas;
 pub(crate) mod key_log;
-pub(crate) mod migration;
+pub(crate) mod lowered;
+mod migration;
 pub(crate) mod operator_state;
 pub(crate) mod projections;
 pub(crate) mod restore;

@@ -21,7 +21,7 @@ pub(crate) mod stateful;
 
 pub(crate) use crate::epochs::{epoch_of, least};
 
-use crate::context::local::Local;
+use crate::context::local::{Local, Located};
 use crate::epochs::output_port::OutputPort;
 use crate::exchange::routes::{is_exchanged, partitioned_sink};
 use crate::exchange::{Packet, Router};
@@ -78,7 +78,7 @@ impl Site {
     pub(crate) fn fail(&self, error: Error) {
         self.counters.failed();
         let is_of_a_row = error.kind() == ErrorKind::Data;
-        let place = self
+        let located = self
             .local
             .origins
             .locators
@@ -94,7 +94,11 @@ impl Site {
             ),
             false => error,
         };
-        self.local.control.fail(place.into_iter().fold(error, Error::within));
+        let Some(Located { place, record }) = located else { return self.local.control.fail(error) };
+        let needs_option = self.local.origins.repairs.command.is_some()
+            && error.advice().is_some_and(|advice| advice.contains("'bad_record'") && !advice.contains("'on_error'"));
+        let by_option = needs_option.then_some("with 'bad_record', the table's 'on_error' handles such records");
+        self.local.control.fail(self.local.advise_skip(error.within(place), by_option, record));
     }
 
     /// Takes the rows out of `packet`, and counts them as the step's input.

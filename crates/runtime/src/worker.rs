@@ -2,7 +2,7 @@
 
 use crate::context::checkpoints::{Checkpoints, Maintenance};
 use crate::context::file_scans::FileScans;
-use crate::context::local::Local;
+use crate::context::local::{Local, Origins};
 use crate::context::mode::Mode;
 use crate::context::replay::Replay;
 use crate::coordinator::Coordinator;
@@ -28,6 +28,7 @@ use highwater_core::time::{Clock, Epoch};
 use highwater_mesh::Peers;
 use highwater_plan::{Plan, Tick};
 use highwater_start::StartOptions;
+use highwater_start::repairs::Repairs;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,6 +75,8 @@ pub struct ProcessContext {
     workers: Range<usize>,
     /// `None` without a mesh.
     pub peers: Option<Peers>,
+    /// Those of the start options, which also apply without checkpoints.
+    pub repairs: Repairs,
     pub control: Arc<RunControl>,
     metrics: Arc<Metrics>,
     budget: Arc<Budget>,
@@ -100,6 +103,7 @@ impl ProcessContext {
             context,
             workers,
             peers: None,
+            repairs: Repairs::default(),
             control: Arc::clone(control),
             metrics: Arc::clone(metrics),
             budget,
@@ -121,7 +125,7 @@ impl ProcessContext {
             file_scans: Arc::clone(&self.file_scans),
             probe: Default::default(),
             deliveries: Rc::default(),
-            origins: Rc::default(),
+            origins: Rc::new(Origins { repairs: self.repairs.clone(), ..Origins::default() }),
             left_out: Rc::default(),
             recorder: Rc::default(),
             ended: Rc::default(),

@@ -37,6 +37,7 @@ use crate::node::Server;
 use crate::node::output::Chunk;
 use crate::node::peers;
 use crate::problem::Problem;
+use crate::request::repair::{RepairReport, RepairRequest};
 use crate::request::{Change, StopOptions};
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequestParts, Path, Query, Request as Received, State};
@@ -149,6 +150,24 @@ async fn changed(server: Arc<Server>, name: Name, change: Change, caller: Caller
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
 async fn start(State(server): Shared, Named(name): Named, request: JsonRequest<StartOptions>) -> Accepted<Summary> {
     changed(server, name, Change::Start(request.body), request.caller).await
+}
+
+/// Skip a record, reset the watermark of a table, or refill a sink
+///
+/// The pipeline is started, or restarted if it runs. The repairs are in effect once it has a new checkpoint.
+#[utoipa::path(post, path = "/pipelines/{name}/repairs", params(("name" = String, Path, description = "Its name")),
+    request_body = RepairRequest, responses((status = 200, description = "The effects of a dry run", body = RepairReport),
+    (status = 202, description = "It starts with the repairs", body = RepairReport),
+    (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json"),
+    (status = 422, description = "A repair is refused", body = Problem, content_type = "application/problem+json")))]
+async fn repair(
+    State(server): Shared,
+    Named(name): Named,
+    request: JsonRequest<RepairRequest>,
+) -> Accepted<RepairReport> {
+    let status = if request.body.dry_run { StatusCode::OK } else { StatusCode::ACCEPTED };
+    let report = definitions::planning(move || server.repair(&name, &request.body, &request.caller)).await?;
+    Ok((status, Json(report)))
 }
 
 /// Nothing that can be chosen
@@ -279,7 +298,7 @@ fn describe_common_parts(description: &mut openapi::OpenApi) {
         operation.responses.responses.insert("default".to_owned(), problem.clone().into());
         if matches!(
             operation.operation_id.as_deref(),
-            Some("submit" | "define" | "start" | "restart" | "stop" | "delete")
+            Some("submit" | "define" | "start" | "repair" | "restart" | "stop" | "delete")
         ) {
             operation.parameters.get_or_insert_default().push(key.clone().into());
         }
@@ -310,6 +329,7 @@ fn routes(server: Arc<Server>) -> Router {
         .routes(routes!(list, submit))
         .routes(routes!(describe, define, delete))
         .routes(routes!(start))
+        .routes(routes!(repair))
         .routes(routes!(restart))
         .routes(routes!(stop))
         .routes(routes!(logs))

@@ -1,5 +1,6 @@
 //! Requests to the server: each is checked, and appended to the log as a new desired state.
 
+pub mod repair;
 mod replacement;
 
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
@@ -141,6 +142,22 @@ impl Server {
             }
             _ => None,
         };
+        let repair = first_start.as_ref().and_then(FirstStart::describe_repairs);
+        if let Some(options) = first_start.as_ref().filter(|_| repair.is_some()) {
+            self.preview_repairs(name, options)?;
+        }
+        self.apply(name, change, first_start, repair, caller)
+    }
+
+    /// Appends the desired state after a `change` that has been checked. A start gets the options `first_start`, which bring the `repair`.
+    fn apply(
+        &self,
+        name: &Name,
+        change: &Change,
+        first_start: Option<FirstStart>,
+        repair: Option<String>,
+        caller: &Caller,
+    ) -> Result<()> {
         let set_spec = |state: &State| {
             let known = find_pipeline(state, name)?;
             let before = &known.spec.as_ref().expect("a listed pipeline has a desired state").spec;
@@ -148,7 +165,7 @@ impl Server {
             let spec = match change {
                 Change::Start(_) => {
                     let first_start = first_start.clone().or(before.first_start.clone());
-                    Spec { state: DesiredStatus::Running, first_start, ..before.clone() }
+                    Spec { state: DesiredStatus::Running, first_start, repair: repair.clone(), ..before.clone() }
                 }
                 Change::Restart => Spec { state: DesiredStatus::Running, ..before.clone() },
                 Change::Stop(_) if known.open().is_none() && !known.is_due() => {

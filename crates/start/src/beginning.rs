@@ -42,6 +42,10 @@ pub struct Beginning {
     pub skips: Vec<Skip>,
     /// See [`StartOptions::skip_refused`](crate::StartOptions::skip_refused).
     pub skip_refused: bool,
+    /// The tables whose watermarks the start has [lowered](crate::lowered_watermarks), each with its new one.
+    pub lowered_tables: BTreeMap<String, Watermark>,
+    /// The steps whose watermarks went back with those, each with the one that it had at the checkpoint.
+    pub former_watermarks: BTreeMap<String, Watermark>,
     /// See [`StartFrom::Input`](crate::StartFrom::Input).
     pub rewind: Option<Rewind>,
     /// The tables that [take a new snapshot](highwater_connector::Source::wants_new_snapshot). Their positions are removed from the checkpoint.

@@ -1,6 +1,7 @@
 //! What a user or a server asks of the start of a run.
 
 use crate::backfill::BackfillOptions;
+use crate::repairs::Repairs;
 use crate::suspect::Suspect;
 use highwater_checkpoint::log::{Order, Starter};
 use highwater_connector::Releaser;
@@ -41,6 +42,8 @@ pub struct StartOptions {
     pub refill: BTreeSet<String>,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
+    /// The records to skip and the watermarks to reset.
+    pub repairs: Repairs,
     /// The rows after which earlier generations died. If set, sources read row by row.
     pub isolate: Option<Suspect>,
     /// The process that starts the run, for the pipeline's log.

@@ -10,6 +10,7 @@ use crate::captions::{describe_output, describe_step};
 use crate::changed_schemas::ChangedSchemas;
 use crate::changed_sinks::{SinkChanges, drop_outputs, forget_delivery, targets_of};
 use crate::custom_state;
+use crate::lowered_watermarks::{Lowering, describe_effects, lower_steps};
 use crate::obstacles::{follower_role, missing_columns, obstacle};
 use crate::options::{StartFrom, StartOptions};
 use crate::stored::Stored;
@@ -65,6 +66,11 @@ pub struct Start {
     pub obstacle: Option<String>,
     /// For each sink that is filled although its target has rows, that in words.
     pub target_warnings: BTreeMap<StepId, String>,
+    /// The records that are skipped and the watermarks that are lowered, each in a sentence. A repair that comes too late is an error, which
+    /// a preview refuses. A run only warns of it, because the previous one may have read the record since that preview.
+    pub repairs: Vec<Result<String>>,
+    /// For each view and sink whose rows depend on such a watermark, the effect in words.
+    pub repair_effects: BTreeMap<StepId, String>,
     /// The questions that a run asks, and that were not asked for this purpose.
     pub unchecked: Vec<&'static str>,
 }
@@ -127,12 +133,32 @@ impl Preparation<'_> {
             self.start.schemas =
                 ChangedSchemas::find(plan, store, generation, checkpoint.as_mut(), self.options.accept_gap)?;
         }
+        let lowering = checkpoint.as_ref().map(|manifest| self.lowering(manifest)).unwrap_or_default();
+        checkpoint.iter_mut().for_each(|manifest| manifest.lower_splits(&lowering.tables));
         match checkpoint {
             Some(manifest) => self.resume(manifest)?,
             None => self.begin_without_state(),
         }
+        self.repair(lowering);
         self.note_unchecked();
         Ok(())
+    }
+
+    fn lowering(&self, checkpoint: &Manifest) -> Lowering {
+        Lowering::new(self.plan, checkpoint, self.stored.wall, &self.options.repairs.resets)
+    }
+
+    /// Lowers the watermarks of the steps, and checks and describes all repairs.
+    fn repair(&mut self, lowering: Lowering) {
+        let (plan, repairs, start) = (self.plan, &self.options.repairs, &mut self.start);
+        start.obstacle = start.obstacle.take().or(lowering.obstacle());
+        lower_steps(plan, &mut start.beginning, lowering.tables);
+        start.repair_effects = describe_effects(plan, &start.beginning);
+
+        let reread = start.beginning.backfill.rereads.keys().copied().collect();
+        let skips = repairs.add_skips(plan, start.checkpoint.as_ref(), &mut start.beginning.skips, &reread);
+        start.repairs = skips.into_iter().chain(lowering.notes.into_iter().map(Ok)).collect();
+        self.refuse(repairs.check(plan));
     }
 
     /// Fails if the planner has guessed its choices, and they are not those of the checkpoint.
@@ -269,6 +295,10 @@ impl Preparation<'_> {
 
     /// Only the sinks are left to decide, because the follower has its state.
     fn take_over(&mut self, mut last: Manifest) {
+        if let Some(obstacle) = self.lowering(&last).obstacle() {
+            self.start.obstacle = Some(obstacle);
+            return;
+        }
         self.stored.left_at_stop.iter().for_each(|left| last.mark_published(left));
         let sinks = SinkChanges::new(&last, self.plan);
         if let Some(step) = sinks.unpublished(&last, self.plan).first() {
@@ -329,6 +359,8 @@ impl Start {
 
     /// Logs what happens to the state.
     pub fn report(&self, plan: &Plan) {
+        self.repairs.iter().for_each(|repair| warn!("{}", repair.as_deref().unwrap_or_else(|error| error.message())));
+        self.repair_effects.iter().for_each(|(id, effect)| warn!("{} {effect}", describe_step(plan, *id)));
         let Some(checkpoint) = &self.checkpoint else { return };
         if !self.beginning.finished {
             return self.decision.report(plan, checkpoint);

@@ -8,6 +8,7 @@ pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
 mod refused_copies;
 mod repairs;
+pub(in crate::cli) mod requested_repairs;
 mod stale_secrets;
 pub(in crate::cli) mod supervisor;
 mod version;
@@ -15,8 +16,10 @@ mod version;
 use super::definition::{Definition, Planned, read};
 use super::run::metrics::MetricsArguments;
 use super::run::progress::{Progress, REFRESH, relay};
+use super::run::requested_repairs::{RESTART_REASON, TakenRequests, skip_command};
 use super::run::supervisor::supervise;
 use super::stop;
+use crate::cli::repair_flags::RepairFlags;
 use crate::cli::shell::ask::SessionThread;
 use crate::cli::signals::Signals;
 use crate::resume::Purpose;
@@ -124,6 +127,8 @@ pub struct Arguments {
     /// Exit after a failure, instead of restarting from the last checkpoint
     #[arg(long, help_heading = "Checkpoints")]
     no_restart: bool,
+    #[command(flatten)]
+    repairs: RepairFlags,
     /// Query materialized views while the pipeline runs: read SELECT, SUBSCRIBE and SHOW VIEWS from standard input, and stop when it is closed
     #[arg(long)]
     ask: bool,
@@ -223,7 +228,12 @@ fn run_version(
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
         _ => None,
     };
-    let start_options = arguments.start_options(origin, attempt, connectors);
+    let command =
+        skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, attempt.is_some());
+    let mut start_options = arguments.start_options(origin, attempt, connectors);
+    start_options.repairs.command = Some(command);
+    let own_store = store.as_ref().filter(|_| start_options.order.attempt.is_none());
+    let requests = own_store.map(|store| TakenRequests::take(store, &mut start_options)).transpose()?;
     let order = start_options.order.clone();
     let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
     let monitor = (process == 0).then(|| TransactionMonitor::new(&plan, context));
@@ -246,7 +256,9 @@ fn run_version(
         ProcessRole::Parent(children) => children.explain_start(error),
         _ => error,
     });
-    let running = running.map_err(explain)?;
+    let running =
+        running.map_err(explain).inspect_err(|error| requests.iter().for_each(|taken| taken.finish(0, Some(error))))?;
+    requests.iter().try_for_each(|taken| taken.watch(running.control()))?;
     if process == 0 && !mirrors.is_empty() && !arguments.ask {
         catalogs::watch(mirrors.clone(), &running, Arc::clone(&clock))?;
     }
@@ -293,6 +305,7 @@ fn run_version(
     let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
     signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
     let result = wait_with_progress(running, &role, live, &clock, &explain);
+    requests.iter().for_each(|taken| taken.finish(run_control.generation(), result.as_ref().err()));
     if let Some(recorder) = recorder {
         recorder.finish(&result);
     }
@@ -335,6 +348,7 @@ impl Arguments {
             (!self.refill.is_empty(), "--refill"),
             (self.accept_gap, "--accept-gap"),
             (self.skip_refused, "--skip-refused"),
+            (!self.repairs.resets().is_empty(), "--reset-watermark"),
             (self.take_over, "--take-over"),
         ];
         match given.into_iter().find(|(given, _)| *given && !stored) {
@@ -399,6 +413,7 @@ impl Arguments {
             recompute,
             refill: self.refill.iter().cloned().collect(),
             skip_refused,
+            repairs: self.repairs.repairs(),
             isolate,
             starter,
             order,
@@ -543,6 +558,7 @@ fn wait_with_progress(
     let result = result.map_err(explain).and_then(|()| run_control.replan_reason().map_or(Ok(()), Err));
     if !quiet {
         let outcome = match (&result, run_control.stopping()) {
+            (Err(error), _) if error.message() == RESTART_REASON => "paused for a repair",
             (Err(error), _) if error.is_replan() => "paused for a migration",
             (Err(_), _) => "failed",
             (_, true) => "stopped",

@@ -5,11 +5,12 @@
 
 use super::definition::Definition;
 use super::run::progress::waiting_rows_text;
+use super::run::requested_repairs::RESTART_REASON;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::pipelines;
 use crate::cli::{print_data, print_line, print_note};
 use clap::Args;
-use highwater_checkpoint::control::StopRequest;
+use highwater_checkpoint::control::{RequestedRepairs, StopRequest};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::savepoint;
@@ -171,6 +172,9 @@ pub fn listen(store: &Store, run_control: &Arc<RunControl>, over: &dyn Fn() -> b
         // if the store does not respond now, the next poll may succeed
         let found = (generation > 0).then(|| StopRequest::find(store, generation));
         let Some(Ok(Some(request))) = found else { continue };
+        if RequestedRepairs::is_restart(store, generation) {
+            return run_control.stop_to_replan(Error::replan(RESTART_REASON));
+        }
         match request.drain {
             true => run_control.drain(),
             false => run_control.stop(),

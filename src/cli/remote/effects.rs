@@ -81,6 +81,7 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
         text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
     }
     if dry_run.refusal.is_none() {
+        text.extend(dry_run.repairs.iter().map(|repair| format!("\n{repair}")));
         text.extend(dry_run.unchecked.iter().map(|question| format!("\nnot checked: {question}")));
     }
     match &dry_run.restart_reason {

@@ -6,6 +6,7 @@ use super::effects::warn_of_outdated;
 use crate::cli::local::run::progress::waiting_rows_text;
 use crate::cli::local::tables::{Table, table};
 use crate::cli::print_note;
+use crate::cli::repair_flags::RepairFlags;
 use crate::cli::wrapping::fit_to_stdout;
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
@@ -67,6 +68,8 @@ pub(super) struct FirstStartArguments {
     /// Take the pipeline over from another server
     #[arg(long, help_heading = "Checkpoints")]
     take_over: bool,
+    #[command(flatten)]
+    repairs: RepairFlags,
 }
 
 impl FirstStartArguments {
@@ -80,6 +83,8 @@ impl FirstStartArguments {
             refill: self.refill.clone(),
             accept_gap: self.accept_gap,
             skip_refused: self.skip_refused,
+            skip_record: self.repairs.records(),
+            reset_watermark: self.repairs.resets(),
             take_over: self.take_over,
         }
     }
@@ -160,7 +165,7 @@ fn rollback_text(summary: &Summary) -> Option<String> {
 }
 
 /// `words: running for 3m, version 2`.
-pub(super) fn headline(summary: &Summary) -> String {
+pub fn headline(summary: &Summary) -> String {
     let Summary { name, status, since_ms, version, nodes, .. } = summary;
     let since = match status {
         Status::Starting | Status::Stopping | Status::Restarting => String::new(),

@@ -289,7 +289,7 @@ fn awaits_first_publish(client: &Client, name: &str) -> bool {
 }
 
 /// Waits until the `submitted` version has committed and published a checkpoint of its own, and returns the pipeline as it is then.
-fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summary> {
+pub fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summary> {
     let Summary { name, version, .. } = submitted;
     let clock = SystemClock::default();
     let mut reported = None;

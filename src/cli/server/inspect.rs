@@ -3,6 +3,7 @@
 use crate::cli::local::definition::{Definition, Planned};
 use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
+use crate::cli::repair_flags::RepairFlags;
 use crate::resume::Purpose;
 use clap::Args;
 use highwater_checkpoint::log::Log;
@@ -68,6 +69,8 @@ pub struct CompareArguments {
     /// As for `run`
     #[arg(long)]
     accept_gap: bool,
+    #[command(flatten)]
+    repairs: RepairFlags,
     /// The pipeline is running, and will be stopped before the change
     #[arg(long)]
     stops_first: bool,
@@ -167,7 +170,9 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     }
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
     let refill = arguments.refill.iter().cloned().collect();
-    let options = StartOptions { from, from_now, recompute, refill, accept_gap, drop_state, ..StartOptions::default() };
+    let repairs = arguments.repairs.repairs();
+    let options =
+        StartOptions { from, from_now, recompute, refill, repairs, accept_gap, drop_state, ..StartOptions::default() };
     let context = Context {
         embedded_broker: std::env::var(BROKER_ENV).ok(),
         clock: Arc::new(SystemClock::default()),

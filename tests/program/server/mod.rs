@@ -23,6 +23,7 @@ mod preview;
 mod refused_rows;
 mod region;
 mod released;
+mod repairs;
 mod scaling;
 mod security;
 mod several;

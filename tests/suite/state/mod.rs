@@ -14,6 +14,7 @@ mod migration;
 mod old_rules;
 mod ordered_deltas;
 pub mod recovery;
+mod repairs;
 mod replay;
 mod restore;
 mod temporal_filters;

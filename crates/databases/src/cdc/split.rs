@@ -2,7 +2,7 @@
 
 use super::feed::{Chunk, Feed, Message, Shared, UNKNOWN};
 use super::{Cursor, GtidSet, Layout, field};
-use arrow::array::BinaryArray;
+use arrow::array::{Array, BinaryArray};
 use crossbeam_channel::{Receiver, TryRecvError};
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::log::{LogProgress, Offset};
@@ -189,7 +189,7 @@ impl Split for FeedSplit {
         let rows = self.decoder.decode(self.polled.clone()).map_err(|bad| {
             self.handle.shared.has_failed_alone.store(true, SeqCst);
             let error = Error::data(bad.reason).within(self.place_of_record(bad.index));
-            error.help(self.advice)
+            error.help(self.advice).at_position(self.position - (self.polled.len() - bad.index) as u64)
         })?;
         Ok(Polled::Rows { rows, bytes: self.polled.offsets().lengths().sum() })
     }

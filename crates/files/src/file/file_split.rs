@@ -71,6 +71,16 @@ impl FileSplit {
         }
     }
 
+    /// The name without what changes as the file grows. Positions in bytes mean the same in all parts of a file.
+    pub fn stable_name(&self) -> String {
+        let first = match self.part {
+            Part::Blocks { start, .. } | Part::Groups { start, .. } => start,
+            Part::Bytes { .. } | Part::Compressed { .. } | Part::Followed | Part::Stream => 0,
+        };
+        let (number, created) = self.identity.map(|Identity(number, created)| (number, created)).unwrap_or_default();
+        format!("{}:{first} #{number}-{created}", self.path)
+    }
+
     pub fn parse(name: &str) -> Result<FileSplit> {
         let parsed = name.rsplit_once(':').and_then(|(path, rest)| {
             let (part, file) = rest.split_once(" #").map_or((rest, None), |(part, file)| (part, Some(file)));

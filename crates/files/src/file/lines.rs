@@ -69,9 +69,19 @@ pub(super) struct LinesSplit {
     may_be_header: bool,
     /// The lines that follow the mark, and are skipped with it.
     title_lines: usize,
-    /// For each record of the last poll the number of its line, or its offset if lines are not counted.
-    marks: Vec<u64>,
+    /// Where each record of the last poll begins.
+    marks: Vec<Mark>,
+    /// See [`Split::isolate`].
+    isolated: Option<u64>,
     ended: bool,
+}
+
+/// The beginning of a record.
+#[derive(Clone, Copy)]
+struct Mark {
+    offset: u64,
+    /// The number of its line, or else its offset if lines are not counted.
+    shown: u64,
 }
 
 impl LinesSplit {
@@ -101,6 +111,7 @@ impl LinesSplit {
             may_be_header: position == 0 && matches!(format, Format::Csv(_)),
             title_lines: format.title_lines(),
             marks: Vec::new(),
+            isolated: None,
             ended: false,
         }
     }
@@ -132,7 +143,11 @@ impl Split for LinesSplit {
                 continue;
             }
             let rows = self.decoder.decode(records.finish());
-            let rows = rows.map_err(|bad| Error::data(bad.reason).within(self.place_of_record(bad.index)))?;
+            let rows = rows.map_err(|bad| {
+                Error::data(bad.reason)
+                    .within(self.place_of_record(bad.index))
+                    .at_position(self.marks[bad.index].offset)
+            })?;
             return Ok(Polled::Rows { rows, bytes: consumed });
         }
     }
@@ -160,6 +175,15 @@ impl Split for LinesSplit {
         self.place_of_record(self.decoder.record_map().record_of(row))
     }
 
+    fn row_positions(&self) -> Option<Vec<u64>> {
+        Some(self.decoder.record_map().positions(self.marks.len(), |record| self.marks[record].offset))
+    }
+
+    fn isolate(&mut self, position: Option<u64>) -> bool {
+        self.isolated = position;
+        true
+    }
+
     fn record(&self, row: usize) -> Option<Vec<u8>> {
         self.decoder.record(self.decoder.record_map().record_of(row))
     }
@@ -177,7 +201,7 @@ impl LinesSplit {
             Some(lines) => ("line", lines + 1),
             None => ("byte", self.offset),
         };
-        format!("{}, {unit} {}", place_of(&self.path), self.marks.get(record).copied().unwrap_or(next))
+        format!("{}, {unit} {}", place_of(&self.path), self.marks.get(record).map_or(next, |mark| mark.shown))
     }
 
     /// The rows of `bytes` and their size, if they are JSON with one good object on each line. Otherwise nothing is consumed.
@@ -237,11 +261,15 @@ impl LinesSplit {
         let mut consumed = 0;
         let mut are_lines = true;
         while records.len() < rows_max && at as u64 <= owned {
+            let offset = self.offset + at as u64;
+            if self.isolated.is_some_and(|isolated| offset >= isolated && !records.is_empty()) {
+                break;
+            }
             let Some((file_split, newlines)) = self.frame(&bytes[at..], at_end) else {
                 consumed = if at_end { bytes.len() } else { consumed };
                 break;
             };
-            let mark = self.lines.map_or(self.offset + at as u64, |lines| lines + 1);
+            let mark = Mark { offset, shown: self.lines.map_or(offset, |lines| lines + 1) };
             if file_split.record.len() > RECORD_BYTES_MAX {
                 self.marks = vec![mark];
                 return Err(too_long());

@@ -109,6 +109,7 @@ impl ObjectSource {
             bytes,
             column_chunks: None,
             decoder: None,
+            isolated: None,
         }))
     }
 }
@@ -136,6 +137,10 @@ impl Source for ObjectSource {
 
     fn describe(&self, split: &str) -> Option<String> {
         self.files.describe(split)
+    }
+
+    fn stable_name(&self, split: &str) -> Option<String> {
+        self.files.stable_name(split)
     }
 
     fn input(&self) -> Option<String> {
@@ -261,6 +266,8 @@ struct ObjectSplit {
     /// None before the first bytes have come, and after the end.
     decoder: Option<Box<dyn Split>>,
     position: u64,
+    /// See [`Split::isolate`].
+    isolated: Option<u64>,
 }
 
 impl ObjectSplit {
@@ -327,6 +334,7 @@ impl Split for ObjectSplit {
                 self.decoder.insert(self.files.with_constants(split, &self.file_split.path, Some(self.modified))?)
             }
         };
+        decoder.isolate(self.isolated);
         let polled = decoder.poll(rows_max);
         self.position = decoder.position();
         if let Ok(Polled::Ended) = polled {
@@ -348,6 +356,15 @@ impl Split for ObjectSplit {
 
     fn origin(&self, row: usize) -> Origin {
         self.decoder.as_ref().map(|decoder| decoder.origin(row)).unwrap_or_default()
+    }
+
+    fn row_positions(&self) -> Option<Vec<u64>> {
+        self.decoder.as_ref()?.row_positions()
+    }
+
+    fn isolate(&mut self, position: Option<u64>) -> bool {
+        self.isolated = position;
+        true
     }
 
     fn record(&self, row: usize) -> Option<Vec<u8>> {

@@ -62,6 +62,8 @@ pub(super) struct State {
     ended: bool,
     /// Rows outside of these ranges may be left out.
     needed: ColumnRanges,
+    /// See [`Split::isolate`].
+    isolated: Option<u64>,
 }
 
 impl State {
@@ -124,19 +126,24 @@ impl RowsSplit {
                 }
             }
         };
-        let length = rows.num_rows().min(rows_max.max(1));
+        let before_isolated = self.state.isolated.map_or(u64::MAX, |at| at.saturating_sub(self.state.position));
+        let length = rows.num_rows().min(before_isolated.min(rows_max as u64).max(1) as usize);
         if length < rows.num_rows() {
             self.state.rest = Some(rows.slice(length, rows.num_rows() - length));
         }
         let rows = rows.slice(0, length);
         self.state.base = self.state.given;
         self.state.given += length;
+        let first = self.state.position;
+        self.state.position += length as u64;
         let reader = self.state.reader.as_ref().expect("it has read the rows");
-        let decoded = decode_with_policy(StoredRows { mapping: reader.mapping(), rows: &rows }, self.on_bad)
-            .map_err(|bad| Error::data(bad.reason).within(reader.place(self.state.base + bad.index)))?;
+        let decoded =
+            decode_with_policy(StoredRows { mapping: reader.mapping(), rows: &rows }, self.on_bad).map_err(|bad| {
+                let place = reader.place(self.state.base + bad.index);
+                Error::data(bad.reason).within(place).at_position(first + bad.index as u64)
+            })?;
         let (rows, record_map) = RecordMap::of(decoded);
         self.state.record_map = record_map;
-        self.state.position += length as u64;
         Ok(Polled::Rows { rows, bytes: length * self.state.row_bytes.max(1) })
     }
 }
@@ -160,6 +167,17 @@ impl Split for RowsSplit {
 
     fn place(&self, row: usize) -> String {
         self.place_of_stored(self.state.record_map.record_of(row))
+    }
+
+    fn row_positions(&self) -> Option<Vec<u64>> {
+        let records = self.state.given - self.state.base;
+        let first = self.state.position.checked_sub(records as u64)?;
+        Some(self.state.record_map.positions(records, |record| first + record as u64))
+    }
+
+    fn isolate(&mut self, position: Option<u64>) -> bool {
+        self.state.isolated = position;
+        true
     }
 
     fn take_refused(&mut self) -> Vec<Refused> {

@@ -41,6 +41,8 @@ pub(super) struct KafkaSplit {
     position: i64,
     /// The offset of each record of the last batch.
     offsets: Vec<i64>,
+    /// See [`Split::isolate`].
+    isolated: Option<i64>,
     /// The estimated size of the next batch.
     batch_bytes: usize,
     /// The error that keeps the partition from being read at the moment.
@@ -64,6 +66,7 @@ impl KafkaSplit {
             position: range.start,
             range,
             offsets: Vec::new(),
+            isolated: None,
             batch_bytes: 0,
             partition_error: None,
             caught_up_at: Cell::new(None),
@@ -121,6 +124,11 @@ impl KafkaSplit {
         }
     }
 
+    /// The offset of a record of the last batch, by its index.
+    fn position_of(&self, record: usize) -> u64 {
+        self.offsets.get(record).map_or(0, |offset| offset.cast_unsigned())
+    }
+
     /// Origin of a record of the last batch, by its index.
     fn origin_of(&self, record: usize) -> Origin {
         let offset = self.offsets.get(record).copied();
@@ -154,6 +162,11 @@ impl Split for KafkaSplit {
                     self.failed = Some(error);
                     None
                 });
+            }
+            if let Some(isolated) = self.isolated.filter(|_| !self.offsets.is_empty())
+                && chunk.as_ref().and_then(|chunk| chunk.messages.next_offset()) >= Some(isolated)
+            {
+                break;
             }
             let failure = match chunk.as_mut().and_then(|chunk| chunk.messages.pop()) {
                 None => break,
@@ -201,7 +214,9 @@ impl Split for KafkaSplit {
             self.reader.prepare(&parts).map_err(|error| error.within(self.origin_of(0).place))?;
             self.reader.check_keys(&parts).map_err(|(record, error)| error.within(self.origin_of(record).place))?;
             let decoded = decode_with_policy(Reading { reader: &mut self.reader, parts: &parts }, self.on_bad);
-            let decoded = decoded.map_err(|bad| Error::data(bad.reason).within(self.origin_of(bad.index).place))?;
+            let decoded = decoded.map_err(|bad| {
+                Error::data(bad.reason).within(self.origin_of(bad.index).place).at_position(self.position_of(bad.index))
+            })?;
             let (rows, record_map) = RecordMap::of(decoded);
             (self.parts, self.record_map) = (self.on_bad.is_tolerant().then_some(parts), record_map);
             return Ok(Polled::Rows { rows, bytes });
@@ -223,6 +238,15 @@ impl Split for KafkaSplit {
 
     fn origin(&self, row: usize) -> Origin {
         self.origin_of(self.record_map.record_of(row))
+    }
+
+    fn row_positions(&self) -> Option<Vec<u64>> {
+        Some(self.record_map.positions(self.offsets.len(), |record| self.position_of(record)))
+    }
+
+    fn isolate(&mut self, position: Option<u64>) -> bool {
+        self.isolated = position.and_then(|offset| offset.try_into().ok());
+        true
     }
 
     fn record(&self, row: usize) -> Option<Vec<u8>> {

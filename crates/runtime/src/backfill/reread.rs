@@ -9,8 +9,9 @@ use crate::epochs::reports::Reports;
 use crate::exchange::Packet;
 use crate::source::footprint::Estimator;
 use crate::source::recorded::recorded_report;
-use crate::source::row_builder::RowBuilder;
+use crate::source::row_builder::{BuiltRows, RowBuilder};
 use crate::source::row_builder_of;
+use crate::source::skipping::record_id;
 use crate::steps::Rows;
 use crate::steps::poller::Poller;
 use highwater_connector::{Polled, RowOrder, Split, SplitStart};
@@ -20,6 +21,7 @@ use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
 use highwater_plan::{Position, SourceStep, StepId};
 use highwater_start::backfill::roles::PastSplit;
+use highwater_start::repairs::shell_word;
 use std::ops::Range;
 use std::time::Duration;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -188,12 +190,23 @@ impl Rereader {
         while self.bytes < limit
             && let Some(place) = (0..due.len()).min_by_key(|place| self.splits[due[*place]].watermark)
         {
-            match self.read(due[place])? {
+            match self.read(due[place]).map_err(|error| self.advise(error, due[place]))? {
                 Some(batch) => batches.push(batch),
                 None => _ = due.remove(place),
             }
         }
         Ok(batches)
+    }
+
+    /// Adds the way past a bad record of split `turn` to its `error`. The running version has read it, so only this start can leave it out.
+    fn advise(&self, error: Error, turn: usize) -> Error {
+        let split = self.splits[turn].past.start.id();
+        let Some(record) = error.position().and_then(|position| record_id(&self.step, split, position)) else {
+            return error;
+        };
+        let skip = format!("pass --skip-record {} to backfill without this record", shell_word(&record.to_string()));
+        let advice = Vec::from_iter(error.advice().into_iter().chain([skip.as_str()])).join("; ");
+        error.help(advice)
     }
 
     fn open(&mut self, turns: &[usize]) -> Result<()> {
@@ -244,7 +257,8 @@ impl Rereader {
         reading.rows_in_epoch += rows.num_rows() as u64;
         reading.empty_since = None;
         let mut refused = split.take_refused();
-        let (rows, omissions) = self.row_builder.rows(rows, split.as_ref(), first, mark, self.wall, &mut refused)?;
+        let BuiltRows { rows, omissions, .. } =
+            self.row_builder.rows(rows, split.as_ref(), first, mark, self.wall, &mut refused)?;
         if !omissions.is_empty() {
             return Err(Error::invalid(
                 "an update omits values, which only a pipeline that reads in order can complete",

@@ -20,6 +20,7 @@ use highwater_core::time::Epoch;
 use highwater_plan::{Interval, Plan, StepId};
 use highwater_start::backfill::roles::Backfill;
 use highwater_start::beginning::Beginning;
+use highwater_start::repairs::{RecordId, Repairs};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
@@ -68,9 +69,19 @@ pub struct Origins {
     pub locators: RefCell<Vec<Locator>>,
     /// Turns the error into a restart without its table, if the other tables can go on.
     pub set_aside: OnceCell<SetAside>,
+    /// The repairs that the run was started with, and the command that asks for further ones.
+    pub repairs: Repairs,
 }
 
-type Locator = Box<dyn Fn(StepId, &Error) -> Option<String>>;
+/// The record that has caused an error.
+pub struct Located {
+    /// Its place in words.
+    pub place: String,
+    /// Its name, if it can be skipped.
+    pub record: Option<RecordId>,
+}
+
+type Locator = Box<dyn Fn(StepId, &Error) -> Option<Located>>;
 type SetAside = Box<dyn Fn(Error, StepId, &Local) -> Error>;
 
 impl Local {
@@ -128,6 +139,14 @@ impl Local {
     /// True until the takeover. Nothing may be written or acknowledged meanwhile.
     pub fn is_following(&self) -> bool {
         self.mode.is_before_takeover(Epoch::MAX)
+    }
+
+    /// Adds the advice `by_option` to the `error` of a bad record, and last the command that skips the `record`. The version that runs
+    /// beside a follower has read its records, so a follower advises no skip.
+    pub fn advise_skip(&self, error: Error, by_option: Option<&str>, record: Option<RecordId>) -> Error {
+        let skip = record.filter(|_| !self.is_following()).and_then(|record| self.origins.repairs.advise_skip(&record));
+        let advice = Vec::from_iter(error.advice().into_iter().chain(by_option).chain(skip.as_deref())).join("; ");
+        if advice.is_empty() { error } else { error.help(advice) }
     }
 
     /// Carries out the part of `order` that concerns the whole worker.

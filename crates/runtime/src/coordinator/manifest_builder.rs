@@ -48,6 +48,8 @@ pub(super) struct ManifestBuilder {
     inputs: BTreeMap<u32, Option<String>>,
     /// For each source, the highest watermark of the splits that have ended.
     reached: BTreeMap<u32, Watermark>,
+    /// The tables whose watermarks the start has lowered, until their first epoch records that.
+    lowered: BTreeMap<String, Watermark>,
     names: SplitNames,
     sinks: BTreeMap<(StepId, u32), Option<Epoch>>,
     sink_names: BTreeMap<StepId, (String, String)>,
@@ -99,6 +101,7 @@ impl ManifestBuilder {
             sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
             inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
             reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
+            lowered: beginning.lowered_tables.clone(),
             names,
             sinks: BTreeMap::new(),
             sink_names: plan
@@ -235,6 +238,7 @@ impl ManifestBuilder {
             let shares = reports[first..].iter().take_while(|other| other.source == report.source);
             let binding = bound.entry(report.source).or_insert_with(|| SourceBinding {
                 source: table.clone(),
+                lowered_to: self.lowered.remove(table.as_str()),
                 waits: true,
                 waking: are_waking(shares.clone()),
                 ceiling: shares.clone().find_map(|share| share.ceiling),

@@ -124,7 +124,7 @@ impl RunControl {
     }
 
     /// True on process 0 once the run has committed a checkpoint before the end of its input.
-    pub(crate) fn has_committed(&self) -> bool {
+    pub fn has_committed(&self) -> bool {
         self.has_committed.load(Ordering::Acquire)
     }
 

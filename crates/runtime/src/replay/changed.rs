@@ -13,6 +13,7 @@ use highwater_core::time::{SplitReport, Watermark};
 use highwater_plan::{Action, Plan, SourceStep};
 use highwater_start::backfill::{BackfillOptions, Decision};
 use highwater_start::beginning::Beginning;
+use highwater_start::lowered_watermarks::lower_steps;
 use highwater_start::{Purpose, Start, StartFrom, Stored, checkpoint_to_restore, prepare};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +55,7 @@ impl ChangedReplay {
         change: Change,
         context: &Context,
     ) -> Result<Self> {
+        recorded.expect_no_reset()?;
         let checkpoint = recorded.checkpoint.clone().map_or_else(|| newest_checkpoint(store), Ok)?;
         let mut notes = Vec::new();
         let Start { decision, mut beginning, refusal, unchecked, .. } =
@@ -64,6 +66,7 @@ impl ChangedReplay {
             None => {}
         }
         notes.extend(unchecked.iter().map(|question| format!("not checked: {question}")));
+        lower_steps(&plan, &mut beginning, recorded.bindings[0].lowered_watermarks());
         let manifest = beginning.manifest.as_ref().ok_or_else(|| Error::internal("a diff has no checkpoint"))?;
         remove_former_splits(&mut recorded, &checkpoint.sources, manifest);
 

@@ -27,6 +27,7 @@ pub fn start_stateless(
     recorded: RecordedEpochs,
     context: &Context,
 ) -> Result<RunningReplay> {
+    recorded.expect_no_reset()?;
     expect_recorded_input(&plan, store, context)?;
     let splits = splits(plan.sources().map(|(_, step)| step), &recorded, context)?;
     let beginning = Beginning::for_replay(None, BTreeMap::new(), recorded.first(), skips(&Log::read(store)?));

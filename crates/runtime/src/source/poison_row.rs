@@ -1,17 +1,15 @@
-//! Finds the row that makes the process panic, and leaves it out.
+//! Finds the row that makes the process panic, so that it can be [left out](super::skipping).
 //!
 //! A worker records each batch that it reads before processing it. If it panics, the rows of the last recorded batch
 //! are the suspects. The next generation but one runs in *isolation mode*: it reads one row at a time and pauses after
-//! each, so that a panic happens before the next row is recorded. That identifies a single row. Rows that the log lists
-//! as skipped are treated as bad records when they are read.
+//! each, so that a panic happens before the next row is recorded. That identifies a single row.
 
 use arrow::datatypes::SchemaRef;
-use highwater_connector::bad::Refused;
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::Result;
 use highwater_core::fail;
 use highwater_core::time::Clock;
-use highwater_start::suspect::{Skip, Suspect};
+use highwater_start::suspect::Suspect;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
@@ -21,12 +19,11 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_POLLS: u32 = 8;
 
-/// A source that notes the rows that it reads, and leaves out those in `skips`.
+/// A source that notes the rows that it reads.
 pub(super) struct TrackedSource {
     pub table: String,
     pub source: Arc<dyn Source>,
     pub last: LastRead,
-    pub skips: Vec<Skip>,
     /// Set in isolation mode: the rows after which an earlier generation crashed.
     pub isolate: Option<Suspect>,
 }
@@ -61,9 +58,6 @@ impl TrackedSource {
     /// Wraps the splits that were `opened` at `starts`.
     fn track(&self, opened: Vec<Box<dyn Split>>, starts: &[SplitStart], context: &Context) -> Vec<Box<dyn Split>> {
         let row_by_row = |(split, start): (Box<dyn Split>, &SplitStart)| -> Box<dyn Split> {
-            let of_split = |skip: &&Skip| skip.table == self.table && skip.split == start.id();
-            let mut skips: Vec<Skip> = self.skips.iter().filter(of_split).cloned().collect();
-            skips.sort_by_key(|skip| std::cmp::Reverse(skip.position));
             let suspect = |suspect: &&Suspect| suspect.table == self.table && suspect.split == start.id();
             let isolate =
                 self.isolate.as_ref().map(|found| Some(found).filter(suspect).map(|found| found.from..=found.to));
@@ -72,11 +66,9 @@ impl TrackedSource {
                 table: self.table.clone(),
                 name: start.id().to_owned(),
                 last: Arc::clone(&self.last),
-                skips,
                 isolate,
                 clock: Arc::clone(&context.clock),
                 paused_until: None,
-                refused: Vec::new(),
             })
         };
         opened.into_iter().zip(starts).map(row_by_row).collect()
@@ -88,15 +80,11 @@ struct TrackedSplit {
     table: String,
     name: String,
     last: LastRead,
-    /// Rows to leave out, by descending position.
-    skips: Vec<Skip>,
     /// Set in isolation mode. The range has the suspects' positions, if they are in this split.
     isolate: Option<Option<std::ops::RangeInclusive<u64>>>,
     clock: Arc<dyn Clock>,
     /// Until this time, and for this number of polls, the split gives no rows, so that the last one can cause its panic.
     paused_until: Option<(Duration, u32)>,
-    /// Rows that the last poll left out.
-    refused: Vec<Refused>,
 }
 
 impl TrackedSplit {
@@ -119,7 +107,6 @@ impl Split for TrackedSplit {
     }
 
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
-        self.refused.clear();
         let from = self.split.position();
         if let Some((until, polls)) = &mut self.paused_until {
             *polls = polls.saturating_sub(1);
@@ -128,22 +115,13 @@ impl Split for TrackedSplit {
             }
             self.paused_until = None;
         }
-        while self.skips.last().is_some_and(|skip| skip.position < from) {
-            self.skips.pop();
-        }
-        let one = self.isolate.is_some() || !self.skips.is_empty();
         self.note(from, 0);
-        let polled = self.split.poll(if one { 1 } else { rows_max })?;
+        let polled = self.split.poll(if self.isolate.is_some() { 1 } else { rows_max })?;
         let Polled::Rows { rows, bytes } = polled else { return Ok(polled) };
-        if let Some(skip) = self.skips.pop_if(|skip| skip.position == from) {
-            let record = self.split.record(0);
-            // a waiting sender must not get an acknowledgement for its rows
-            self.split.reject(&Error::data(skip.reason.as_str()));
-            self.refused.push(Refused { record, reason: skip.reason, origin: self.split.origin(0) });
-            return Ok(Polled::Rows { rows: rows.slice(0, 0), bytes });
-        }
         self.note(from, rows.num_rows());
-        fail::rows(from..self.split.position())?;
+        if rows.num_rows() > 0 {
+            fail::rows(from..self.split.position())?;
+        }
         if let Some(range) = &self.isolate {
             let near = range.as_ref().is_none_or(|range| range.contains(&from));
             // rows that are no suspects need only one turn without new rows
@@ -159,12 +137,6 @@ impl Split for TrackedSplit {
 
     fn place(&self, row: usize) -> String {
         self.split.place(row)
-    }
-
-    fn take_refused(&mut self) -> Vec<Refused> {
-        let mut refused = self.split.take_refused();
-        refused.append(&mut self.refused);
-        refused
     }
 
     fn wake_on_rows(&mut self, waker: &Waker) -> bool {

@@ -60,8 +60,8 @@ impl Previews {
             Polled::Rows { rows, .. } if rows.num_rows() > 0 => rows.slice(0, 1),
             _ => return Ok(Some(Watermark::NONE)),
         };
-        let (first, _) =
-            builder.rows(first, split.as_ref(), Position::new(0, 0, 0), Watermark::NONE, wall, &mut Vec::new())?;
+        let first =
+            builder.rows(first, split.as_ref(), Position::new(0, 0, 0), Watermark::NONE, wall, &mut Vec::new())?.rows;
         // without a delay the row's own watermark would make it late
         let before = |mark: Watermark| Watermark::at(mark.micros().saturating_sub(1));
         Ok(Some(builder.watermark(&first)?.map_or(Watermark::NONE, before)))

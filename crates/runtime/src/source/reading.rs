@@ -6,6 +6,8 @@ use super::footprint::Footprint;
 use super::logs::TurnEnd;
 use super::pacing::Pacer;
 use super::rehearsal::Emitted;
+use super::row_builder::BuiltRows;
+use super::skipping::advise;
 use super::{Event, Open, Reader};
 use arrow::compute::concat_batches;
 use highwater_checkpoint::feed::BatchOrigin;
@@ -16,6 +18,7 @@ use highwater_core::error::Result;
 use highwater_core::time::{Reset, Watermark};
 use highwater_format::bad_records::OnBad;
 use highwater_plan::Position;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes to read before the other operators get their turn.
@@ -224,7 +227,8 @@ impl Reader {
             } else if rows == 0 {
                 break;
             } else if open.phase != Phase::AfterSnapshot || self.snapshot_read {
-                match self.counters.count_new_fields(&self.step.table, || open.split.poll(rows))? {
+                let polled = self.counters.count_new_fields(&self.step.table, || open.split.poll(rows));
+                match polled.map_err(|error| advise(error, &self.step, &open.name, &self.local))? {
                     Polled::Pending if !open.split.caught_up() => break,
                     polled => {
                         if self.handle(turn, polled, now, outbox)? {
@@ -278,7 +282,8 @@ impl Reader {
             needed.iter().for_each(|ranges| open.split.restrict(ranges));
             let is_first_look = aligns_watermarks && !self.is_unordered && unended > 1 && open.last_batch == 0;
             let rows = limits.rows_of(open).min(if is_first_look { FIRST_ROWS } else { usize::MAX });
-            let polled = self.counters.count_new_fields(&self.step.table, || open.split.poll(rows))?;
+            let polled = self.counters.count_new_fields(&self.step.table, || open.split.poll(rows));
+            let polled = polled.map_err(|error| advise(error, &self.step, &open.name, &self.local))?;
             if self.handle(turn, polled, now, outbox)?
                 && let Some(open) =
                     self.splits.as_mut().map(|splits| &mut splits[turn]).filter(|open| limits.rows_of(open) > 0)
@@ -346,14 +351,14 @@ impl Reader {
         let polled = rows.num_rows();
         let is_recorded = self.local.recorder.note(self.epoch) && !self.local.is_following();
         let for_follower = (is_recorded && !self.step.source.can_reread(&open.name)).then(|| rows.clone());
-        let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, mark, self.wall, refused)
-        {
-            Err(error) if open.split.reject(&error) => {
-                self.counters.count_read(bytes, records);
-                return Ok(records);
-            }
-            rows => rows?,
-        };
+        let BuiltRows { rows, omissions, polled_rows } =
+            match self.row_builder.rows(rows, open.split.as_ref(), first, mark, self.wall, refused) {
+                Err(error) if open.split.reject(&error) => {
+                    self.counters.count_read(bytes, records);
+                    return Ok(records);
+                }
+                built => built.map_err(|error| advise(error, &self.step, &open.name, &self.local))?,
+            };
         self.footprint.iter_mut().for_each(|footprint| footprint.record(self.epoch, &rows));
         let left_out = self.row_builder.take_left_out();
         if left_out != 0 && self.local.takes_checkpoints() {
@@ -376,7 +381,15 @@ impl Reader {
             if self.local.mode.recorded().is_none() {
                 let [first, last] = [0, polled - 1].map(|row| open.split.place(row));
                 let refused = refused.iter().map(|refused| refused.origin.place.clone()).collect();
-                self.emitted.push(Emitted { rows: rows.clone(), first, last, refused });
+                let positions = self.local.origins.repairs.command.as_ref().and_then(|_| open.split.row_positions());
+                let positions = match polled_rows {
+                    Some(polled_rows) => {
+                        positions.and_then(|all| polled_rows.iter().map(|row| all.get(*row).copied()).collect())
+                    }
+                    None => positions,
+                };
+                let split = Arc::clone(&open.name);
+                self.emitted.push(Emitted { rows: rows.clone(), split, positions, first, last, refused });
             }
             outbox.push(Event::Rows(rows, omissions));
         }

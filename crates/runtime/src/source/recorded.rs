@@ -271,7 +271,9 @@ impl Reader {
             },
         };
         let goal_rows = goal.rows;
-        if let Some(inputs) = self.local.mode.recorded().and_then(|replay| replay.extras.inputs.as_ref()) {
+        if let Some(inputs) = self.local.mode.recorded().and_then(|replay| replay.extras.inputs.as_ref())
+            && rows.num_rows() > 0
+        {
             lock(inputs).on_batch(self.id, &rows);
         }
         self.take(turn, rows, bytes, &mut refused, outbox)?;
@@ -326,10 +328,11 @@ impl Reader {
             }
             Polled::Rows { rows, bytes } => {
                 let refused = open.split.take_refused();
-                if rows.num_rows() == 0 && refused.is_empty() {
+                let now = open.split.position();
+                // A skipped record of a table that leaves out no others is not among the epoch's records.
+                if rows.num_rows() == 0 && (refused.is_empty() || now <= goal.position) {
                     return Ok(Step::Read(bytes));
                 }
-                let now = open.split.position();
                 let same = goal.watermark != Watermark::END
                     && now > goal.position
                     && (open.split.skips() || {

@@ -112,6 +112,9 @@ impl Rehearsal {
 /// A batch that a source has emitted, with the places of its records: a split knows them only until it is polled again.
 pub struct Emitted {
     pub rows: Batch,
+    /// The name of its split, and the position of each row's record there if those are known.
+    pub split: Arc<str>,
+    pub positions: Option<Vec<u64>>,
     pub first: String,
     pub last: String,
     /// The places of the batch's bad records.

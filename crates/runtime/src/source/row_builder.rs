@@ -28,6 +28,9 @@ use std::sync::Arc;
 /// Number of records from which on the share of bad ones is checked.
 const SHARE_RECORDS_MIN: u64 = 1000;
 
+const FUTURE_ADVICE: &str = "check the clock of its producer, since under a higher 'max_future' this time would make all later rows late; \
+                             'on_error' = 'dead_letter(t)' sets such records aside";
+
 /// Turns the batches of one source into rows.
 pub struct RowBuilder {
     step: SourceStep,
@@ -43,6 +46,16 @@ pub struct RowBuilder {
     rehearsal: Option<Rehearsal>,
     /// The summed weights of the changes that an expression has failed for, since the last call of [`RowBuilder::take_left_out`].
     left_out: Cell<i64>,
+}
+
+/// The result of [`RowBuilder::rows`].
+pub struct BuiltRows {
+    /// The rows of the source step.
+    pub rows: Batch,
+    /// The updates among them that omit values.
+    pub omissions: Omissions,
+    /// For each of them, the row of the polled batch that it was made of. `None` if each has kept its index.
+    pub polled_rows: Option<Vec<usize>>,
 }
 
 /// The rows of a split, with their positions if the step gives them.
@@ -93,7 +106,6 @@ impl RowBuilder {
 
     /// The rows of `polled`, the last batch of `split`, whose first row has the position `first` and comes at the watermark `mark`.
     /// `wall` is the wall clock at the beginning of the epoch. Bad rows are added to `refused`.
-    /// Also returns the updates among the rows that omit values.
     ///
     /// # Errors
     /// The first bad row, if the table does not tolerate any.
@@ -105,7 +117,12 @@ impl RowBuilder {
         mark: Watermark,
         wall: Micros,
         refused: &mut Vec<Refused>,
-    ) -> Result<(Batch, Omissions)> {
+    ) -> Result<BuiltRows> {
+        // The batch of a skipped record need not have the columns of a batch of changes.
+        if polled.num_rows() == 0 {
+            let rows = Batch::new_empty(Arc::clone(&self.schema));
+            return Ok(BuiltRows { rows, omissions: Vec::new(), polled_rows: None });
+        }
         let mut bad: Vec<(usize, Error)> = Vec::new();
         let mut omissions = Vec::new();
         let (polled, origins) = match self.gives {
@@ -148,14 +165,15 @@ impl RowBuilder {
         };
         bad.extend(wrong_time.into_iter().map(|(row, error)| (polled_row(row), error)));
         bad.sort_by_key(|(row, _)| *row);
+        let good_records = || {
+            let is_good = |row: &usize| bad.binary_search_by_key(row, |(row, _)| *row).is_err();
+            Vec::from_iter((0..polled.rows.num_rows()).filter(is_good).map(record_of))
+        };
         let rows = match self.step.time.as_ref().filter(|_| self.times_deletions) {
-            Some(time) => {
-                let good =
-                    (0..polled.rows.num_rows()).filter(|row| bad.binary_search_by_key(row, |(row, _)| *row).is_err());
-                time_deletions(rows, time, &good.map(record_of).collect::<Vec<_>>(), mark)?
-            }
+            Some(time) => time_deletions(rows, time, &good_records(), mark)?,
             None => rows,
         };
+        let polled_rows = (origins.is_some() || !bad.is_empty()).then(good_records);
         let without_bad_rows = |Omission { row, first, columns }| {
             let place = |row: usize| bad.binary_search_by_key(&row, |(row, _)| *row).err().map(|before| row - before);
             let record = self.step.bad.on_bad.is_tolerant().then(|| split.record(record_of(row))).flatten();
@@ -166,11 +184,12 @@ impl RowBuilder {
         for (row, error) in bad {
             let row = record_of(row);
             if !self.step.bad.on_bad.is_tolerant() {
-                return Err(error.within(split.place(row)));
+                let position = split.row_positions().and_then(|positions| positions.get(row).copied());
+                return Err(position.into_iter().fold(error.within(split.place(row)), Error::at_position));
             }
             refused.push(Refused { record: split.record(row), reason: error.to_string(), origin: split.origin(row) });
         }
-        Ok((rows, omissions))
+        Ok(BuiltRows { rows, omissions, polled_rows })
     }
 
     /// The updates among `changes` that omit values. `origins` has the change of each of their rows.
@@ -293,7 +312,7 @@ impl RowBuilder {
                 "the event time {} is more than {max_future} ahead of the wall clock",
                 format_micros(at)
             ))
-            .help("correct the record, or raise 'max_future'")
+            .help(FUTURE_ADVICE)
         };
         // a retraction that has only the key has no event time
         let weights = self.weights(rows);

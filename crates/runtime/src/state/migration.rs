@@ -14,6 +14,7 @@ use highwater_operator::join::forgetting_join::merged_entries::{merge_entries, n
 use highwater_operator::migration::TableMigration;
 use highwater_plan::state::{Access, Migration};
 use highwater_plan::{Action, JoinScope, StepId};
+use std::ops::Range;
 
 /// Merging the entries of a join takes about this many times their stored size in memory.
 const MERGE_MEMORY_FACTOR: u64 = 16;
@@ -21,17 +22,17 @@ const MERGE_MEMORY_FACTOR: u64 = 16;
 /// Limit for the memory of one pass of such a merge.
 const MERGE_BYTES_MAX: u64 = 256 << 20;
 
-/// Calls `restore` with this worker's share of the `stored` state of step `id`, after the `migration`.
+/// Calls `restore` with the key groups `own` of the `stored` state of step `id`, after the `migration`.
 pub(super) fn read_migrated(
     local: &Local,
     id: StepId,
     stored: &StoredState,
     migration: &Migration,
+    own: Range<usize>,
     restore: &mut dyn FnMut(Delta) -> Result<()>,
 ) -> Result<()> {
     let step = &local.plan.steps[id];
     let tables = TableMigration::new(&local.plan, id, migration)?;
-    let own = local.groups();
     // if the key has changed or was not recorded, any stored row may belong to this worker
     let groups =
         if tables.changes_key_groups() || migration.stored.key.is_empty() { 0..KEY_GROUPS } else { own.clone() };

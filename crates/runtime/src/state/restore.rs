@@ -3,6 +3,7 @@
 use super::indexes::Indexes;
 use super::joined_deltas::{is_joined, join_deltas, split_deltas};
 use super::key_log::{compact_key_logs, passes_for_key_logs};
+use super::lowered::read_folded;
 use super::migration::read_migrated;
 use super::operator_state::OperatorState;
 use super::projections::choose_projection;
@@ -26,6 +27,7 @@ use highwater_plan::operator::if_implemented;
 use highwater_plan::{Action, Input, Plan, Route, StepId};
 use highwater_start::beginning::Beginning;
 use highwater_start::custom_state::{check_divisible, is_partitioned_custom};
+use highwater_start::lowered_watermarks::prunes_by_watermark;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -69,17 +71,25 @@ pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<
         report(0, 0);
     }
     for (id, step) in plan.steps.iter().enumerate() {
-        if let Some((manifest, entry)) = beginning.manifest.as_ref().zip(beginning.state_of(&step.name))
-            && let Some(migration) = with_stored_key(step, entry, beginning.migrations.get(&step.name).cloned())
-            && let Some(state) = saved.remove(&id)
-        {
-            if local.worker == 0 && local.takes_checkpoints() {
-                info!(step = step.name, "migrating state to a new layout");
-            }
-            let stored = StoredState::new(&checkpoints.store, manifest, &entry.name);
-            read_migrated(local, id, &stored, &migration, &mut |delta| state.restore(delta)).map_err(within(id))?;
-            state.finish_migration(entry.watermark).map_err(within(id))?;
+        let Some((manifest, entry)) = beginning.manifest.as_ref().zip(beginning.state_of(&step.name)) else { continue };
+        let migration = with_stored_key(step, entry, beginning.migrations.get(&step.name).cloned());
+        let former = beginning.former_watermarks.get(&step.name).filter(|_| prunes_by_watermark(plan, id));
+        let is_rewritten = migration.is_some() || former.is_some();
+        let Some(state) = is_rewritten.then(|| saved.remove(&id)).flatten() else { continue };
+        if migration.is_some() && local.worker == 0 && local.takes_checkpoints() {
+            info!(step = step.name, "migrating state to a new layout");
         }
+
+        let stored = StoredState::new(&checkpoints.store, manifest, &entry.name);
+        let restore = &mut |delta| state.restore(delta);
+        if let Some(former) = former {
+            let is_single = migration.is_none() && step.inputs.iter().all(|input| input.route == Route::Single);
+            let stored = stored.on_single_worker(is_single);
+            read_folded(local, id, &stored, migration.as_ref(), *former, restore).map_err(within(id))?;
+        } else if let Some(migration) = &migration {
+            read_migrated(local, id, &stored, migration, local.groups(), restore).map_err(within(id))?;
+        }
+        state.finish_migration(entry.watermark).map_err(within(id))?;
     }
     saved.iter_mut().try_for_each(|(id, state)| state.open_runs(checkpoints).map_err(within(*id)))?;
     let mut steps = BTreeSet::new();

@@ -9,8 +9,8 @@ use highwater_checkpoint::object::{self, ObjectRef};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::{Store, chunks_within};
 use highwater_core::error::Result;
-use highwater_core::state::Delta;
 use highwater_core::state::records::{Combine, TokenRange};
+use highwater_core::state::{Delta, Table};
 use std::ops::Range;
 
 /// Bounds for the size of the objects that a worker fetches together.
@@ -25,12 +25,26 @@ pub(crate) struct StoredState<'a> {
     store: &'a Store,
     manifest: &'a Manifest,
     name: &'a str,
+    /// True if all of it is on worker 0, whatever keys its tables have.
+    is_single: bool,
 }
 
 impl<'a> StoredState<'a> {
     /// The state that is called `name` in `manifest`.
     pub(crate) fn new(store: &'a Store, manifest: &'a Manifest, name: &'a str) -> Self {
-        StoredState { store, manifest, name }
+        StoredState { store, manifest, name, is_single: false }
+    }
+
+    /// Sets whether its step runs on worker 0 alone.
+    pub(super) fn on_single_worker(self, is_single: bool) -> Self {
+        StoredState { is_single, ..self }
+    }
+
+    /// Removes the key of `table`, if the state is not partitioned by it.
+    pub(super) fn forget_unused_key(&self, table: &mut Table) {
+        if self.is_single {
+            table.keys.clear();
+        }
     }
 
     /// The size of its tables in the store, in bytes.
@@ -79,7 +93,8 @@ impl<'a> StoredState<'a> {
 
     fn decode_object(&self, object: &ObjectRef, bytes: Bytes, visible: &[Range<usize>]) -> Result<Delta> {
         let mut tables = Delta::new();
-        for (_, table) in object::decode_states(self.store, object, &bytes, &|state| state == self.name)? {
+        for (_, mut table) in object::decode_states(self.store, object, &bytes, &|state| state == self.name)? {
+            self.forget_unused_key(&mut table);
             for groups in visible {
                 tables.push(table.share(groups)?);
             }

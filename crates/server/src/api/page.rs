@@ -48,6 +48,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "pipeline.js",
     "pipelines.js",
     "preview.js",
+    "repair.js",
     "route.js",
     "rows.js",
     "samples.js",

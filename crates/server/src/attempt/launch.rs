@@ -146,6 +146,7 @@ fn add_first_start(command: &mut Command, options: &FirstStart) {
     command.args(options.refill.iter().map(|table| format!("--refill={table}")));
     command.args(options.accept_gap.then_some("--accept-gap"));
     command.args(options.skip_refused.then_some("--skip-refused"));
+    command.args(options.repair_flags());
     command.args(options.take_over.then_some("--take-over"));
 }
 

@@ -16,6 +16,7 @@ pub(crate) enum Feature {
     Handover,
     PythonProject,
     Refill,
+    Repair,
     Standby,
     /// Only the nodes of the attempt need it, so no record is refused for it.
     SeveralProcessesPerNode,
@@ -29,6 +30,7 @@ impl Feature {
             Feature::Handover => ("a handover", "0.4.0"),
             Feature::PythonProject => ("a Python project", "0.4.0"),
             Feature::Refill => ("refilling a sink", "0.5.0"),
+            Feature::Repair => ("a repair", "0.5.0"),
             Feature::Standby => ("a standby", "0.4.0"),
             Feature::SeveralProcessesPerNode => ("running several processes on a node", "0.4.0"),
         }
@@ -111,6 +113,7 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         standby,
         restart: _,
         keeps,
+        repair: _,
     } = spec;
     let FirstStart {
         key: _,
@@ -122,12 +125,15 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         refill,
         accept_gap: _,
         skip_refused: _,
+        skip_record,
+        reset_watermark,
         take_over: _,
     } = first_start.clone().unwrap_or_default();
     let features = [
         autoscale.is_some().then_some(Feature::Autoscaling),
         standby.then_some(Feature::Standby),
         (!refill.is_empty()).then_some(Feature::Refill),
+        (!skip_record.is_empty() || !reset_watermark.is_empty()).then_some(Feature::Repair),
         keeps.is_some().then_some(Feature::Handover),
     ];
     features.into_iter().flatten().collect()

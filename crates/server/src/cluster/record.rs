@@ -516,6 +516,9 @@ pub struct Spec {
     /// The open attempt, if it already runs this deployment. It counts as an attempt of this desired state from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps: Option<u64>,
+    /// The repairs in words, if the request for this desired state has asked for some. `first_start` outlasts that request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<String>,
 }
 
 /// The bounds within which the workers of each process follow the load
@@ -602,6 +605,7 @@ impl Spec {
             rebalanced: false,
             restart: None,
             keeps: None,
+            repair: None,
             ..self.clone()
         }
     }
@@ -656,9 +660,31 @@ pub struct FirstStart {
     /// Committed records that a sink's target refuses for good may be left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_refused: bool,
+    /// The records to leave out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_record: Vec<String>,
+    /// The tables whose watermarks are lowered, each perhaps with a time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reset_watermark: Vec<String>,
     /// The pipeline may be taken over from another server.
     #[serde(default)]
     pub take_over: bool,
+}
+
+impl FirstStart {
+    /// The flags for its skipped records and reset watermarks.
+    pub(crate) fn repair_flags(&self) -> impl Iterator<Item = String> {
+        let skips = self.skip_record.iter().map(|record| format!("--skip-record={record}"));
+        skips.chain(self.reset_watermark.iter().map(|table| format!("--reset-watermark={table}")))
+    }
+
+    /// Its repairs in words; none if it has none.
+    pub(crate) fn describe_repairs(&self) -> Option<String> {
+        let skips = self.skip_record.iter().map(|record| format!("skip record {record}"));
+        let resets = self.reset_watermark.iter().map(|table| format!("reset the watermark of {table}"));
+        let refills = self.refill.iter().map(|table| format!("refill {table}"));
+        skips.chain(resets).chain(refills).reduce(|all, next| format!("{all}, {next}"))
+    }
 }
 
 /// A request that its sender may repeat, because it got no response.

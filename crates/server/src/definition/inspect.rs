@@ -200,11 +200,12 @@ impl Server {
             is_running.then_some("--stops-first"),
             savepoint.as_deref(),
         ];
+        let repairs = Vec::from_iter(options.repair_flags());
         let refills = Vec::from_iter(options.refill.iter().map(|table| format!("--refill={table}")));
         let arguments = ["compare", "--default-store", &self.places.store]
             .into_iter()
             .chain(switches.into_iter().flatten())
-            .chain(refills.iter().map(String::as_str));
+            .chain(refills.iter().chain(&repairs).map(String::as_str));
         self.ask_child(draft, &Job { broker, ..Job::planning(&arguments.collect::<Vec<_>>()) })
     }
 

@@ -7,6 +7,7 @@ use crate::node::Server;
 use crate::problem::Problem;
 use highwater_checkpoint::store::nonce;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_start::repairs::Repairs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -106,6 +107,12 @@ pub struct StartOptions {
     /// Records that a checkpoint has kept for a sink, and that its target refuses for good, may be left out
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_refused: bool,
+    /// Records to skip, named as in their errors
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_record: Vec<String>,
+    /// Tables whose watermarks are lowered: `clicks`, or with the new watermark `clicks@2026-03-01T12:00:00Z`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reset_watermark: Vec<String>,
     /// The pipeline may be taken over from another server
     #[serde(default)]
     pub take_over: bool,
@@ -178,8 +185,11 @@ impl StartOptions {
             refill,
             accept_gap,
             skip_refused,
+            skip_record,
+            reset_watermark,
             take_over,
         } = self.clone();
+        Repairs::parse(&skip_record, &reset_watermark)?;
         if from_savepoint.is_some() && reprocess.is_some() {
             return Err(Error::invalid("a pipeline can start from a savepoint or read its input again, but not both"));
         }
@@ -201,6 +211,8 @@ impl StartOptions {
             refill,
             accept_gap,
             skip_refused,
+            skip_record,
+            reset_watermark,
             take_over,
         }))
     }

@@ -12,6 +12,7 @@ use crate::model::outputs::{Effect, OutdatedOutput, OutputEffect, OutputKind};
 use crate::problem::Problem;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
+use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Caption, Plan, StepId, upstream};
 use highwater_start::Start;
@@ -54,6 +55,9 @@ pub struct DryRun {
     /// The reason, if a running pipeline would be restarted instead
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_reason: Option<String>,
+    /// The records that would be skipped and the watermarks that would be lowered, each in a sentence
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repairs: Vec<String>,
     /// The questions that only the start itself will ask
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked: Vec<String>,
@@ -64,9 +68,14 @@ pub struct DryRun {
 impl DryRun {
     /// Describes the `start` that was prepared for `plan`.
     pub fn new(plan: &Plan, start: Start) -> DryRun {
+        let repairs = Vec::from_iter(start.repairs.iter().flatten().cloned());
+        let late_repair = start.repairs.iter().find_map(|repair| repair.clone().err());
+        let repair_effects = start.repair_effects.clone();
         let Start { checkpoint, mut decision, refusal, late_refusal, obstacle, target_warnings, unchecked, .. } = start;
         let name = plan.settings.name.clone();
-        let Some(manifest) = &checkpoint else { return DryRun { name, ..DryRun::default() } };
+        let Some(manifest) = &checkpoint else {
+            return DryRun { name, repairs, refusal: refusal.as_ref().map(Problem::of), ..DryRun::default() };
+        };
         decision.outdated.extend(target_warnings);
 
         let matches = &decision.matches;
@@ -93,7 +102,10 @@ impl DryRun {
             checkpoint: Some(manifest.epoch),
             effects: plan
                 .outputs()
-                .filter_map(|id| effect_on(id, &lineages[&id].rows, plan, manifest, &decision))
+                .filter_map(|id| {
+                    let effect = effect_on(id, &lineages[&id].rows, plan, manifest, &decision)?;
+                    Some(with_warning(effect, repair_effects.get(&id)))
+                })
                 .chain(removed_outputs(plan, manifest))
                 .collect(),
             outdated_outputs: decision.inexact.iter().map(OutdatedOutput::from).collect(),
@@ -105,9 +117,25 @@ impl DryRun {
             handover: false,
             restart_reason: obstacle,
             unchecked: unchecked.into_iter().map(str::to_owned).collect(),
-            refusal: refusal.or(late_refusal).as_ref().map(Problem::of),
+            repairs,
+            refusal: refusal.or(late_refusal).or(late_repair).as_ref().map(Problem::of),
             dropped: decision.dropped,
         }
+    }
+
+    /// Says in sentences what the repairs of the start do, among them the refills of the sinks `refilled`.
+    ///
+    /// # Errors
+    /// The refusal of the start.
+    pub fn effects_of_repairs(self, refilled: &[String]) -> Result<Vec<String>> {
+        self.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()))?;
+        let mut sentences = self.repairs;
+        for OutputEffect { name, kind, notes, warning, .. } in self.effects {
+            let label = if kind == OutputKind::View { "view" } else { "table" };
+            let texts = if refilled.contains(&name) { notes } else { Vec::from_iter(warning) };
+            sentences.extend(texts.iter().map(|text| format!("{label} \"{name}\" {text}")));
+        }
+        Ok(sentences)
     }
 
     /// The effect if all state is rebuilt from the input.
@@ -165,6 +193,14 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
     }
     let warning = decision.outdated.get(&id).filter(|_| matches!(effect, Effect::New | Effect::Recomputed)).cloned();
     Some(OutputEffect { name: name.clone(), kind, effect, notes, warning })
+}
+
+/// Adds the effect of a lowered watermark on `output`, if it has one.
+fn with_warning(mut output: OutputEffect, warning: Option<&String>) -> OutputEffect {
+    let Some(warning) = warning else { return output };
+    output.notes.push(warning.clone());
+    output.warning = Some(output.warning.map_or_else(|| warning.clone(), |other| format!("{other}; it {warning}")));
+    output
 }
 
 /// The views and sinks that `manifest` has and `plan` lacks.

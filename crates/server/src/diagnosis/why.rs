@@ -80,7 +80,9 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
             let hint = summary.error.as_ref().and_then(|error| error.help.clone());
             let hint = hint.unwrap_or_else(|| "fix the cause".to_owned());
             let cause = Cause::new(Reason::Failed, format!("it has failed: {}", detail()));
-            Some(cause.help(format!("{hint}; then `highwater start {name}`")))
+            // A repair starts the pipeline by itself.
+            let has_repair = hint.contains("`highwater repair ");
+            Some(cause.help(if has_repair { hint } else { format!("{hint}; then `highwater start {name}`") }))
         }
         Status::Stopped => {
             let cause = Cause::new(Reason::Stopped, "somebody has stopped it".to_owned());
@@ -209,7 +211,7 @@ impl Analyzer<'_> {
         };
         causes.extend(stalled.or_else(|| self.unread().filter(|_| !is_paused)));
         causes.extend(unlisted.filter(|_| !causes.iter().any(|cause| cause.cause == Reason::UnreadableSplit)));
-        causes.extend(self.dropped());
+        causes.extend(self.dropped(name));
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.falls_behind().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.other_copies());

@@ -53,5 +53,6 @@ fn change_of(spec: &Spec) -> String {
         DesiredStatus::Drained => "drain".to_owned(),
         DesiredStatus::Deleted => "remove".to_owned(),
     };
+    let change = spec.repair.iter().fold(change, |change, repair| format!("{change}, with a repair: {repair}"));
     spec.savepoint.iter().fold(change, |change, name| format!("{change} with savepoint {name}"))
 }

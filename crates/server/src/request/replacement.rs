@@ -37,6 +37,7 @@ impl Server {
         let mut spec =
             Spec { first_start, autoscale, standby, ..Spec::running(Deployment { version, workers, processes }) };
         let is_same = before.is_some_and(|before| before.persistent() == spec);
+        spec.repair = accepted.first_start.as_ref().and_then(FirstStart::describe_repairs);
         spec.upgrade = known.and_then(|known| upgrade_options(known, &spec, checkpoint, !submission.no_savepoint));
         let Some((known, open)) = known.zip(known.and_then(Pipeline::open)) else { return Some(spec) };
         let course = state.course(known)?;
@@ -125,6 +126,8 @@ fn option_obstacle(options: &FirstStart) -> Option<&'static str> {
         (options.reprocess.is_some(), "it reads its input again"),
         (options.accept_gap, "it may skip input that is gone"),
         (options.skip_refused, "it may skip refused records"),
+        (!options.skip_record.is_empty(), "it skips a record"),
+        (!options.reset_watermark.is_empty(), "it resets a watermark"),
         (options.take_over, "it is taken over from another server"),
     ];
     obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))

@@ -8,7 +8,7 @@
 use super::child_process::Supervised;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::signals::Signals;
-use highwater_checkpoint::control::StopRequest;
+use highwater_checkpoint::control::{RequestedRepairs, StopRequest};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
@@ -25,7 +25,8 @@ use std::sync::Arc;
 use std::thread;
 
 /// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
-const FIRST_START_OPTIONS: [&str; 4] = ["--reprocess", "--from-savepoint", "--fall-back-to", "--refill"];
+const FIRST_START_OPTIONS: [&str; 6] =
+    ["--reprocess", "--from-savepoint", "--fall-back-to", "--refill", "--skip-record", "--reset-watermark"];
 /// Options without a value that only the first generation gets.
 const FIRST_START_FLAGS: [&str; 5] =
     ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute"];
@@ -123,7 +124,9 @@ fn skips_bad_rows(plan: &Plan, table: &str) -> bool {
 
 /// True if `highwater stop` has asked the newest generation to stop.
 fn is_asked_to_stop(store: &Store) -> bool {
-    Log::read(store).and_then(|log| StopRequest::find(store, log.generation())).is_ok_and(|request| request.is_some())
+    let Ok(generation) = Log::read(store).map(|log| log.generation()) else { return false };
+    StopRequest::find(store, generation).is_ok_and(|request| request.is_some())
+        && !RequestedRepairs::is_restart(store, generation)
 }
 
 /// The last committed checkpoint, if the log can be read.

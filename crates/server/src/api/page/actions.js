@@ -1,9 +1,10 @@
-// The buttons that start, stop, drain, restart and remove a pipeline, and take its savepoints.
+// The buttons that start, stop, drain, restart, repair and remove a pipeline, and take its savepoints.
 
 import { Controls } from "./advice.js";
 import { pipelinePath, problemOf, send } from "./api.js";
 import { Component, createRef, html } from "./dom.js";
 import { isActive, isRunning, Problem } from "./parts.js";
+import { RepairForm } from "./repair.js";
 import { focusOption, OptionFields, withOption } from "./start.js";
 
 const ACTIONS = [
@@ -18,12 +19,20 @@ const ACTIONS = [
   },
   { label: "Stop", method: "POST", path: "/stop", fits: (status) => isActive(status) && status !== "stopping" },
   { label: "Restart", method: "POST", path: "/restart", fits: (_, pipeline) => isRunning(pipeline) },
+  {
+    label: "Repair…",
+    method: "POST",
+    path: "/repairs",
+    fits: (status) => status !== "finished",
+    asks: true,
+    isRare: true,
+  },
   { label: "Savepoint…", method: "PUT", path: "/savepoints", fits: () => true, asks: true, isRare: true },
   { label: "Drain…", method: "POST", path: "/stop", fits: (status) => status === "running", asks: true, isRare: true },
   { label: "Remove", method: "DELETE", path: "", fits: () => true, asks: true },
 ];
 
-/** `handle` is a ref that gets this component, for `press` and `offer`. */
+/** `handle` is a ref that gets this component, for `press`, `offer` and `repair`. */
 export class Actions extends Component {
   dialog = createRef();
   state = { busy: false, problem: null, chosen: null, options: {} };
@@ -39,6 +48,12 @@ export class Actions extends Component {
   offer = (flag, value) => {
     this.press("Start with…");
     this.setState({ options: withOption(this.state.options, flag, value) }, () => focusOption(flag));
+  };
+
+  /** Shows the form of a repair, with `flag` set to `value`. */
+  repair = (flag, value) => {
+    this.press("Repair…");
+    this.setState({ options: withOption({}, flag, value) }, () => focusOption(flag));
   };
 
   show = () => this.dialog.current?.open || this.dialog.current?.showModal();
@@ -63,7 +78,7 @@ export class Actions extends Component {
   }
 
   /** The content of the dialog: a refusal, or the question that the chosen action has. */
-  question({ name, error }, { busy, problem, chosen, options }) {
+  question({ name, status, error }, { busy, problem, chosen, options }) {
     const close = () => this.dialog.current.close();
     if (problem)
       return html`<${Problem} problem=${problem} /><p class="choice"><button onClick=${close}>Close</button></p>`;
@@ -83,6 +98,17 @@ export class Actions extends Component {
           </p>
         </form>
       `;
+    }
+    if (chosen?.path === "/repairs") {
+      return html`<${RepairForm}
+        name=${name}
+        isActive=${isActive(status)}
+        options=${options}
+        busy=${busy}
+        change=${(options) => this.setState({ options })}
+        confirm=${() => this.act(chosen, options)}
+        cancel=${close}
+      />`;
     }
     if (chosen?.path === "/savepoints") {
       const save = (event) => {
@@ -139,7 +165,7 @@ export class Actions extends Component {
           `,
         )}
         <dialog ref=${this.dialog} aria-label=${problem ? "Refused" : `${chosen?.label} ${name}`} onClose=${() => this.setState({ chosen: null, problem: null, options: {} })}>
-          <${Controls.Provider} value=${isActive(status) ? {} : { option: this.offer }}>
+          <${Controls.Provider} value=${isActive(status) ? {} : { option: this.offer, repair: this.repair }}>
             ${(problem || chosen) && this.question(pipeline, this.state)}
           <//>
         </dialog>

@@ -8,6 +8,7 @@ import { OPTIONS } from "./start.js";
  * What the part of the page around an advice can do. A control whose function is missing is only named.
  *
  * - `option(flag, value)` sets an option of a start, and shows its field. It starts nothing.
+ * - `repair(flag, value)` shows the form of a repair, with that field filled in.
  * - `action(label)` does what the pipeline's button with that label does.
  * - `reveal(id)` moves the focus to a section or a field.
  */
@@ -20,9 +21,16 @@ const control = (label, use, ...given) =>
 
 const link = (label, ...path) => html`<a href=${address(path)}>${label}</a>`;
 
+/** `values` is the rest of the command line, which may repeat the flag and quote its values. */
+function repairControl({ repair }, flag, values) {
+  const value = values.replaceAll(` ${flag} `, ",").replaceAll("'", "");
+  return control(`${OPTIONS[flag].label} ${value}…`, repair, flag, value);
+}
+
 /** Commands without the program's name, each with its counterpart. `NAME` is a placeholder of the server, and no pipeline here. */
 const COMMANDS = [
   [/^start \S+$/, ({ action }) => control("Start", action, "Start")],
+  [/^repair \S+ (--skip-record|--reset-watermark|--refill) (.+)$/, repairControl],
   [/^stop \S+ --drain$/, ({ action }) => control("Drain…", action, "Drain…")],
   [/^stop( (?!NAME$)\S+)?$/, () => control("Stop")],
   [/^logs \S+$/, ({ reveal }) => control("Output", reveal, "output")],

@@ -22,7 +22,7 @@ const verdictRow = (verdict, subject, notes) =>
 
 /** The answer of `/dry-run`. */
 export function DryRun({ result, stale }) {
-  const { checkpoint, effects, outdated_outputs, new: added, dropped, refusal, unchecked = [], handover, restart_reason } = result;
+  const { checkpoint, effects, outdated_outputs, new: added, dropped, refusal, repairs = [], unchecked = [], handover, restart_reason } = result;
   // only with "Reprocess" is a step both dropped and new
   const lost = dropped.some((state) => added.includes(state)) ? ["all state"] : dropped;
   const rows = [
@@ -35,6 +35,7 @@ export function DryRun({ result, stale }) {
       <p class="soft">${checkpoint === null ? "There is no checkpoint: it begins without state." : `Compared with checkpoint ${checkpoint}.`}</p>
       ${refusal && html`<div class="why"><${Problem} problem=${refusal} /></div>`}
       ${rows.length > 0 && html`<${Table} kind="verdicts" heads=${{ Effect: "", "View or table": "", Details: "" }}>${rows}<//>`}
+      ${!refusal && repairs.map((repair) => html`<p>Note: ${repair}.</p>`)}
       ${!refusal && unchecked.map((question) => html`<p class="soft">Not checked: ${question}.</p>`)}
       ${!refusal && handover && html`<p>The pipeline would keep running until this version takes over.</p>`}
       ${!refusal && restart_reason && html`<p>The output would pause for a restart: ${restart_reason}.</p>`}

@@ -83,6 +83,7 @@ export class PipelinePage extends Component {
   /** What an advice can do here. A pipeline that runs gets other options or workers with a submission, so those lead to the editor. */
   controls = {
     action: (label) => this.actions.current.press(label),
+    repair: (flag, value) => this.actions.current.repair(flag, value),
     option: (flag, value) => {
       if (isActive(this.state.details.status)) location.hash = address(["new", this.props.name], { field: flag });
       else this.actions.current.offer(flag, value);

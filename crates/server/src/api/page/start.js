@@ -20,6 +20,18 @@ export const OPTIONS = {
     example: "their names, with commas between them",
     isList: true,
   },
+  "--skip-record": {
+    label: "Skip record",
+    about: "continue without these records, which loses them",
+    example: "as in its error: clicks:3fa29c1e:17",
+    isList: true,
+  },
+  "--reset-watermark": {
+    label: "Reset watermark",
+    about: "lower the watermark of these tables, so that windows open again",
+    example: "clicks, or clicks@2026-01-31T12:00:00Z",
+    isList: true,
+  },
   "--reprocess": {
     label: "Reprocess",
     about: "drop all state and read the input again",
@@ -40,9 +52,10 @@ export function withOption(options, flag, value) {
 /** Moves the focus to the field of `flag`. */
 export const focusOption = (flag) => document.querySelector(`input[name="${flag}"]`)?.focus();
 
-/** A field for each option. `change` gets all options whenever one changes. */
-export const OptionFields = ({ options, change }) =>
-  Object.entries(OPTIONS).map(([flag, { label, about, example }]) => {
+/** A field for each option, or for each of `flags`. `change` gets all options whenever one changes. */
+export const OptionFields = ({ options, change, flags = Object.keys(OPTIONS) }) =>
+  flags.map((flag) => {
+    const { label, about, example } = OPTIONS[flag];
     const value = options[nameOf(flag)];
     const set = ({ target }) => change(withOption(options, flag, example ? target.value : target.checked));
     const text = html`${label}<span class="soft">: ${about}</span>`;

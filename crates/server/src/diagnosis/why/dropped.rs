@@ -1,19 +1,52 @@
 //! Diagnoses dropped rows: late rows and bad records.
 
 use super::{Analyzer, Cause, Detail, Reason, is_partial, sum};
+use highwater_core::time::{Micros, format_micros};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::{StepFacts, WorkerFacts};
+use highwater_start::repairs::shell_word;
 
 /// Number of dropped rows that say nothing about a step which has taken most others.
 const FEW_ROWS: u64 = 10;
 
+/// The lead of a watermark over the clock from which it is more than the skew between two machines.
+const AHEAD: Micros = 10_000_000;
+
 const BAD_HELP: &str = "the pipeline's page in the web console shows such records, and why they were refused";
 
 impl Analyzer<'_> {
-    /// Sources that have bad records, and steps that have late rows.
-    pub(super) fn dropped(&self) -> Vec<Cause> {
-        let cause = |(id, step)| Some(self.drops_most(id, step).or_else(|| self.drops_some(id, step))?.step(id));
+    /// Sources that have bad records, and steps that have late rows, in pipeline `name`.
+    pub(super) fn dropped(&self, name: &str) -> Vec<Cause> {
+        let cause = |(id, step)| {
+            let cause = self.drops_most(id, step).or_else(|| self.drops_some(id, step))?.step(id);
+            let reset = self.advise_reset(id, step, name).filter(|_| cause.cause == Reason::LateRows);
+            Some(reset.into_iter().fold(cause, Cause::help))
+        };
         self.steps().filter_map(cause).collect()
+    }
+
+    /// The repair for step `id`, if its watermark is ahead of the clock. It names each table that has put it there.
+    fn advise_reset(&self, id: usize, step: &StepFacts, name: &str) -> Option<String> {
+        let is_ahead = |mark: Option<Micros>| {
+            mark.is_some_and(|mark| mark > self.0.at.saturating_add(AHEAD) && mark != Micros::MAX)
+        };
+        let mark = step.workers.iter().map(|worker| worker.watermark).find(|mark| is_ahead(*mark))??;
+        let has_split_ahead =
+            |source: usize| self.0.splits.iter().any(|split| split.source == source && is_ahead(split.watermark));
+        let sources = self.steps().filter(|(source, other)| {
+            other.role == Role::Source
+                && self.reads(id, *source)
+                && (has_split_ahead(*source) || other.workers.iter().any(|worker| is_ahead(worker.watermark)))
+        });
+        let flags: String =
+            sources.map(|(source, _)| format!(" --reset-watermark {}", shell_word(self.0.table(source)))).collect();
+        (!flags.is_empty()).then(|| {
+            format!(
+                "a row from the future has moved the watermark to {}; 'scan.watermark.max-future' refuses such rows; \
+                 `highwater repair {name}{flags}` takes it back, so that windows open again, but the dropped rows stay lost",
+                format_micros(mark)
+            )
+        })
     }
 
     /// A step that has dropped most of its latest rows, however long ago those came.
