@@ -191,8 +191,8 @@ fn read_lake(folder: &Path, options: &str, columns: &str) -> Option<Vec<String>>
     has_read.then(|| sorted(fs::read_to_string(folder.join("read.csv")).unwrap().lines().map(str::to_owned)))
 }
 
-/// Changes the key of a lake table, and then the size of its windows.
-fn check_lake(table: &str) {
+/// Changes the key of a lake table, and then the size of its windows. Returns the pipeline's folder.
+fn check_lake(table: &str) -> tempfile::TempDir {
     let options = format!("{table}, 'sink.rolling.interval' = '0 s', 'write.upsert.enabled' = 'true'");
     let totals = Totals::new("lake", options.clone());
     let read = |columns: &str| read_lake(totals.folder.path(), table, columns).unwrap_or_default();
@@ -215,8 +215,12 @@ fn check_lake(table: &str) {
         ));
         totals.refuses("", &["--refill totals"]);
         let closed = counts(|[second, ..]| (second < 540).then(|| (second / 60 / minutes * minutes).to_string()));
-        totals.run_until(flags, || read("m, n") == closed);
+        let mut run = totals.run(flags, None);
+        run.until(|_| read("m, n") == closed);
+        assert!(!run.log().contains("WARN"), "{}", run.log());
+        run.stop();
     }
+    totals.folder
 }
 
 #[test]
@@ -226,7 +230,16 @@ fn a_delta_table_is_replaced_in_one_commit() {
 
 #[test]
 fn an_iceberg_table_is_replaced_in_one_commit() {
-    check_lake(
+    let folder = check_lake(
         "'connector' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'lake', 'catalog-database' = 'shop', 'catalog-table' = 'totals'",
     );
+
+    let metadata = folder.path().join("lake/shop/totals/metadata");
+    let version = fs::read_to_string(metadata.join("version-hint.text")).unwrap();
+    let newest = fs::read(metadata.join(format!("v{}.metadata.json", version.trim()))).unwrap();
+    let table: serde_json::Value = serde_json::from_slice(&newest).unwrap();
+    let schemas = table["schemas"].as_array().unwrap();
+    let schema = schemas.iter().find(|schema| schema["schema-id"] == table["current-schema-id"]).unwrap();
+    let key = schema["fields"].as_array().unwrap().iter().find(|field| field["name"] == "m").unwrap();
+    assert_eq!(schema["identifier-field-ids"], serde_json::json!([key["id"]]));
 }

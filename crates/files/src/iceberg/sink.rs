@@ -323,11 +323,24 @@ impl TableLog<TableFile> for IcebergLog {
     }
 
     fn declare_key(&mut self) -> Result<()> {
-        if !self.metadata.schema().identifier_field_ids.is_empty() {
+        let has_key = |schema: &super::schema::Schema| !schema.identifier_field_ids.is_empty();
+        if has_key(self.metadata.schema()) || !self.metadata.schemas.iter().any(has_key) {
             return Ok(());
         }
+        // Identifier fields are required ones.
+        let key = self.layout.columns().of_key(&self.format.declared().primary_key)?.table;
+        for file in self.files()? {
+            self.read(&file, &key, &mut |rows| match rows.columns().iter().any(|column| column.null_count() > 0) {
+                true => Err(Error::data("a row has NULL in the PRIMARY KEY")),
+                false => Ok(()),
+            })?;
+        }
+
+        // Files in progress stay valid, although their key columns are optional.
         let metadata = self.format.alter(&self.table, Arc::clone(&self.metadata), &[SchemaChange::ChangeKey])?;
-        self.accept(metadata)
+        self.layout = Arc::new(self.format.layout_of(&self.table, &metadata)?);
+        self.metadata = metadata;
+        Ok(())
     }
 
     fn files(&mut self) -> Result<Vec<TableFile>> {

@@ -115,16 +115,8 @@ impl Columns {
     /// True if files with the `earlier` columns still have each declared value in its field, and no NULL that is now forbidden. `widens`
     /// says whether the table's readers accept narrower types.
     pub fn accepts_files_of(&self, earlier: &Columns, widens: bool) -> bool {
-        // a column that is declared NOT NULL has no NULL in any file, so it may become a required one
-        let as_written = |(field, values): (&FieldRef, &Values)| match values {
-            Values::Declared { schema, .. } if !schema.field(0).is_nullable() => {
-                Arc::new(field.as_ref().clone().with_nullable(false))
-            }
-            _ => Arc::clone(field),
-        };
-        let written = Vec::from_iter(earlier.table.fields().iter().zip(&earlier.values).map(as_written));
         self.binding.links.iter().zip(&earlier.binding.links).all(|(new, old)| has_same_ids(new, old))
-            && accepts_fields(self.table.fields(), &written, widens)
+            && accepts_fields(self.table.fields(), earlier.table.fields(), widens)
     }
 }
 
