@@ -34,6 +34,7 @@ pub mod markers;
 pub mod object;
 mod pack;
 pub mod pins;
+pub mod probation;
 pub mod repairs;
 pub mod reservations;
 pub mod savepoint;

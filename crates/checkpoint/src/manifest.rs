@@ -3,7 +3,7 @@
 use crate::legacy::digests::Digests;
 use crate::object::{ObjectRef, checked};
 use crate::seal::{checksum, seal, unseal};
-use crate::sink_keys::{KeptKeys, SinkKeys};
+use crate::sink_keys::{KeptKeys, RecentKeys, SinkKeys};
 use crate::spilled::SpilledState;
 use crate::store::Store;
 use highwater_connector::SplitStart;
@@ -80,6 +80,12 @@ pub struct Manifest {
     /// The keys that sinks have, by the names of their steps. A sink is missing if they are unknown.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sink_keys: BTreeMap<String, SinkKeys>,
+    /// For some other keyed sinks, the keys since their last edit.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub recent_keys: BTreeMap<String, RecentKeys>,
+    /// For the append-only sinks whose queries were edited, the rows since then.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub appended: BTreeMap<String, AppendedRows>,
     /// The choices with which the plan was made. None before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<highwater_plan::Choices>,
@@ -360,6 +366,17 @@ pub struct WaitingRows {
     pub rows: u64,
     /// The time at which the first of them has reached the sink.
     pub since: Micros,
+}
+
+/// The rows that an append-only sink has got from its present query. A rollback cannot remove them, and names them instead.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppendedRows {
+    /// The digest of the sink's rows.
+    pub query: String,
+    /// Their number, with the [waiting](Manifest::waiting) ones.
+    pub rows: u64,
+    /// The times of the first and the last checkpoint with such rows.
+    pub times: Option<(Micros, Micros)>,
 }
 
 /// Reference to a manifest.

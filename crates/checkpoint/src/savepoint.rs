@@ -174,12 +174,11 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .try_for_each(|name| unregister(store, log, name))
 }
 
-/// The name of the newest automatic savepoint that is older than checkpoint `epoch`, if it was taken recently.
-pub fn before_recent_change(log: &Log, epoch: Epoch) -> Option<&str> {
-    let (newest, _) = log.records().last()?;
-    let earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
-    let (number, name, ..) = earlier.last()?;
-    (newest - number <= RECENT_RECORDS).then_some(name)
+/// True if an automatic savepoint was taken recently, and before checkpoint `epoch`.
+pub fn follows_recent_change(log: &Log, epoch: Epoch) -> bool {
+    let newest = log.records().last().map_or(0, |(number, _)| *number);
+    let mut earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
+    earlier.any(|(number, ..)| newest - number <= RECENT_RECORDS)
 }
 
 /// The work that [`save_before_change`] may have left, in this generation or an earlier one.
@@ -321,6 +320,15 @@ pub fn open_savepoint(place: &str, store: &Store) -> Result<(Store, Manifest)> {
         return Err(missing());
     }
     savepoint_at(place).map_err(none)?.ok_or_else(missing)
+}
+
+/// The manifest of the savepoint `name` of `store`, with the paths that its objects have in that store.
+pub fn open_in_store(name: &str, store: &Store) -> Result<Manifest> {
+    let (folder, mut manifest) = open_savepoint(name, store)?;
+    if folder.location() != store.location() {
+        manifest.objects_mut().for_each(|object| object.path = format!("savepoints/{name}/{}", object.path));
+    }
+    Ok(manifest)
 }
 
 /// Opens the savepoint in the directory or at the URL `place`; none if there is no savepoint.

@@ -8,6 +8,21 @@ use serde::{Deserialize, Serialize};
 /// The time for which checkpoints keep the keys of a removed sink. Their objects also have other state, which must not stay for good.
 const KEPT_FOR: Micros = 7 * 24 * 3_600_000_000;
 
+/// The number of entries after which a worker gives up a log of [recent keys](RecentKeys).
+pub const RECENT_KEYS_MAX: u64 = 1 << 20;
+
+/// The name of the last table that a worker writes to such a log. The log is incomplete from then on.
+pub const LAST_RECENT_KEYS: &str = "last keys";
+
+/// The keys that a sink has got since its query was edited. They are logged for a rollback, if the sink's keys are too many to log them all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecentKeys {
+    /// The digest of the sink's rows before the edit.
+    pub replaced_query: String,
+    /// The log.
+    pub keys: SinkKeys,
+}
+
 /// The stored state whose keys are those of a sink. It can be read without the plan that wrote it: the last row of a key decides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SinkKeys {

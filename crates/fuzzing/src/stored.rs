@@ -221,6 +221,8 @@ fn some_manifest(object: &[u8]) -> Manifest {
         waiting: Vec::new(),
         lineages: Default::default(),
         sink_keys: Default::default(),
+        recent_keys: Default::default(),
+        appended: Default::default(),
         targets: Default::default(),
         choices: None,
         revision: None,

@@ -8,6 +8,7 @@
 
 pub(crate) mod exactly_once;
 pub(crate) mod groups;
+pub(crate) mod markers;
 pub(crate) mod publisher;
 pub(crate) mod refused_rows;
 mod row_check;

@@ -15,6 +15,7 @@ mod takeovers;
 use crate::checkpointing::sweeper::make_room;
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
+use crate::sink::markers::forget_published;
 use crate::sink::unpublished::publish_all;
 use crate::source::leftovers::Leftovers;
 use crate::source::reservations::record_reservations;
@@ -62,13 +63,18 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
     let generation = append_start(local, store, &mut log, &dry_run.beginning, &options.from).map_err(within)?;
     fail::point("begin.started")?;
     if options.save_first {
-        let restored = if let StartFrom::Savepoint(name) = &options.from { Some(name.as_str()) } else { None };
-        savepoint::save_before_change(store, &mut log, generation, restored).map_err(within)?;
+        let restored = if let StartFrom::Savepoint(name) = &options.from {
+            Some(name)
+        } else {
+            dry_run.decision.savepoint.as_ref()
+        };
+        savepoint::save_before_change(store, &mut log, generation, restored.map(String::as_str)).map_err(within)?;
     }
     let pins = pin_sinks(local, store, &log, generation, &options.from)?;
 
     let mut stored = Stored::read(store, &log, &options.from).map_err(within)?;
     import_savepoint(&mut stored, store, generation)?;
+    forget_published(local, &mut stored, &dry_run, log.incarnation().unwrap_or_default());
     let start = prepare(plan, stored, options, Purpose::Run(store, generation), context)?;
     start.accept(plan)?;
     start.report(plan);
@@ -98,7 +104,7 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     unpublished.map_or(Ok(()), publish)?;
 
     let resumption = match &mut beginning.manifest {
-        Some(manifest) => resume_sources(local, store, manifest, options.accept_gap, &decision.snapshots)?,
+        Some(manifest) => resume_sources(local, store, manifest, options.accept_gap, &decision)?,
         None => Resumption::default(),
     };
     beginning.absent =

@@ -6,6 +6,7 @@ pub mod handover;
 pub(crate) mod launch;
 pub(crate) mod log_relay;
 pub mod memory;
+mod probation;
 pub(crate) mod process;
 pub mod supervisor;
 

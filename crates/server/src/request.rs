@@ -3,6 +3,7 @@
 pub mod repair;
 mod replacement;
 
+use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use crate::cluster::state::{State, find_pipeline};
 use crate::definition::files::checksums;
@@ -98,7 +99,9 @@ impl Server {
 
     /// Checks the definition, the start options and the expected version of `submission`.
     fn accept(&self, name: Option<Name>, submission: &Submission) -> Result<Accepted> {
-        let first_start = submission.first_start.kept()?;
+        // A rollback has to work during a rolling upgrade, too. It then resumes from the latest checkpoint, and warns of what stays outdated.
+        let undo = submission.first_start.undo && self.state().node_without(Feature::Undo).is_none();
+        let first_start = StartOptions { undo, ..submission.first_start.clone() }.kept()?;
         let (name, definition, draft) = self.defined(name, submission)?;
         expect_version(&self.state(), &name, submission.replaces)?;
         expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
@@ -109,8 +112,11 @@ impl Server {
         let Accepted { name, definition, draft, first_start } = accepted;
         let state = self.state();
         let pending = state.pipelines.get(name).filter(|known| known.is_first_start(checkpoint));
-        let options =
-            first_start.clone().or_else(|| pending?.spec.as_ref()?.spec.first_start.clone()).unwrap_or_default();
+        let inherited = || {
+            let before = &pending?.spec.as_ref()?.spec;
+            Some(before.first_start.as_ref()?.inherited(pending?.definition(before.version)?.is_same(definition)))
+        };
+        let options = first_start.clone().or_else(inherited).unwrap_or_default();
         if checkpoint.is_none() && options.from_savepoint.is_none() {
             return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
         }

@@ -1,6 +1,6 @@
 //! The part of a [`Start`](crate::Start) that every worker needs: the state to restore, and the positions to resume.
 
-use crate::backfill::roles::{Backfill, KeyRecord};
+use crate::backfill::roles::{Backfill, KeyRecord, LogRole};
 use crate::backfill::sink_keys::KeyedSink;
 use crate::suspect::Skip;
 use highwater_checkpoint::decide::Match;
@@ -8,7 +8,7 @@ use highwater_checkpoint::feed::{ComparedStates, FollowerId};
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SplitState, StepState, Targets};
 use highwater_checkpoint::object::ObjectRef;
-use highwater_checkpoint::sink_keys::SinkKeys;
+use highwater_checkpoint::sink_keys::{RecentKeys, SinkKeys};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::state::Migration;
@@ -195,19 +195,28 @@ pub fn migrations(matches: &[Match]) -> BTreeMap<String, Migration> {
     kept.filter_map(|matched| Some((matched.step.clone(), matched.migration.clone()?))).collect()
 }
 
-/// The [`sink_keys`](highwater_checkpoint::manifest::Manifest::sink_keys) of a run's checkpoints.
-pub fn describe_sink_keys(plan: &Plan, beginning: &Beginning) -> BTreeMap<String, SinkKeys> {
-    let describe = |sink: KeyedSink| {
-        let keys = match beginning.key_record(&sink)? {
-            KeyRecord::Log(log) => sink.keys_in_log(&log.name),
-            KeyRecord::State => {
-                let (_, keys) = sink.keys_in_state()?;
-                SinkKeys { state: beginning.state_name(&keys.state).to_owned(), ..keys }
+/// The [`sink_keys`](Manifest::sink_keys) and the [`recent_keys`](Manifest::recent_keys) of a run's checkpoints.
+pub fn describe_sink_keys(
+    plan: &Plan,
+    beginning: &Beginning,
+) -> (BTreeMap<String, SinkKeys>, BTreeMap<String, RecentKeys>) {
+    let mut all = BTreeMap::new();
+    let mut recent = BTreeMap::new();
+    for sink in KeyedSink::all(plan) {
+        let step = plan.steps[sink.id].name.clone();
+        match beginning.key_record(&sink) {
+            Some(KeyRecord::Log(LogRole { name, replaced_query: Some(replaced_query), .. })) => {
+                recent.insert(step, RecentKeys { replaced_query, keys: sink.keys_in_log(&name) });
             }
-        };
-        Some((plan.steps[sink.id].name.clone(), keys))
-    };
-    KeyedSink::all(plan).filter_map(describe).collect()
+            Some(KeyRecord::Log(log)) => _ = all.insert(step, sink.keys_in_log(&log.name)),
+            Some(KeyRecord::State) => {
+                let Some((_, keys)) = sink.keys_in_state() else { continue };
+                all.insert(step, SinkKeys { state: beginning.state_name(&keys.state).to_owned(), ..keys });
+            }
+            None => {}
+        }
+    }
+    (all, recent)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use highwater_checkpoint::manifest::{Manifest, StoredTarget, Targets};
 use highwater_checkpoint::object::SectionKind;
 use highwater_connector::Delivery;
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
 use highwater_plan::{Plan, SinkStep, StepId, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -192,6 +193,21 @@ pub(crate) fn is_sink_of_mirror(plan: &Plan, step: &str) -> bool {
 pub(crate) fn has_unpublished(manifest: &Manifest, step: &str) -> bool {
     steps_with_records(manifest).any(|other| other == step)
         && !manifest.targets.present.get(step).is_some_and(|target| target.is_published)
+}
+
+/// For each shard of sink `step` that has records in `manifest` beyond its recorded progress, the first checkpoint with such records.
+pub(crate) fn first_unpublished(manifest: &Manifest, step: &str) -> BTreeMap<usize, Epoch> {
+    let progress = manifest.sinks.iter().find(|progress| progress.step == step);
+    let mut first = BTreeMap::new();
+    for object in &manifest.outputs {
+        let own = object.sections.iter().filter(|section| section.kind == SectionKind::Output && section.step == step);
+        for shard in own.filter_map(|section| section.table.parse::<usize>().ok()) {
+            if Some(object.epoch) > progress.and_then(|progress| *progress.shards.get(shard)?) {
+                first.entry(shard).and_modify(|first| *first = object.epoch.min(*first)).or_insert(object.epoch);
+            }
+        }
+    }
+    first
 }
 
 fn steps_with_records(manifest: &Manifest) -> impl Iterator<Item = &String> {

@@ -147,6 +147,11 @@ impl Comparison {
         self.changed_inputs.first().map_or(Ok(()), |changed| Err(changed.refusal(self.epoch).help(advice)))
     }
 
+    /// True if the plan gives up neither positions in an input nor unpublished records.
+    pub(crate) fn loses_only_state(&self) -> bool {
+        self.changed_inputs.is_empty() && self.losses.iter().all(|loss| loss.advice == Advice::MatchRetractions)
+    }
+
     /// True if step `id` of `plan` depends on a table that names another input than before.
     pub(crate) fn reads_other_input(&self, plan: &Plan, id: StepId) -> bool {
         self.changed_inputs.iter().any(|changed| {

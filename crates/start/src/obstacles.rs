@@ -19,6 +19,9 @@ pub fn obstacle(plan: &Plan, manifest: &Manifest, decision: &Decision) -> Option
     if plan.steps.iter().any(|step| step.action.concurrency().is_some()) {
         return Some("the calls of its asynchronous functions would be made twice".to_owned());
     }
+    if !decision.backfill.catch_up.first_segments.is_empty() {
+        return Some("it goes back to a savepoint".to_owned());
+    }
     let of_source = |(id, step): (StepId, &SourceStep)| {
         Some(format!("table \"{}\" {}", step.table, of_source(plan, id, step, manifest, decision)?))
     };
@@ -89,6 +92,9 @@ fn of_sink(plan: &Plan, id: StepId, step: &SinkStep, decision: &Decision) -> Opt
     }
     if backfill.replaces(id) {
         return Some("has the contents of its target replaced".to_owned());
+    }
+    if backfill.other_keys.contains_key(&id) {
+        return Some("loses the keys that the running version has written".to_owned());
     }
     let is_filled = is_filled(plan, id, decision);
     if matches!(key_record, Some(KeyRecord::Log(LogRole { copied: Some(_), .. })))

@@ -40,6 +40,8 @@ pub struct StartOptions {
     pub recompute: bool,
     /// The keyed sinks, by their names in SQL, whose targets are replaced by all rows of their queries.
     pub refill: BTreeSet<String>,
+    /// The definition has run before, and the views and sinks are to become what it would have made of all input. It needs [`StartFrom::Latest`].
+    pub undo: bool,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
     /// The records to skip and the watermarks to reset.

@@ -4,7 +4,7 @@
 //! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers
 //! ```
 
-use crate::backfill::{BackfillOptions, Decision, Refills, cannot_refill};
+use crate::backfill::{BackfillOptions, Decision, GoingBack, Refills, Requests, Undo, cannot_refill};
 use crate::beginning::{Beginning, migrations};
 use crate::captions::{describe_output, describe_step};
 use crate::changed_schemas::ChangedSchemas;
@@ -23,7 +23,7 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Plan, SinkStep, StepId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
 /// What a start is prepared for. That decides whom [`prepare`] asks.
@@ -202,11 +202,8 @@ impl Preparation<'_> {
         // A pipeline that has finished reads no source again.
         let is_finished = self.stored.has_ended && matches!(self.purpose, Purpose::DryRun);
         let options = BackfillOptions { from_now: self.options.from_now || is_finished, ..self.options.backfill() };
-        let shows_keyed_sinks = matches!(self.purpose, Purpose::Baseline);
+        let mut decision = self.decide(&mut manifest, options, is_finished)?;
         let schemas = &self.start.schemas;
-        let refills = Refills { asked: self.options.refill.clone(), copies: schemas.replaced.clone() };
-        let mut decision =
-            Decision::make(&manifest, plan, options, self.context, &schemas.resyncs, &refills, shows_keyed_sinks)?;
         let rewritten_later = plan.sources().filter(|(_, step)| schemas.rewritten_later.contains(&step.table));
         decision.backfill.rewritten_later = rewritten_later.map(|(id, _)| id).collect();
         self.start.decision = decision;
@@ -227,6 +224,39 @@ impl Preparation<'_> {
             self.restore(manifest);
         }
         Ok(())
+    }
+
+    /// Decides for the states and sinks. An undo enters the states that it takes from a savepoint into `manifest`.
+    fn decide(&self, manifest: &mut Manifest, options: BackfillOptions, is_finished: bool) -> Result<Decision> {
+        let shows_keyed_sinks = matches!(self.purpose, Purpose::Baseline);
+        let make = |manifest: &Manifest, going_back: GoingBack| {
+            let schemas = &self.start.schemas;
+            let refills = Refills { asked: self.options.refill.clone(), copies: schemas.replaced.clone() };
+            let requests = Requests { refills, shows_keyed_sinks, going_back };
+            Decision::make(manifest, self.plan, options, self.context, &schemas.resyncs, &requests)
+        };
+        let history = self.stored.history.as_ref().filter(|_| !is_finished && !manifest.predates_lineages());
+        let Some(history) = history else { return make(manifest, GoingBack::No) };
+
+        if !self.options.undo {
+            // The checkpoint of a follower or a diff need not be the newest one, although nothing is abandoned.
+            let is_start = matches!(self.purpose, Purpose::DryRun | Purpose::Run(..));
+            let abandoned = if is_start { history.abandoned_for(manifest)? } else { None };
+            let going_back = abandoned.as_ref().map(|abandoned| GoingBack::Restore { abandoned, history });
+            return make(manifest, going_back.unwrap_or_default());
+        }
+        // Each round leaves out at least one further source.
+        let mut excluded = BTreeSet::new();
+        loop {
+            let undo = Undo::new(manifest, self.plan, history, &excluded, self.context)?;
+            let has_stopped = self.stored.left_at_stop.is_some();
+            let decision = make(&undo.checkpoint, GoingBack::Undo { undo: &undo, newest: manifest, has_stopped })?;
+            if decision.conflicts.is_empty() {
+                *manifest = undo.checkpoint;
+                return Ok(decision);
+            }
+            excluded.extend(decision.conflicts);
+        }
     }
 
     /// Nothing is left to do for a pipeline whose input has ended, except to publish what it has committed.
@@ -264,6 +294,7 @@ impl Preparation<'_> {
         let plan = self.plan;
         let Start { decision, beginning, .. } = &mut self.start;
         decision.comparison.sinks.apply(&mut manifest, plan);
+        drop_outputs(&mut manifest, &decision.superseded.iter().map(|id| plan.steps[*id].name.clone()).collect());
         for (id, _) in plan.sinks().filter(|(id, _)| decision.backfill.replaces(*id)) {
             forget_delivery(&mut manifest, &plan.steps[id].name);
         }

@@ -1,8 +1,9 @@
 //! Chooses the checkpoint that a start restores, and collects what the pipeline's log knows beside it.
 //!
-//! A restart takes the newest checkpoint. So does `highwater rollback`, which only changes the definition, unless it is given a savepoint.
-//! [`StartFrom`] names such a savepoint, or an earlier checkpoint.
+//! A restart takes the newest checkpoint. So does `highwater rollback`, which goes back only for the steps that need it.
+//! [`StartFrom`] names a savepoint or an earlier checkpoint for all of them.
 
+use crate::backfill::History;
 use crate::beginning::skips;
 use crate::options::StartFrom;
 use crate::suspect::Skip;
@@ -10,6 +11,7 @@ use highwater_checkpoint::control::LeftBacklog;
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::markers;
+use highwater_checkpoint::object::SectionKind;
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
@@ -35,6 +37,7 @@ pub struct Stored {
     pub(crate) next_epoch: Epoch,
     /// The processing time of the last epoch of `checkpoint`.
     pub(crate) wall: Option<Micros>,
+    pub(crate) history: Option<History>,
     pub(crate) location: String,
     pub(crate) incarnation: String,
     pub(crate) skips: Vec<Skip>,
@@ -88,6 +91,7 @@ impl Stored {
         Ok(Stored {
             checkpoint,
             left_at_stop,
+            history: Some(History::new(store, log)),
             location: store.location().to_owned(),
             incarnation: log.incarnation().unwrap_or_default().to_owned(),
             skips: skips(log),
@@ -119,6 +123,17 @@ impl Stored {
             manifest.mark_published(left);
         }
         Ok(stored)
+    }
+
+    /// Removes the records that `shard` of the sink `step` has published, as its target's `marker` shows.
+    pub fn forget_published(&mut self, step: &str, shard: usize, marker: Epoch) {
+        let Some(manifest) = &mut self.checkpoint else { return };
+        let table = shard.to_string();
+        for object in manifest.outputs.iter_mut().filter(|object| object.epoch <= marker) {
+            object.sections.retain(|it| it.kind != SectionKind::Output || it.step != step || it.table != table);
+        }
+        manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
+        manifest.waiting.retain(|rows| rows.step != step || rows.shard as usize != shard || rows.epoch > marker);
     }
 
     /// Counts the records of the checkpoint as published, as they are once its run has stopped.

@@ -115,6 +115,9 @@ pub struct Arguments {
     /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
     #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     refill: Vec<String>,
+    /// This definition has run before: undo what the later ones have done to views and sinks
+    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["fall_back_to", "from_savepoint", "reprocess", "from_now"])]
+    undo: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -228,8 +231,8 @@ fn run_version(
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
         _ => None,
     };
-    let command =
-        skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, attempt.is_some());
+    let is_attempt = attempt.is_some();
+    let command = skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, is_attempt);
     let mut start_options = arguments.start_options(origin, attempt, connectors);
     start_options.repairs.command = Some(command);
     let own_store = store.as_ref().filter(|_| start_options.order.attempt.is_none());
@@ -289,7 +292,7 @@ fn run_version(
             tracing::warn!("{error}");
         }
     }
-    let record = |(version, store)| version::Recorder::start(version, store, running.control());
+    let record = |(version, store)| version::Recorder::start(version, store, running.control(), is_attempt);
     let recorder = version.zip(store.clone()).map(record).transpose()?;
     let probe = store.as_ref().map(fencing::start_probe).transpose()?.flatten();
     let over = Arc::new(AtomicBool::new(false));
@@ -346,6 +349,7 @@ impl Arguments {
             (self.from_now, "--from-now"),
             (self.recompute, "--recompute"),
             (!self.refill.is_empty(), "--refill"),
+            (self.undo, "--undo"),
             (self.accept_gap, "--accept-gap"),
             (self.skip_refused, "--skip-refused"),
             (!self.repairs.resets().is_empty(), "--reset-watermark"),
@@ -412,6 +416,7 @@ impl Arguments {
             from_now,
             recompute,
             refill: self.refill.iter().cloned().collect(),
+            undo: self.undo,
             skip_refused,
             repairs: self.repairs.repairs(),
             isolate,

@@ -30,6 +30,13 @@ pub(super) fn note_recomputed(effects: &[OutputEffect]) {
     }
 }
 
+/// Says what a start that goes back does to each view and sink.
+pub(super) fn note_effects(effects: &[OutputEffect]) {
+    if !effects.is_empty() {
+        print_wrapped(table_of(rows_by_output(effects)).trim_start_matches('\n'));
+    }
+}
+
 /// Says so if a submission with `--recompute` has had no effect on pipeline `name`. That flag does not look at the targets.
 pub(super) fn note_idle_recompute(name: &str, effects: &[OutputEffect]) {
     if !effects.is_empty() && effects.iter().all(|output| output.effect == Effect::Kept) {
@@ -56,15 +63,7 @@ pub(super) fn warn_of_outdated<'a>(pipelines: impl IntoIterator<Item = (&'a Stri
 pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
     let DryRun { name, checkpoint, effects, new, dropped, .. } = dry_run;
     let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
-    let verdict = |effect| match effect {
-        Effect::Kept => "kept",
-        Effect::New => "new",
-        Effect::Recomputed => "recomputed",
-        Effect::Outdated => "outdated",
-        Effect::Removed => "removed",
-    };
-    let mut rows: Vec<Row> =
-        effects.iter().map(|output| (verdict(output.effect), label(output), output.notes.clone())).collect();
+    let mut rows = rows_by_output(effects);
     if effects.is_empty() {
         rows = rows_by_step(dry_run);
     }
@@ -74,12 +73,7 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
     } else {
         rows.extend(dropped.iter().map(|state| ("dropped", state.clone(), Vec::new())));
     }
-    let width = rows.iter().map(|(verdict, ..)| verdict.len()).fold(8, usize::max);
-    let mut text = format!("{name}, compared with checkpoint {epoch}:");
-    for (verdict, subject, notes) in rows {
-        text += &format!("\n  {verdict:width$} {subject}");
-        text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
-    }
+    let mut text = format!("{name}, compared with checkpoint {epoch}:{}", table_of(rows));
     if dry_run.refusal.is_none() {
         text.extend(dry_run.repairs.iter().map(|repair| format!("\n{repair}")));
         text.extend(dry_run.unchecked.iter().map(|question| format!("\nnot checked: {question}")));
@@ -95,6 +89,28 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
 
 /// A verdict, its subject, and notes.
 type Row = (&'static str, String, Vec<String>);
+
+fn rows_by_output(effects: &[OutputEffect]) -> Vec<Row> {
+    let verdict = |effect| match effect {
+        Effect::Kept => "kept",
+        Effect::New => "new",
+        Effect::Recomputed => "recomputed",
+        Effect::Outdated => "outdated",
+        Effect::Removed => "removed",
+    };
+    effects.iter().map(|output| (verdict(output.effect), label(output), output.notes.clone())).collect()
+}
+
+/// The `rows` with aligned subjects. Each line begins with a line break.
+fn table_of(rows: Vec<Row>) -> String {
+    let width = rows.iter().map(|(verdict, ..)| verdict.len()).fold(8, usize::max);
+    let mut text = String::new();
+    for (verdict, subject, notes) in rows {
+        text += &format!("\n  {verdict:width$} {subject}");
+        text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
+    }
+    text
+}
 
 /// The rows for a server of 0.3.0 or earlier, which reports only steps.
 fn rows_by_step(DryRun { kept, new, pasts, outdated, .. }: &DryRun) -> Vec<Row> {

@@ -59,6 +59,9 @@ pub(super) struct FirstStartArguments {
     /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
     #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
     refill: Vec<String>,
+    /// This definition has run before: undo what the later ones have done to views and sinks
+    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_savepoint", "reprocess", "from_now"])]
+    undo: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -81,6 +84,7 @@ impl FirstStartArguments {
             from_now: self.from_now,
             recompute: self.recompute,
             refill: self.refill.clone(),
+            undo: self.undo,
             accept_gap: self.accept_gap,
             skip_refused: self.skip_refused,
             skip_record: self.repairs.records(),

@@ -6,7 +6,7 @@ use clap::Args;
 use highwater_checkpoint::savepoint::parse_automatic_name;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::definition::files::SentFile;
-use highwater_server::definition::submission::Submission;
+use highwater_server::definition::submission::{StartOptions, Submission};
 use highwater_server::model::view::{Details, Version};
 
 /// Arguments of `rollback`.
@@ -23,7 +23,7 @@ pub struct Arguments {
     server: ServerArguments,
 }
 
-/// Makes an earlier version the current one. It resumes from the newest checkpoint, like any submitted version.
+/// Makes an earlier version the current one, and undoes what the later ones have done, unless a flag chooses another way to start.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let name = arguments.name.as_str();
     let client = arguments.server.client()?.patient();
@@ -41,7 +41,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {wanted}"))
             .help(format!("`highwater describe {name}` lists its versions"))
     })?;
+    let chosen = arguments.deployment.first_start.options();
+    let undo = chosen.from_savepoint.is_none() && chosen.reprocess.is_none() && !chosen.from_now;
     let submission = Submission {
+        first_start: StartOptions { undo, ..StartOptions::default() },
         definition: client.text(&["pipelines", name, "definition"], &[("version", version.version.to_string())])?,
         file: version.file,
         folder: Some(version.folder),

@@ -1,7 +1,9 @@
 //! `highwater submit`: sends a definition with its files to a server, and may wait until it has a checkpoint.
 
 use super::client::{Client, ServerArguments};
-use super::effects::{dry_run_text, note_idle_recompute, note_recomputed, print_wrapped, warn_of_outdated};
+use super::effects::{
+    dry_run_text, note_effects, note_idle_recompute, note_recomputed, print_wrapped, warn_of_outdated,
+};
 use super::pipelines::{FirstStartArguments, headline};
 use super::project;
 use crate::cli::local::definition::{Definition, read};
@@ -26,8 +28,11 @@ use std::time::Duration;
 /// Interval at which `--wait` polls the pipeline.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time after the first checkpoint for which `--wait` waits for the sinks. A slow or unreachable target is no fault of the version.
+/// Time after the first checkpoint for which `--wait` waits for sinks that have no rows of the version yet.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The words with which servers of early releases refuse a submission that has files.
+const REFUSALS_OF_FILES: [&str; 2] = ["unknown field `files`", "at most 4 MiB"];
 
 /// Arguments of `submit`.
 #[derive(Debug, Args)]
@@ -82,7 +87,7 @@ fn parse_workers(text: &str) -> std::result::Result<Workers, &'static str> {
 /// The options with which a version replaces the running one.
 #[derive(Debug, Args)]
 pub struct Deployment {
-    /// Wait until this version has committed and written its first checkpoint, or has failed
+    /// Wait until this version has committed a checkpoint and its sinks have taken their first rows, or until it has failed
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     /// Timeout of --wait
@@ -149,8 +154,11 @@ pub fn deploy(
     local: &LocalFiles,
 ) -> Result<()> {
     let LocalFiles { project: project_files, missing } = local;
+    let options = arguments.first_start.options();
+    let undo = options.undo || submission.first_start.undo;
+    let goes_back = undo || options.from_savepoint.is_some();
     let submission = Submission {
-        first_start: arguments.first_start.options(),
+        first_start: StartOptions { undo, ..options },
         no_savepoint: arguments.no_savepoint,
         restart: arguments.restart,
         ..submission
@@ -176,7 +184,11 @@ pub fn deploy(
     if !missing.is_empty() {
         note_files_from_server(client, &summary, missing)?;
     }
-    note_recomputed(&summary.effects);
+    if goes_back {
+        note_effects(&summary.effects);
+    } else {
+        note_recomputed(&summary.effects);
+    }
     if arguments.first_start.options().recompute {
         note_idle_recompute(&summary.name, &summary.effects);
     }
@@ -248,7 +260,7 @@ fn prepare(client: &Client, Definition { file, set }: &Definition) -> Result<(Su
     Ok((submission, LocalFiles { project: paths.unwrap_or_default(), missing: parts.missing }))
 }
 
-/// Sends `submission`; again without its files if the server is too old to take them.
+/// Sends `submission`; again without its files, or without `undo`, if the server is too old for them.
 fn send<T: DeserializeOwned>(
     client: &Client,
     method: Method,
@@ -257,12 +269,19 @@ fn send<T: DeserializeOwned>(
     mut submission: Submission,
 ) -> Result<T> {
     match client.send_with(method.clone(), path, query, &submission) {
-        Err(error) if ["unknown field `files`", "at most 4 MiB"].iter().any(|refusal| says(&error, refusal)) => {
+        Err(error) if !submission.files.is_empty() && REFUSALS_OF_FILES.iter().any(|refusal| says(&error, refusal)) => {
             print_note(
                 "note: this server is older, and reads included files, functions and descriptors from its own disk",
             );
             submission.files.clear();
-            client.send_with(method, path, query, &submission)
+            send(client, method, path, query, submission)
+        }
+        Err(error) if submission.first_start.undo && says(&error, "unknown field `undo`") => {
+            print_wrapped(
+                "note: this server is older, so the version resumes from the latest checkpoint, and nothing is undone",
+            );
+            submission.first_start.undo = false;
+            send(client, method, path, query, submission)
         }
         response => response,
     }
@@ -282,10 +301,14 @@ fn handover_note(summary: &Summary) -> Option<String> {
     }
 }
 
-/// True if a sink may still refuse the rows of the first checkpoint, or the process does not answer and may have failed on them.
-fn awaits_first_publish(client: &Client, name: &str) -> bool {
-    let live = client.get::<Live>(&["pipelines", name, "live"]);
-    live.is_ok_and(|live| live.awaits_first_publish || live.steps.is_empty())
+/// The time until which `--wait` waits for the sinks of pipeline `name`, if they may still refuse the new version. It is the `timeout` while
+/// one has rows to prove itself with, and otherwise the `deadline`. A process that does not answer may have failed on them.
+fn end_of_wait_for_sinks(client: &Client, name: &str, deadline: Duration, timeout: Duration) -> Option<Duration> {
+    let live = client.get::<Live>(&["pipelines", name, "live"]).ok()?;
+    if live.awaits_first_rows {
+        return Some(timeout);
+    }
+    (live.awaits_first_publish || live.steps.is_empty()).then_some(deadline)
 }
 
 /// Waits until the `submitted` version has committed and published a checkpoint of its own, and returns the pipeline as it is then.
@@ -313,10 +336,9 @@ pub fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<S
         match (summary.status, &summary.error) {
             (Status::Running, _) if has_committed => {
                 let deadline = *publish_deadline.get_or_insert(timeout.min(clock.monotonic() + PUBLISH_TIMEOUT));
-                if !awaits_first_publish(client, name) {
-                    return Ok(summary);
-                }
-                if clock.monotonic() >= deadline {
+                let Some(end) = end_of_wait_for_sinks(client, name, deadline, timeout) else { return Ok(summary) };
+                // A slow or unreachable target is no fault of the version.
+                if clock.monotonic() >= end {
                     print_wrapped(&format!(
                         "note: a sink has not written the first checkpoint yet: `highwater why {name}` says what it waits for"
                     ));

@@ -71,6 +71,9 @@ pub struct CompareArguments {
     accept_gap: bool,
     #[command(flatten)]
     repairs: RepairFlags,
+    /// As for `run`
+    #[arg(long)]
+    undo: bool,
     /// The pipeline is running, and will be stopped before the change
     #[arg(long)]
     stops_first: bool,
@@ -168,15 +171,25 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     if arguments.stops_first && from == StartFrom::Latest {
         stored.assume_published();
     }
-    let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
+    let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, undo, .. } = *arguments;
     let refill = arguments.refill.iter().cloned().collect();
     let repairs = arguments.repairs.repairs();
-    let options =
-        StartOptions { from, from_now, recompute, refill, repairs, accept_gap, drop_state, ..StartOptions::default() };
+    let options = StartOptions {
+        from,
+        from_now,
+        recompute,
+        refill,
+        undo,
+        repairs,
+        accept_gap,
+        drop_state,
+        ..StartOptions::default()
+    };
     let context = Context {
         embedded_broker: std::env::var(BROKER_ENV).ok(),
         clock: Arc::new(SystemClock::default()),
-        workers: 1,
+        // An undo tells the shards of a sink apart if it has as many workers as the checkpoint, which a rollback has.
+        workers: stored.checkpoint.as_ref().filter(|_| undo).map_or(1, |manifest| manifest.workers as usize),
     };
     let start = prepare(&plan, stored, &options, highwater_start::Purpose::DryRun, &context)?;
     print_json(&DryRun::new(&plan, start))

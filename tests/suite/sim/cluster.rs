@@ -172,7 +172,7 @@ impl Server {
 
 fn ended(how: Outcome, restart: bool, pause_ms: u64) -> Ended {
     let error = None;
-    Ended { how, error, checkpoint: None, restart, pause_ms, restarts: Restarts::default() }
+    Ended { how, error, checkpoint: None, restart, pause_ms, restarts: Restarts::default(), is_undone: false }
 }
 
 impl World {

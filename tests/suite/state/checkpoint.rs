@@ -89,6 +89,8 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
         waiting: Vec::new(),
         lineages: Default::default(),
         sink_keys: Default::default(),
+        recent_keys: Default::default(),
+        appended: Default::default(),
         targets: Default::default(),
         choices: None,
         revision: None,

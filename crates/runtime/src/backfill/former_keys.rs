@@ -28,8 +28,16 @@ const PASSES_MAX: u64 = 64;
 
 /// The entries of this worker's key groups, at time 0, with the columns of `site`. Those of one key are in order.
 ///
+/// The keys of an `other` checkpoint than the restored one come at time 1, and all count as written, because the target may be at any point
+/// in between.
+///
 /// A follower's primary goes on writing keys, so it reads those of the last checkpoint, once its `orders` have told it to go live.
-pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys, site: Site) -> Rows<'_> {
+pub(crate) fn read_former_keys(
+    orders: Stream<'_, Epoch, Orders>,
+    keys: SinkKeys,
+    other: Option<Epoch>,
+    site: Site,
+) -> Rows<'_> {
     let scope = orders.scope();
     let mut builder = OperatorBuilder::new("former keys".into(), scope);
     let (mut output, stream) = OutputPort::new(&mut builder);
@@ -37,6 +45,7 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
     let mut poller = Poller::new(scope, builder.operator_info().address);
     builder.build(move |mut capabilities| {
         let mut unread = site.local.groups();
+        capabilities.iter_mut().for_each(|capability| capability.downgrade(&other.is_some().into()));
         move |frontiers| {
             orders.for_each(|_, _| {});
             let Some(mut capability) = capabilities.pop() else { return };
@@ -45,7 +54,7 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
             }
             site.local.mode.correction_time().iter().for_each(|time| capability.downgrade(time));
             let mut out = Output::default();
-            let read = site.attempt(|| read_next_groups(&keys, &mut unread, &site, &mut out));
+            let read = site.attempt(|| read_next_groups(&keys, other, &mut unread, &site, &mut out));
             output.send_rows(&capability, &mut out, &site.counters);
             if read.is_some() && !unread.is_empty() {
                 capabilities.push(capability);
@@ -57,9 +66,16 @@ pub(crate) fn read_former_keys(orders: Stream<'_, Epoch, Orders>, keys: SinkKeys
 }
 
 /// Reads as many of the `unread` key groups as the memory budget allows.
-fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out: &mut Output) -> Result<()> {
+fn read_next_groups(
+    keys: &SinkKeys,
+    other: Option<Epoch>,
+    unread: &mut Range<usize>,
+    site: &Site,
+    out: &mut Output,
+) -> Result<()> {
     let local = &site.local;
-    let (Some(checkpoints), Some(manifest)) = (local.mode.restores_from(), local.mode.former_checkpoint()) else {
+    let manifest = other.map_or(local.mode.former_checkpoint(), |epoch| local.backfill().other_checkpoints.get(&epoch));
+    let Some((checkpoints, manifest)) = local.mode.restores_from().zip(manifest) else {
         return Err(Error::internal("the checkpoint with the former keys is missing"));
     };
     let manifest = manifest.with_state_of(keys)?;
@@ -70,7 +86,7 @@ fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out
     unread.start = groups.end;
     stored.read(&groups, Combine::Replace, &mut |delta| {
         for table in delta.iter().filter(|table| table.name != upsert::UNTRACKED) {
-            let entries = entries_of(table, keys, &site.input)?;
+            let entries = entries_of(table, keys, other.is_some(), &site.input)?;
             for start in (0..entries.num_rows()).step_by(BATCH_ROWS) {
                 out.push(entries.slice(start, BATCH_ROWS.min(entries.num_rows() - start)));
             }
@@ -80,7 +96,7 @@ fn read_next_groups(keys: &SinkKeys, unread: &mut Range<usize>, site: &Site, out
 }
 
 /// The entries for the rows of `table`, with the types of `schema`. A key that a cast would alter is left out: it would name another row.
-fn entries_of(table: &Table, keys: &SinkKeys, schema: &SchemaRef) -> Result<Batch> {
+fn entries_of(table: &Table, keys: &SinkKeys, are_all_written: bool, schema: &SchemaRef) -> Result<Batch> {
     let count = table.rows.num_rows();
     let column_at = |index: Option<&usize>| {
         let column = index.and_then(|index| table.rows.columns().get(*index));
@@ -99,6 +115,7 @@ fn entries_of(table: &Table, keys: &SinkKeys, schema: &SchemaRef) -> Result<Batc
         columns.push(converted);
     }
     let weights = match &keys.count_column {
+        _ if are_all_written => Int64Array::from_value(1, count),
         None => Int64Array::from_value(if table.name == upsert::DELETED { -1 } else { 1 }, count),
         Some(index) => {
             let counts = cast(column_at(Some(index))?, &DataType::Int64).map_err(from_arrow)?;

@@ -138,7 +138,9 @@ impl LastChanges {
             }
         }
         // a key that came and went during the backfill was never written, and may be another writer's
-        let knows_keys = self.site.local.backfill().corrected.contains_key(&self.site.id);
+        let backfill = self.site.local.backfill();
+        let knows_keys =
+            backfill.corrected.contains_key(&self.site.id) && !backfill.catch_up.keyed_sinks.contains(&self.site.id);
         let is_emitted = |key: &u128, event: i64| match self.pass {
             Pass::Deletions => event != Event::Write as i64 && (!knows_keys || former.get(key) == Some(&true)),
             Pass::Writes => event == Event::Write as i64,

@@ -1,5 +1,6 @@
 //! The operator that reads a source again, from where the pipeline began to the positions of its checkpoint.
 //!
+//! A rollback may begin at an earlier checkpoint instead, and divides the past into [segments](highwater_start::backfill::roles::CatchUp).
 //! Each worker ends its epochs itself, by their bytes. No watermark is ahead of the checkpoint's, so no window closes that is open there.
 
 use crate::context::local::Local;
@@ -71,7 +72,7 @@ pub fn reread<'scope>(
                 Ok(batches) => batches,
                 Err(error) => {
                     counters.failed();
-                    local.control.fail(error.within(format!("{name}, read again for new steps")));
+                    local.control.fail(error.within(format!("{name}, read again")));
                     return held.clear();
                 }
             };
@@ -88,16 +89,20 @@ pub fn reread<'scope>(
             let is_done = reader.unread().next().is_none();
             let is_full = reader.bytes >= local.plan.settings.inflight_bytes / 2
                 || footprint >= local.budget.epoch_bytes().max(EPOCH_BYTES_MIN);
-            if is_done || (is_full && reader.epoch + 1 < times.end) {
+            let mut has_more = !is_done;
+            if is_done || (is_full && reader.epoch + 1 < reader.segment_times().end) {
                 footprint = 0;
                 let report = reader.close();
+                has_more = has_more || reader.begin_next_segment();
                 let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
                 reports.send(&held[1], [Vec::from_iter(copies)]);
                 held.iter_mut().for_each(|capability| capability.downgrade(&reader.epoch));
             }
-            if is_done {
+            if !has_more {
                 reader.finish();
                 held.clear();
+            } else if is_done {
+                poller.poll_now();
             }
         }
     });
@@ -134,6 +139,7 @@ struct Rereader {
     step: SourceStep,
     row_builder: RowBuilder,
     splits: Vec<Reading>,
+    segment: usize,
     epoch: Epoch,
     /// Bytes that were read in the open epoch.
     bytes: usize,
@@ -146,6 +152,7 @@ struct Reading {
     past: PastSplit,
     /// `None` before its turn, and once it is done.
     split: Option<Box<dyn Split>>,
+    /// True once it has reached the end of the segment.
     is_done: bool,
     /// The size of its batches: one row, once a batch has reached beyond the end.
     rows_max: usize,
@@ -154,16 +161,30 @@ struct Reading {
     empty_since: Option<Duration>,
 }
 
+impl Reading {
+    /// Closes the split. It is opened again at `position`, which has this `cursor`.
+    fn close_at(&mut self, position: u64, cursor: Option<&str>) {
+        self.past.start.position = Some(position);
+        cursor.iter().for_each(|cursor| self.past.start.set_cursor(cursor));
+        self.split = None;
+    }
+}
+
+/// True if `past` has no rows before the end of `segment`.
+fn has_reached_end(past: &PastSplit, segment: usize) -> bool {
+    past.start.position.unwrap_or(0) >= past.end_of(segment).position
+}
+
 impl Rereader {
     fn new(id: StepId, step: &SourceStep, epoch: Epoch, local: &Local) -> Self {
-        let assignment = Assignment::new(&local.plan, local.context.workers, |source, _| {
-            local.backfill().rereads.get(&source).map_or(0, Vec::len)
-        });
+        // A split goes to the worker that has read it before, so that its rows reach the same shard of a sink.
+        let count_splits = |_, step: &SourceStep| local.beginning().splits_of(&step.table).len();
+        let assignment = Assignment::new(&local.plan, local.context.workers, count_splits);
         let is_own = |past: &&PastSplit| assignment.worker_of(id, past.number) == local.worker;
         let reading = |past: &PastSplit| Reading {
             past: past.clone(),
             split: None,
-            is_done: past.start.position.is_some_and(|position| position >= past.end),
+            is_done: has_reached_end(past, 0),
             rows_max: BATCH_ROWS,
             watermark: Watermark::NONE,
             rows_in_epoch: 0,
@@ -172,7 +193,36 @@ impl Rereader {
         let splits = local.backfill().rereads[&id].iter().filter(is_own).map(reading).collect();
         let step = step.clone();
         let (row_builder, wall) = (row_builder_of(id, &step, local), local.context.clock.wall());
-        Rereader { id, step, row_builder, splits, epoch, bytes: 0, bad_records: 0, wall, local: local.clone() }
+        Rereader {
+            id,
+            step,
+            row_builder,
+            splits,
+            segment: 0,
+            epoch,
+            bytes: 0,
+            bad_records: 0,
+            wall,
+            local: local.clone(),
+        }
+    }
+
+    fn segment_times(&self) -> Range<Epoch> {
+        self.local.backfill().segment_times(self.local.first_epoch(), self.segment)
+    }
+
+    /// Goes on to the next segment and its first epoch. Returns false if there is none.
+    fn begin_next_segment(&mut self) -> bool {
+        if self.segment == self.local.backfill().catch_up.stops {
+            return false;
+        }
+        self.segment += 1;
+        self.epoch = self.segment_times().start;
+        for reading in &mut self.splits {
+            reading.is_done = has_reached_end(&reading.past, self.segment);
+            reading.rows_max = BATCH_ROWS;
+        }
+        true
     }
 
     fn unread(&self) -> impl Iterator<Item = usize> {
@@ -214,7 +264,8 @@ impl Rereader {
             return Ok(());
         }
         let pasts = turns.iter().map(|turn| &self.splits[*turn].past);
-        let (starts, ends): (Vec<SplitStart>, Vec<u64>) = pasts.map(|past| (past.start.clone(), past.end)).unzip();
+        let (starts, ends): (Vec<SplitStart>, Vec<u64>) =
+            pasts.map(|past| (past.start.clone(), past.end_of(self.segment).position)).unzip();
         for (turn, split) in turns.iter().zip(self.step.source.reopen(&starts, &ends, &self.local.context)?) {
             self.splits[*turn].split = Some(split);
         }
@@ -226,18 +277,19 @@ impl Rereader {
         let mark = self.row_builder.mark_for_deletions(self.splits[..=turn].iter().map(|reading| reading.watermark));
         let reading = &mut self.splits[turn];
         let Some(split) = reading.split.as_mut() else { return Ok(None) };
-        let (position, cursor, end) = (split.position(), split.cursor(), reading.past.end);
+        let (position, cursor, end) = (split.position(), split.cursor(), reading.past.end_of(self.segment).position);
         // a position counts rows, bytes or offsets, so a row takes at least one
         let rows_max = end.saturating_sub(position).min(reading.rows_max as u64) as usize;
         let (rows, bytes) = match if rows_max == 0 { Polled::Ended } else { split.poll(rows_max)? } {
             Polled::Rows { rows, bytes } if split.position() <= end => (rows, bytes),
             Polled::Rows { .. } if rows_max > 1 => {
-                (reading.past.start.position, reading.rows_max, reading.split) = (Some(position), 1, None);
-                cursor.iter().for_each(|cursor| reading.past.start.set_cursor(cursor));
+                reading.rows_max = 1;
+                reading.close_at(position, cursor.as_deref());
                 return Ok(None);
             }
             Polled::Rows { .. } | Polled::Ended => {
-                (reading.is_done, reading.split) = (true, None);
+                reading.is_done = true;
+                reading.close_at(position, cursor.as_deref());
                 return Ok(None);
             }
             Polled::Pending => {
@@ -274,15 +326,16 @@ impl Rereader {
 
     /// Ends the open epoch.
     fn close(&mut self) -> Report {
-        let report = |reading: &mut Reading| SplitReport {
-            split: reading.past.number,
-            position: 0,
-            rows: std::mem::take(&mut reading.rows_in_epoch),
-            watermark: match reading.is_done {
-                true => reading.past.watermark,
-                false => reading.watermark.min(reading.past.watermark),
-            },
-            idle: false,
+        let segment = self.segment;
+        let report = |reading: &mut Reading| {
+            let last = reading.past.end_of(segment).watermark;
+            SplitReport {
+                split: reading.past.number,
+                position: 0,
+                rows: std::mem::take(&mut reading.rows_in_epoch),
+                watermark: if reading.is_done { last } else { reading.watermark.min(last) },
+                idle: false,
+            }
         };
         (self.epoch, self.bytes) = (self.epoch + 1, 0);
         Report {

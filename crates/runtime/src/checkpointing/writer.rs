@@ -26,6 +26,7 @@ use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
+use highwater_connector::Delivery;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::fail;
@@ -62,6 +63,8 @@ pub struct Ack {
     pub unchecked: Vec<MarkerCheck>,
     /// The rows that its sinks have staged for this checkpoint.
     pub staged: Vec<WaitingRows>,
+    /// The numbers of rows that the targets of its at-least-once sinks have acknowledged since the last checkpoint, unless they are 0.
+    pub written: Vec<(StepId, u64)>,
     /// The summed weights of the changes that its steps have left out since the last checkpoint.
     pub left_out: Vec<(StepId, i64)>,
     /// What it has recorded for a handover.
@@ -129,6 +132,8 @@ struct Writer {
     pending: VecDeque<Pending>,
     io_thread: IoThread<(Epoch, Gathered), Result<Written>>,
     outboxes: Vec<(StepId, SharedOutbox)>,
+    /// For each at-least-once sink, the rows that acknowledgements have counted.
+    reported_rows: Vec<(StepId, u64)>,
     /// See [`Inputs::log_parts`]. The `early_log_parts` have been received before their checkpoint.
     log_parts: Receiver<ObjectRef>,
     early_log_parts: Vec<ObjectRef>,
@@ -191,6 +196,7 @@ impl Writer {
             maintenance.deltas_min = maintenance.deltas_min.min(BUCKET_DELTAS_MAX);
         }
         let sources: Vec<u32> = local.plan.sources().map(|(id, _)| id as u32).collect();
+        let unstaged = local.plan.sinks().filter(|(_, sink)| sink.delivery != Delivery::ExactlyOnce);
         Ok(Writer {
             local: local.clone(),
             checkpoints: Arc::clone(checkpoints),
@@ -201,6 +207,7 @@ impl Writer {
             pending: VecDeque::new(),
             io_thread,
             outboxes,
+            reported_rows: unstaged.map(|(id, _)| (id, 0)).collect(),
             log_parts,
             early_log_parts: Vec::new(),
             chain: Chain::new(&checkpoints.beginning.state(), groups, maintenance),
@@ -327,10 +334,22 @@ impl Writer {
             published,
             unchecked,
             staged,
+            written: self.take_written_rows(),
             left_out: self.local.left_out.take_until(epoch),
             recorded,
         };
         Some((epoch, ack))
+    }
+
+    /// See [`Ack::written`].
+    fn take_written_rows(&mut self) -> Vec<(StepId, u64)> {
+        let mut written = Vec::new();
+        for (id, reported) in &mut self.reported_rows {
+            let delivered = self.local.counters(*id).account().facts().delivered_rows;
+            written.extend((delivered > *reported).then(|| (*id, delivered - *reported)));
+            *reported = delivered;
+        }
+        written
     }
 
     /// Drops the objects that have expired at the `marks` of checkpoint `epoch`, and begins a fold or a merge if one is due.

@@ -6,7 +6,7 @@
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,6 +19,10 @@ pub struct Deliveries {
     queues: RefCell<Vec<Rc<DeliveryQueue>>>,
     /// The sinks whose backlog the stopping run leaves to its successor.
     left: RefCell<BTreeSet<StepId>>,
+    /// On worker 0: the sinks that have got rows in this run.
+    with_rows: RefCell<BTreeSet<StepId>>,
+    /// Those of them whose targets have taken none of these yet, each with the checkpoint of its first rows.
+    first_rows: RefCell<BTreeMap<StepId, Epoch>>,
 }
 
 impl Deliveries {
@@ -45,6 +49,21 @@ impl Deliveries {
     pub fn may_prove_slow(&self, until: Duration, now: Duration) -> bool {
         let is_young = |since: Duration| since <= until && now < since + SLOW_AFTER;
         self.queues.borrow().iter().any(|queue| queue.waiting_since().is_some_and(is_young))
+    }
+
+    /// Records that the committed checkpoint `epoch` has rows for `sinks`.
+    pub fn on_rows(&self, sinks: BTreeSet<StepId>, epoch: Epoch) {
+        let first = sinks.into_iter().filter(|id| self.with_rows.borrow_mut().insert(*id));
+        self.first_rows.borrow_mut().extend(first.map(|id| (id, epoch)));
+    }
+
+    /// The sinks whose targets have taken their first rows since the last call. One without a queue has written them before the commit.
+    pub fn take_proven_sinks(&self) -> Vec<StepId> {
+        let queues = self.queues.borrow();
+        let is_waiting = |id: &StepId, epoch: Epoch| {
+            queues.iter().any(|queue| queue.frontier() <= epoch && queue.sinks.contains(id))
+        };
+        self.first_rows.borrow_mut().extract_if(.., |id, epoch| !is_waiting(id, *epoch)).map(|(id, _)| id).collect()
     }
 
     pub fn leave(&self, sinks: &BTreeSet<StepId>) {

@@ -105,6 +105,14 @@ impl Local {
         self.beginning().first
     }
 
+    /// On worker 0, reports the sinks whose targets have just taken their first rows of this run.
+    pub fn note_taken_rows(&self) {
+        for id in self.deliveries.take_proven_sinks() {
+            self.counters(id).account().has_taken_rows = true;
+            self.control.on_sink_proven();
+        }
+    }
+
     /// How the run's new steps get their past.
     pub fn backfill(&self) -> &Backfill {
         &self.beginning().backfill

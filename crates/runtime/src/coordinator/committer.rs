@@ -29,7 +29,8 @@ use crate::steps::setup::with_state;
 use highwater_checkpoint::object::ObjectRef;
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Report};
-use std::collections::VecDeque;
+use highwater_plan::StepId;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
@@ -142,6 +143,7 @@ struct Pending {
     is_last: bool,
     bytes: u64,
     outputs: Vec<ObjectRef>,
+    with_rows: BTreeSet<StepId>,
 }
 
 impl Committer {
@@ -156,6 +158,7 @@ impl Committer {
         let mut log_writer = LogWriter::new(local, checkpoints, coordinator.prepared.borrow_mut().leftovers.take())?;
         let log_writer = IoThread::start("commit", &checkpoints.offload, move |task| log_writer.work(task))?;
         log_writer.wake_with(waker);
+        local.control.expect_rows_for(local.plan.sinks().count());
         let names = coordinator.names.clone();
         let now = local.context.clock.monotonic();
         Ok(Committer {
@@ -228,6 +231,7 @@ impl Committer {
             is_last: job.ended || job.stopped,
             bytes: job.bytes,
             outputs: job.manifest.outputs.clone(),
+            with_rows: std::mem::take(&mut job.with_rows),
         });
         self.log_writer.submit(Task::Commit(Box::new(job)));
     }
@@ -258,13 +262,15 @@ impl Committer {
     }
 
     fn on_committed(&mut self) -> Epoch {
-        let Pending { epoch, since, positions, is_last, bytes, outputs } =
+        let Pending { epoch, since, positions, is_last, bytes, outputs, with_rows } =
             self.pending.pop_front().expect("each job was given with a pending checkpoint");
         debug!(epoch, "checkpoint committed");
         self.outputs.replace(Arc::new(outputs));
         if !self.local.ended.get() {
-            self.local.control.on_commit();
+            self.local.control.on_commit(epoch);
         }
+        self.local.deliveries.on_rows(with_rows, epoch);
+        self.local.note_taken_rows();
         self.coordinator.committed.set(Some(epoch));
         self.local.metrics.checkpoint_committed(epoch, self.now().saturating_sub(since), bytes);
 

@@ -9,16 +9,16 @@ use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::legacy::add_digests;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_checkpoint::manifest::{
-    FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets, WaitingRows,
-    lowest_version,
+    AppendedRows, FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets,
+    WaitingRows, lowest_version,
 };
 use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
-use highwater_checkpoint::sink_keys::SinkKeys;
+use highwater_checkpoint::sink_keys::{LAST_RECENT_KEYS, RecentKeys, SinkKeys};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Report, Watermark};
-use highwater_plan::{LeavingOut, Plan, Step, StepId};
+use highwater_plan::{Emit, LeavingOut, Plan, Step, StepId};
 use highwater_start::beginning::{Beginning, describe_sink_keys};
 use highwater_start::captions::describe_steps;
 use highwater_start::inheritance::Inheritance;
@@ -37,6 +37,8 @@ pub(super) struct Job {
     pub feed: Option<FeedObject>,
     /// Size of the objects that were written for the checkpoint.
     pub bytes: u64,
+    /// The sinks that have got rows since the last checkpoint.
+    pub with_rows: BTreeSet<StepId>,
 }
 
 /// The state of the run as manifests record it: positions of splits, objects, and how far each shard has published.
@@ -64,6 +66,12 @@ pub(super) struct ManifestBuilder {
     lineages: BTreeMap<String, StoredLineage>,
     targets: Targets,
     sink_keys: BTreeMap<String, SinkKeys>,
+    recent_keys: BTreeMap<String, RecentKeys>,
+    appended: BTreeMap<String, AppendedRows>,
+    /// The names of the steps of the append-only sinks.
+    append_only: Vec<String>,
+    /// The rows that each sink has got since the last checkpoint.
+    new_rows: BTreeMap<StepId, u64>,
     choices: highwater_plan::Choices,
     /// For each step that leaves out changes: its name and its expressions.
     leaving_out: BTreeMap<StepId, (String, LeavingOut)>,
@@ -93,6 +101,9 @@ impl ManifestBuilder {
         add_digests(&mut lineages, plan, &state_name);
         let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
         let captions = describe_steps(plan);
+        let (sink_keys, recent_keys) = describe_sink_keys(plan, beginning);
+        let append_only =
+            plan.sinks().filter(|(id, sink)| !sink.replaces_by_key() && plan.steps[*id].emit != Emit::Updating);
 
         let mut builder = ManifestBuilder {
             generation: beginning.generation,
@@ -117,7 +128,11 @@ impl ManifestBuilder {
             failing_rows: failing_rows.continued_by(plan),
             lineages,
             targets: beginning.targets.clone(),
-            sink_keys: describe_sink_keys(plan, beginning),
+            sink_keys,
+            recent_keys,
+            appended: BTreeMap::new(),
+            append_only: append_only.map(|(id, _)| plan.steps[id].name.clone()).collect(),
+            new_rows: BTreeMap::new(),
             choices: plan.choices.clone(),
             leaving_out: plan
                 .steps_leaving_out_changes()
@@ -146,6 +161,15 @@ impl ManifestBuilder {
         for (table, splits) in self.sources.values_mut() {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
         }
+
+        // Rows are counted from the edit of a query on.
+        let count = |step: &String| {
+            let (old, query) = (beginning.manifest.as_ref()?, &self.lineages.get(step)?.rows);
+            let edited = old.lineages.get(step).filter(|stored| !stored.is_of_query(query));
+            let anew = edited.map(|_| AppendedRows { query: query.clone(), ..AppendedRows::default() });
+            Some((step.clone(), anew.or_else(|| old.appended.get(step).filter(|rows| rows.query == *query).cloned())?))
+        };
+        self.appended = self.append_only.iter().filter_map(count).collect();
     }
 
     /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
@@ -159,6 +183,9 @@ impl ManifestBuilder {
             pinned.extend(ack.pinned);
             self.state.retain(|object| !ack.replaced.contains(&object.path));
             for object in ack.objects {
+                for last in object.sections.iter().filter(|section| section.table == LAST_RECENT_KEYS) {
+                    self.recent_keys.retain(|_, recent| recent.keys.state != last.step);
+                }
                 let holds = |kind| object.sections.iter().any(|section| section.kind == kind);
                 if holds(SectionKind::Output) {
                     self.outputs.push(object.clone());
@@ -179,6 +206,8 @@ impl ManifestBuilder {
                 }
             }
             self.unchecked.extend(ack.unchecked);
+            let staged = ack.staged.iter().filter_map(|rows| Some((*self.sink_ids.get(&rows.step)?, rows.rows)));
+            staged.chain(ack.written).for_each(|(id, rows)| *self.new_rows.entry(id).or_default() += rows);
             self.waiting.extend(ack.staged);
             self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
         }
@@ -188,6 +217,7 @@ impl ManifestBuilder {
 
         self.forget_splits();
         self.prune();
+        let with_rows = self.count_new_rows(wall);
         self.targets.drop_kept_keys(|kept| kept.have_expired(wall));
         let manifest = self.manifest(epoch, wall);
         self.unchecked.clear();
@@ -204,7 +234,20 @@ impl ManifestBuilder {
             pinned,
             feed: None,
             bytes,
+            with_rows,
         })
+    }
+
+    /// Adds the rows since the last checkpoint to the counts of the one at the time `wall`. Returns the sinks that have got any.
+    fn count_new_rows(&mut self, wall: i64) -> BTreeSet<StepId> {
+        let new_rows = std::mem::take(&mut self.new_rows);
+        for (id, rows) in &new_rows {
+            if let Some(appended) = self.appended.get_mut(&self.sink_names[id].0) {
+                appended.rows += rows;
+                appended.times = Some((appended.times.map_or(wall, |(first, _)| first), wall));
+            }
+        }
+        new_rows.into_keys().collect()
     }
 
     /// True if a restore of the last checkpoint gives the same as one of `job`, and no publisher needs a commit. One that holds records back
@@ -224,6 +267,7 @@ impl ManifestBuilder {
         !job.ended
             && !job.stopped
             && !read
+            && job.with_rows.is_empty()
             && same_state
             && same_records
             && (now.outputs.is_empty() || only_slow_sinks_wait)
@@ -365,6 +409,8 @@ impl ManifestBuilder {
             lineages: self.lineages.clone(),
             targets: self.targets.clone(),
             sink_keys: self.sink_keys.clone(),
+            recent_keys: self.recent_keys.clone(),
+            appended: self.appended.clone(),
             choices: Some(self.choices.clone()),
             revision: Some(self.choices.oldest().revision.number()),
             follower: None,

@@ -70,6 +70,10 @@ impl<'scope> Dataflow<'scope, '_> {
         if may_be_early && !self.plan.gets_replay(id, n) && !backfill.takers.contains(&id) {
             rows = drop_replayed(rows, first);
         }
+        let skipped = backfill.skipped_times(id, None, first);
+        if !skipped.is_empty() && !self.plan.gets_replay(id, n) {
+            rows = keep_epochs(rows, move |epoch| !skipped.contains(&epoch));
+        }
         self.without_incomplete_rows(id, from, rows)
     }
 
@@ -84,7 +88,7 @@ impl<'scope> Dataflow<'scope, '_> {
 
     /// The entries that the former query has left in `keys`.
     pub(super) fn former_keys(&self, keys: SinkKeys, site: Site) -> Rows<'scope> {
-        read_former_keys(self.scope.concatenate(self.past.orders.clone()), keys, site)
+        read_former_keys(self.scope.concatenate(self.past.orders.clone()), keys, None, site)
     }
 
     /// The `rows` of source step `id`, and before them those that it reads again.
@@ -181,7 +185,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let mut sinks_of_states: BTreeMap<&FormerStates, Vec<StepId>> = BTreeMap::new();
         for (sink, correction) in &self.local.backfill().corrected {
             match correction {
-                Correction::Keys(keys) => self.undo_keys_of(*sink, keys)?,
+                Correction::Keys(keys) => self.undo_keys_of(*sink, Some(keys))?,
+                Correction::OtherKeys => self.undo_keys_of(*sink, None)?,
                 Correction::Rows(states) => sinks_of_states.entry(states).or_default().push(*sink),
                 Correction::All => {
                     self.past.corrections.insert(*sink, self.scope.concatenate(None::<Rows>));
@@ -192,12 +197,18 @@ impl<'scope> Dataflow<'scope, '_> {
         sinks_of_states.into_iter().try_for_each(|(states, sinks)| self.undo_rows_of(states, &sinks))
     }
 
-    /// Builds the corrections of sink `id` from its former `keys`.
-    fn undo_keys_of(&mut self, id: StepId, keys: &SinkKeys) -> Result<()> {
+    /// Builds the corrections of sink `id` from its former `keys`, and from those that other checkpoints have.
+    fn undo_keys_of(&mut self, id: StepId, keys: Option<&SinkKeys>) -> Result<()> {
         let sink =
             KeyedSink::of(self.plan, id).ok_or_else(|| Error::internal("a sink cannot delete its former keys"))?;
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
-        let entries = self.former_keys(keys.clone(), site.clone());
+        let others = self.local.backfill().other_keys.get(&id).into_iter().flatten();
+        let others = others.map(|(epoch, keys)| {
+            read_former_keys(self.scope.concatenate(None), keys.clone(), Some(*epoch), site.clone())
+        });
+        let entries = self.scope.concatenate(
+            keys.map(|keys| self.former_keys(keys.clone(), site.clone())).into_iter().chain(others).collect::<Vec<_>>(),
+        );
         let undo = UndoEntries { key: sink.key, schema: self.site(id).input };
         self.past.corrections.insert(id, stateless(entries, site, undo));
         Ok(())
@@ -240,7 +251,7 @@ impl<'scope> Dataflow<'scope, '_> {
     }
 
     /// The input `rows` of sink `id`, with a weight of 1 if they have none.
-    fn with_weights(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+    pub(super) fn with_weights(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let from = &self.plan.steps[self.plan.steps[id].inputs[0].from];
         if from.emit == Emit::Updating {
             return rows;
@@ -287,7 +298,7 @@ impl<'scope> Dataflow<'scope, '_> {
     fn with_deferral(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
         let Action::Sink(step) = &self.plan.steps[id].action else { return rows };
         let is_deferred = match self.local.backfill().corrected.get(&id) {
-            Some(Correction::Keys(_) | Correction::All) => true,
+            Some(Correction::Keys(_) | Correction::OtherKeys | Correction::All) => true,
             // the reader of a changelog needs the retraction of each old row
             Some(Correction::Rows(_)) => step.replaces_by_key() && step.sink.changes() == Changes::Keyed,
             None => self.local.backfill().deferred.contains(&id),

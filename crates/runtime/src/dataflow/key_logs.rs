@@ -13,7 +13,8 @@ use crate::state::step_checkpoint::{PART_BYTES_MIN, StepCheckpointer};
 use crate::steps::stateful::{Prelude, StatefulStep, stateful};
 use crate::steps::{Rows, Site, router, stateless};
 use highwater_checkpoint::object::{self, Section};
-use highwater_core::batch::{Batch, from_arrow};
+use highwater_checkpoint::sink_keys::RECENT_KEYS_MAX;
+use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_plan::operator::{OneInput, Operator, Output};
 use highwater_plan::{Route, StepId};
@@ -31,6 +32,11 @@ impl<'scope> Dataflow<'scope, '_> {
         let Some((checkpoints, sink)) = checkpoints.zip(KeyedSink::of(self.plan, id)) else { return Ok(()) };
         let Some(KeyRecord::Log(role)) = checkpoints.beginning.key_record(&sink) else { return Ok(()) };
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
+        let is_recent = role.replaced_query.is_some();
+        if is_recent {
+            // The keys from before a takeover are those of the former query.
+            self.drop_rows_of_primary(id);
+        }
         let mut entries = self.log_entries(&sink, &role);
         if let Some(keys) = role.copied {
             entries = self.scope.concatenate([self.former_keys(keys, site.clone()), entries]);
@@ -39,7 +45,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let route = Route::Key(log.key());
         let router = router(&route, &site.input, &site).by_partitions_of(None);
         let rows = coalesce(entries, &route, &site.input, &site);
-        let writer = self.log_writer(id, role.name.clone(), log, checkpoints);
+        let room = is_recent.then_some(RECENT_KEYS_MAX);
+        let writer = LogWriter { room, ..self.log_writer(id, role.name.clone(), log, checkpoints) };
         let operator =
             StepOperator { operator: Box::new(OneInput(Box::new(writer))), inputs: vec![sink.entry_schema()] };
         let mut state = OperatorState::new(id, operator, true, self.local);
@@ -73,12 +80,12 @@ impl<'scope> Dataflow<'scope, '_> {
         };
         let affordable = self.local.budget.epoch_bytes() as usize / 2 / self.plan.sinks().count();
         let bytes_max = checkpoints.maintenance.part_bytes.min(affordable.max(PART_BYTES_MIN));
-        LogWriter { log, bytes_max, write_part: Box::new(write_part), open_epoch: self.local.first_epoch() }
+        LogWriter { log, bytes_max, room: None, write_part: Box::new(write_part), open_epoch: self.local.first_epoch() }
     }
 
     /// The entries for the log of `sink`.
     fn log_entries(&mut self, sink: &KeyedSink, role: &LogRole) -> Rows<'scope> {
-        let site = self.uncounted_site(sink.id);
+        let site = Site { input: with_weight(&self.plan.steps[sink.input()].schema), ..self.uncounted_site(sink.id) };
         let keys = ProjectKeys(sink.key.iter().copied().chain([site.input.fields().len() - 1]).collect());
         if role.sums_weights {
             let rows = self.output(sink.query());
@@ -91,6 +98,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let is_corrected = self.local.backfill().corrected.contains_key(&sink.id);
         if takes_insertions_only(self.plan, sink.input(), sink.step) && !is_corrected {
             rows = stateless(rows, site.clone(), OnlyInsertions);
+        } else if !is_corrected {
+            rows = self.with_weights(sink.id, rows);
         }
         stateless(rows, site, keys)
     }

@@ -14,10 +14,10 @@ use highwater_checkpoint::{pins, savepoint};
 use highwater_core::error::Result;
 use highwater_core::fail;
 use highwater_core::time::Epoch;
+use highwater_start::backfill::Decision;
 use highwater_start::backfill::roles::Backfill;
 use highwater_start::beginning::Beginning;
 use highwater_start::{Purpose, StartOptions, Stored, prepare};
-use std::collections::BTreeSet;
 use tracing::info;
 
 /// Appends `Start`, and returns the primary's last checkpoint.
@@ -64,7 +64,7 @@ pub(super) fn resume(
 
     if let Some(manifest) = &mut beginning.manifest
         && let Some(table) =
-            resume_sources(local, store, manifest, options.accept_gap, &BTreeSet::new())?.new_snapshots.first()
+            resume_sources(local, store, manifest, options.accept_gap, &Decision::default())?.new_snapshots.first()
     {
         return Err(give_up(format!("table \"{table}\" takes a new snapshot")));
     }

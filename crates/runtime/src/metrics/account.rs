@@ -30,6 +30,9 @@ pub struct DeliveryFacts {
     pub skipped_rows: u64,
     /// Time at which another pipeline of the same name was last seen writing the target, if that was recent.
     pub other_copy_seen: Option<Micros>,
+    /// True once the target has taken rows of this run. Only worker 0 knows that.
+    #[serde(default)]
+    pub has_taken_rows: bool,
 }
 
 impl DeliveryFacts {
@@ -42,6 +45,7 @@ impl DeliveryFacts {
             delivered_rows: self.delivered_rows + other.delivered_rows,
             skipped_rows: self.skipped_rows + other.skipped_rows,
             other_copy_seen: self.other_copy_seen.max(other.other_copy_seen),
+            has_taken_rows: self.has_taken_rows || other.has_taken_rows,
         }
     }
 
@@ -67,6 +71,8 @@ pub(crate) struct Account {
     other_copy_seen: Option<Micros>,
     /// True until the rows that an earlier run has left are entered. A follower learns them when it takes over.
     pub is_incomplete: bool,
+    /// See [`DeliveryFacts::has_taken_rows`].
+    pub has_taken_rows: bool,
 }
 
 impl Account {
@@ -141,6 +147,7 @@ impl Account {
             delivered_rows: self.delivered,
             skipped_rows: self.skipped,
             other_copy_seen: self.other_copy_seen,
+            has_taken_rows: self.has_taken_rows,
         }
     }
 }

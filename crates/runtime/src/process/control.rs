@@ -3,9 +3,10 @@
 use super::handover::Handover;
 use highwater_core::error::Error;
 use highwater_core::error::poison::lock;
+use highwater_core::time::Epoch;
 use highwater_start::suspect::Suspect;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::thread::Thread;
 
 /// The first error and the requests to stop. Later errors are consequences of the first, so they are ignored.
@@ -19,7 +20,10 @@ pub struct RunControl {
     drain: AtomicBool,
     out_of_memory: AtomicBool,
     generation: AtomicU64,
-    has_committed: AtomicBool,
+    /// The epoch of the run's first checkpoint, unless the input had ended by then.
+    first_commit: OnceLock<Epoch>,
+    /// On process 0, the number of sinks whose targets have not taken any row of this run.
+    unproven_sinks: AtomicUsize,
     /// The publishers of this process that have not yet handled a checkpoint of this run.
     untried_publishers: AtomicU64,
     suspect: Mutex<Option<Suspect>>,
@@ -125,11 +129,28 @@ impl RunControl {
 
     /// True on process 0 once the run has committed a checkpoint before the end of its input.
     pub fn has_committed(&self) -> bool {
-        self.has_committed.load(Ordering::Acquire)
+        self.first_commit.get().is_some()
     }
 
-    pub(crate) fn on_commit(&self) {
-        self.has_committed.store(true, Ordering::Release);
+    pub(crate) fn on_commit(&self, epoch: Epoch) {
+        self.first_commit.get_or_init(|| epoch);
+    }
+
+    /// On process 0, the epoch of the run's first checkpoint once the run has worked and the target of each sink has taken rows of it.
+    pub fn proven_since(&self) -> Option<Epoch> {
+        self.first_commit
+            .get()
+            .copied()
+            .filter(|_| self.has_worked() && self.unproven_sinks.load(Ordering::Acquire) == 0)
+    }
+
+    /// Makes [`RunControl::proven_since`] wait for a call of [`RunControl::on_sink_proven`] for each of so many `sinks`.
+    pub(crate) fn expect_rows_for(&self, sinks: usize) {
+        self.unproven_sinks.store(sinks, Ordering::Release);
+    }
+
+    pub(crate) fn on_sink_proven(&self) {
+        self.unproven_sinks.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Makes [`RunControl::has_worked`] wait for one more call of [`RunControl::on_first_publish`].

@@ -12,6 +12,7 @@ use highwater_connector::log::LogTable;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::{Action, Plan, SourceStep, StepId, upstream};
+use highwater_start::backfill::Decision;
 use highwater_start::backfill::roles::Backfill;
 use highwater_start::tables::AWAITED_SNAPSHOT;
 use std::any::TypeId;
@@ -30,13 +31,13 @@ pub struct Resumption {
 }
 
 /// Lets the sources check their positions in `manifest`. The positions of the tables that take a new snapshot are removed: of those that
-/// need one, and of those for which one is `wanted`.
+/// need one, and of those for which the `decision` wants one.
 pub fn resume_sources(
     local: &Local,
     store: &Store,
     manifest: &mut Manifest,
     accept_gap: bool,
-    wanted: &BTreeSet<String>,
+    decision: &Decision,
 ) -> Result<Resumption> {
     let gaps = read_gaps(&local.plan, store, Some(manifest))?;
     let mut resumption = Resumption::default();
@@ -49,7 +50,7 @@ pub fn resume_sources(
         let was_absent = starts.iter().any(|start| start.name == AWAITED_SNAPSHOT);
         resumption.were_absent.extend(was_absent.then(|| table.clone()));
         let is_unreadable = source.snapshots_after_gap() && gaps.is_unreadable(table);
-        if was_absent || is_unreadable || wanted.contains(table) || source.wants_new_snapshot(&starts) {
+        if was_absent || is_unreadable || decision.snapshots.contains(table) || source.wants_new_snapshot(&starts) {
             resumption.new_snapshots.insert(table.clone());
             continue;
         }
@@ -66,7 +67,9 @@ pub fn resume_sources(
         for (index, table) in indexes.into_iter().zip(&tables) {
             let may_snapshot = table.source.snapshots_after_gap();
             match together.next().unwrap_or_else(|| table.source.resume(table.starts(), accept_gap, &local.context)) {
-                Err(gap) if gap.is_gap() && may_snapshot => warn!(table = table.name, "{gap}"),
+                Err(gap) if gap.is_gap() && (may_snapshot || decision.snapshots_after_gap.contains(table.name)) => {
+                    warn!(table = table.name, "{gap}")
+                }
                 Err(error) if is_lasting(&error) && may_snapshot => {
                     resumption.refused.insert(table.name.to_owned(), within(error, table));
                 }

@@ -9,6 +9,7 @@ use arrow::array::{ArrayRef, Int64Array, make_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
+use highwater_checkpoint::sink_keys::LAST_RECENT_KEYS;
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, select_rows, with_schema};
 use highwater_core::error::Result;
@@ -112,6 +113,8 @@ pub(crate) struct LogWriter {
     pub log: KeyLog,
     /// Limit for the memory of the entries, in bytes.
     pub bytes_max: usize,
+    /// In a log of recent keys, the number of entries that may still be stored.
+    pub room: Option<u64>,
     /// Stores a table as a part, for the checkpoint at or after an epoch.
     pub write_part: Box<dyn FnMut(Table, Epoch) -> Result<()> + Send>,
     /// The epoch after the last complete one, and at least the first of the run.
@@ -127,12 +130,21 @@ impl LogWriter {
         if footprint(&entries) <= self.bytes_max / 4 {
             return self.log.add(entries);
         }
-        self.log.table_of(entries).map_or(Ok(()), |table| (self.write_part)(table, self.open_epoch))
+        self.table_to_store(entries).map_or(Ok(()), |table| (self.write_part)(table, self.open_epoch))
+    }
+
+    fn table_to_store(&mut self, entries: Batch) -> Option<Table> {
+        self.room = self.room.map(|room| room.saturating_sub(entries.num_rows() as u64));
+        let name = if self.room == Some(0) { LAST_RECENT_KEYS } else { TABLE };
+        (entries.num_rows() > 0).then(|| Table::new(name, entries, self.log.key()))
     }
 }
 
 impl Operator for LogWriter {
     fn on_batch(&mut self, entries: Batch, _: &mut Output) -> Result<()> {
+        if self.room == Some(0) {
+            return Ok(());
+        }
         self.log.add(entries)?;
         // the two halves of an update may come in any order, so sums have a meaning only between epochs
         if self.log.sums_weights { Ok(()) } else { self.limit_memory() }
@@ -146,7 +158,7 @@ impl Operator for LogWriter {
 
     fn delta(&mut self) -> Result<Delta> {
         let entries = self.log.take_reduced()?;
-        Ok(self.log.table_of(entries).into_iter().collect())
+        Ok(self.table_to_store(entries).into_iter().collect())
     }
 }
 

@@ -20,11 +20,13 @@ use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::Gives;
 use highwater_core::error::{Error, Result};
+use highwater_core::state::records::Combine;
 use highwater_core::state::{Delta, Table, groups_of};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::operator::if_implemented;
-use highwater_plan::{Action, Input, Plan, Route, StepId};
+use highwater_plan::state::Access;
+use highwater_plan::{Action, Input, Plan, Route, Step, StepId};
 use highwater_start::beginning::Beginning;
 use highwater_start::custom_state::{check_divisible, is_partitioned_custom};
 use highwater_start::lowered_watermarks::prunes_by_watermark;
@@ -74,21 +76,27 @@ pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<
         let Some((manifest, entry)) = beginning.manifest.as_ref().zip(beginning.state_of(&step.name)) else { continue };
         let migration = with_stored_key(step, entry, beginning.migrations.get(&step.name).cloned());
         let former = beginning.former_watermarks.get(&step.name).filter(|_| prunes_by_watermark(plan, id));
-        let is_rewritten = migration.is_some() || former.is_some();
+        let catch_up = &beginning.backfill.catch_up;
+        let rewound = catch_up.savepoint.as_ref().zip(catch_up.rewound.get(&id));
+        let is_rewritten = migration.is_some() || former.is_some() || rewound.is_some();
         let Some(state) = is_rewritten.then(|| saved.remove(&id)).flatten() else { continue };
         if migration.is_some() && local.worker == 0 && local.takes_checkpoints() {
             info!(step = step.name, "migrating state to a new layout");
         }
 
-        let stored = StoredState::new(&checkpoints.store, manifest, &entry.name);
+        let (manifest, name) = rewound.unwrap_or((manifest, &entry.name));
+        let is_single = migration.is_none() && runs_on_one_worker(step);
+        let stored = StoredState::new(&checkpoints.store, manifest, name).on_single_worker(is_single);
         let restore = &mut |delta| state.restore(delta);
-        if let Some(former) = former {
-            let is_single = migration.is_none() && step.inputs.iter().all(|input| input.route == Route::Single);
-            let stored = stored.on_single_worker(is_single);
-            read_folded(local, id, &stored, migration.as_ref(), *former, restore).map_err(within(id))?;
-        } else if let Some(migration) = &migration {
-            read_migrated(local, id, &stored, migration, local.groups(), restore).map_err(within(id))?;
-        }
+        let read = match (former, &migration) {
+            (Some(former), _) => read_folded(local, id, &stored, migration.as_ref(), *former, restore),
+            (None, Some(migration)) => read_migrated(local, id, &stored, migration, local.groups(), restore),
+            (None, None) => {
+                let combine = plan.declaration(id).spilling.map_or(Combine::Append, Access::combine);
+                stored.read(&local.groups(), combine, restore)
+            }
+        };
+        read.map_err(within(id))?;
         state.finish_migration(entry.watermark).map_err(within(id))?;
     }
     saved.iter_mut().try_for_each(|(id, state)| state.open_runs(checkpoints).map_err(within(*id)))?;
@@ -135,6 +143,11 @@ fn has_untracked_rows(plan: &Plan, id: StepId, beginning: &Beginning) -> bool {
     };
     let is_filled = beginning.backfill.takers.contains(&id);
     matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read) && !is_filled
+}
+
+/// True if `step` runs on worker 0 alone, so that its state must not be partitioned by key.
+fn runs_on_one_worker(step: &Step) -> bool {
+    step.inputs.iter().all(|input| input.route == Route::Single)
 }
 
 /// The deltas in `objects`, but for those that `spilled` state hides.
@@ -216,8 +229,7 @@ impl Deltas<'_> {
     /// The rows of `table`, which `object` has of step `id`, in each of the ranges of key `groups`.
     fn shares_of(&self, id: StepId, mut table: Table, object: &ObjectRef, groups: Vec<Range<usize>>) -> Result<Delta> {
         let (step, written) = (&self.plan.steps[id], object.groups.0..object.groups.1);
-        // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
-        if step.inputs.iter().all(|input| input.route == Route::Single) {
+        if runs_on_one_worker(step) {
             table.keys.clear();
         }
         let (is_custom, mut shares) = (is_partitioned_custom(step), Delta::new());

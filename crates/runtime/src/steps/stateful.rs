@@ -90,6 +90,8 @@ pub struct StatefulStep {
     replay_round: Option<Epoch>,
     /// The first epoch of the run. Earlier ones carry restored rows and backfills.
     first: Epoch,
+    /// Those of them whose rows this shard of a sink has published.
+    published_times: Range<Epoch>,
     /// The processing time of those earlier epochs.
     began: Micros,
     /// The input of unfinished epochs. Each batch has the index of its input.
@@ -147,6 +149,12 @@ impl StatefulStep {
         site.finished_until(first);
         state.borrow_mut().measure_if_due();
 
+        let is_staging = checkpointer.as_ref().is_some_and(|own| own.outbox.is_some());
+        let backfill = site.local.backfill();
+        let is_appended = is_staging && !backfill.catch_up.keyed_sinks.contains(&site.id);
+        let published_times =
+            if is_appended { backfill.skipped_times(site.id, Some(site.local.worker), first) } else { 0..0 };
+
         let mut stash = EpochBuffer::new();
         let mut replay_round = None;
         match &prelude {
@@ -160,6 +168,7 @@ impl StatefulStep {
             prelude,
             replay_round,
             first,
+            published_times,
             began: site.local.context.clock.wall(),
             stash,
             phase: Phase::Open,
@@ -266,6 +275,10 @@ impl StatefulStep {
         let is_last_stashed = self.stash.last_epoch() == Some(epoch);
         let input = self.stash.of(epoch);
 
+        // The shards of a sink may have published up to different checkpoints, so its input was not filtered before the exchange.
+        if self.published_times.contains(&epoch) {
+            input.items.clear();
+        }
         for (port, mut packet) in input.items.drain(..) {
             let rows = packet.take_selected(&state.inputs[port])?;
             self.site.counters.count_input(rows.num_rows());

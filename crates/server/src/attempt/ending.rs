@@ -125,7 +125,15 @@ impl EndedAttempt {
     fn stopped(&self, checkpoint: Option<Epoch>) -> Ended {
         // if the desired state did not change, the pipeline continues with another server
         let restart = (self.interrupted || self.stop_requested) && self.pipeline.is_wanted();
-        Ended { how: Outcome::Stopped, error: None, checkpoint, restart, pause_ms: 0, restarts: Restarts::default() }
+        Ended {
+            how: Outcome::Stopped,
+            error: None,
+            checkpoint,
+            restart,
+            pause_ms: 0,
+            restarts: Restarts::default(),
+            is_undone: false,
+        }
     }
 
     fn definition(&self) -> Option<&Definition> {

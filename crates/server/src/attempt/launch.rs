@@ -144,6 +144,7 @@ fn add_first_start(command: &mut Command, options: &FirstStart) {
     command.args(options.from_now.then_some("--from-now"));
     command.args(options.recompute.then_some("--recompute"));
     command.args(options.refill.iter().map(|table| format!("--refill={table}")));
+    command.args(options.undo.then_some("--undo"));
     command.args(options.accept_gap.then_some("--accept-gap"));
     command.args(options.skip_refused.then_some("--skip-refused"));
     command.args(options.repair_flags());

@@ -350,7 +350,15 @@ impl Supervisor {
         };
         tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
         let (restarts, error) = (pipeline.restarts(Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
-        let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, restart: true, pause_ms: 0, restarts };
+        let end = Ended {
+            how: Outcome::Abandoned,
+            error,
+            checkpoint: None,
+            restart: true,
+            pause_ms: 0,
+            restarts,
+            is_undone: false,
+        };
         self.server.append_leading(|state| end_of(state, name, attempt, &end))?;
         Ok(Done::Yes)
     }
@@ -402,6 +410,7 @@ impl Supervisor {
             restart: true,
             pause_ms: pause.as_millis() as u64,
             restarts: Restarts::default(),
+            is_undone: false,
         };
         self.set_ended(name, attempt, Errand::done(end));
     }
@@ -471,8 +480,9 @@ impl Supervisor {
         }
         let uptime = self.now().saturating_sub(running.since);
         let ending = self.ending(name, pipeline, uptime);
+        let server = Arc::clone(&self.server);
         let conclude = move || {
-            let end = ending.outcome(&End::of(status), notes);
+            let end = server.with_way_back(&ending.name, &ending.pipeline, ending.outcome(&End::of(status), notes));
             log_end(&ending.name, attempt, &end);
             end
         };

@@ -18,6 +18,7 @@ pub(crate) enum Feature {
     Refill,
     Repair,
     Standby,
+    Undo,
     /// Only the nodes of the attempt need it, so no record is refused for it.
     SeveralProcessesPerNode,
 }
@@ -32,6 +33,7 @@ impl Feature {
             Feature::Refill => ("refilling a sink", "0.5.0"),
             Feature::Repair => ("a repair", "0.5.0"),
             Feature::Standby => ("a standby", "0.4.0"),
+            Feature::Undo => ("undoing a version", "0.5.0"),
             Feature::SeveralProcessesPerNode => ("running several processes on a node", "0.4.0"),
         }
     }
@@ -123,6 +125,7 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         from_now: _,
         recompute: _,
         refill,
+        undo,
         accept_gap: _,
         skip_refused: _,
         skip_record,
@@ -134,6 +137,7 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         standby.then_some(Feature::Standby),
         (!refill.is_empty()).then_some(Feature::Refill),
         (!skip_record.is_empty() || !reset_watermark.is_empty()).then_some(Feature::Repair),
+        undo.then_some(Feature::Undo),
         keeps.is_some().then_some(Feature::Handover),
     ];
     features.into_iter().flatten().collect()

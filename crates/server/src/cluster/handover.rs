@@ -113,7 +113,15 @@ impl FollowerEnd {
         };
         let doublings = recent_ends(pipeline, follower.is_standby).count() as u32;
         let pause_ms = (first_pause * 2_u32.pow(doublings)).min(BACKOFF_MAX).as_millis() as u64;
-        Ended { how, error: Some(error), checkpoint: None, restart, pause_ms, restarts: Restarts::default() }
+        Ended {
+            how,
+            error: Some(error),
+            checkpoint: None,
+            restart,
+            pause_ms,
+            restarts: Restarts::default(),
+            is_undone: false,
+        }
     }
 }
 

@@ -290,6 +290,7 @@ mod tests {
                     restart: true,
                     pause_ms: 0,
                     restarts: Default::default(),
+                    is_undone: false,
                 };
                 let events =
                     [placement.event(&state, &pipeline, None).unwrap(), Event::Ended { pipeline, attempt, end }];

@@ -575,7 +575,7 @@ pub struct Upgrade {
     pub previous: Option<Deployment>,
 }
 
-/// A change that was rolled back, because it failed before its first checkpoint
+/// A change that was rolled back, because it failed before its first checkpoint or on probation
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Rollback {
     /// The deployment that has failed
@@ -654,6 +654,9 @@ pub struct FirstStart {
     /// The keyed sinks whose targets are replaced by all rows of their queries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refill: Vec<String>,
+    /// What later versions have done to views and sinks is undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
     /// Input that is gone may be left out.
     #[serde(default)]
     pub accept_gap: bool,
@@ -685,6 +688,16 @@ impl FirstStart {
         let refills = self.refill.iter().map(|table| format!("refill {table}"));
         skips.chain(resets).chain(refills).reduce(|all, next| format!("{all}, {next}"))
     }
+
+    /// The options that still apply to a later submission. Only the same version can go on with an undo.
+    pub(crate) fn inherited(&self, is_same_version: bool) -> FirstStart {
+        FirstStart { undo: self.undo && is_same_version, ..self.clone() }
+    }
+
+    /// True if it asks for nothing but an undo.
+    pub(crate) fn only_undoes(&self) -> bool {
+        *self == FirstStart { key: self.key.clone(), undo: true, ..FirstStart::default() }
+    }
 }
 
 /// A request that its sender may repeat, because it got no response.
@@ -715,6 +728,9 @@ pub struct Ended {
     /// Counters of the restart policy, including this attempt.
     #[serde(default)]
     pub restarts: Restarts,
+    /// True if its version has failed on probation, and the one before can undo it exactly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undone: bool,
 }
 
 impl Ended {

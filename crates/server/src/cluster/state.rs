@@ -6,8 +6,8 @@ mod followers;
 pub use followers::{Course, Follower};
 
 use super::record::{
-    self, Definition, Deployment, DesiredStatus, Ended, Event, Leader, Member, Name, Outcome, Record, Request,
-    Rollback, Spec, Upgrade,
+    self, Definition, Deployment, DesiredStatus, Ended, Event, FirstStart, Leader, Member, Name, Outcome, Record,
+    Request, Rollback, Spec, Upgrade,
 };
 use crate::restarts::Restarts;
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
@@ -388,7 +388,7 @@ impl Pipeline {
         recorded.spec.upgrade.filter(|_| is_pending)
     }
 
-    /// The desired state to go back to, if a change has failed before its first checkpoint.
+    /// The desired state to go back to, if a change has failed before its first checkpoint, or on probation.
     pub fn rollback(&self) -> Option<Spec> {
         let recorded = self.spec.as_ref()?;
         let failure = |attempt: &Attempt| {
@@ -402,11 +402,20 @@ impl Pipeline {
             self.followers.iter().map(|follower| &follower.attempt).collect()
         };
         let last = failure(tries.last().copied()?)?;
-        let previous = self.pending_upgrade(last.checkpoint)?.previous?;
+        let upgrade = if last.is_undone { recorded.spec.upgrade } else { self.pending_upgrade(last.checkpoint) };
+        let previous = upgrade?.previous?;
+        let undo = || FirstStart { key: format!("undo-{}", recorded.record), undo: true, ..FirstStart::default() };
+        let first_start = last.is_undone.then(undo);
         let is_given_up = !last.restart || tries.into_iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
         let rollback = Rollback { failed: recorded.spec.deployment(), error: last.error? };
         let Spec { autoscale, standby, .. } = recorded.spec;
-        is_given_up.then(|| Spec { autoscale, standby, rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
+        is_given_up.then(|| Spec {
+            autoscale,
+            standby,
+            first_start,
+            rollback: Some(Box::new(rollback)),
+            ..Spec::running(previous)
+        })
     }
 
     /// True if the next attempt gets the first-start options of the desired state, because no attempt with them has committed a checkpoint.

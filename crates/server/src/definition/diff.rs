@@ -133,6 +133,10 @@ impl Server {
             )
             .help("`recompute` computes the changed steps from all input"));
         }
+        if options.undo {
+            return Err(Error::invalid("a diff cannot preview an undo")
+                .help("a dry run shows what becomes of each view and sink"));
+        }
         self.await_own_checkpoint(name)?;
         let (definition, old) = self.submitted(name, None)?;
         let new = self.draft_of_submission(submission)?.placed(name, &definition);

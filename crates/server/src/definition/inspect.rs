@@ -196,6 +196,7 @@ impl Server {
             // no source need be asked for its past where all is read again
             (options.from_now || options.reprocess.is_some()).then_some("--from-now"),
             options.recompute.then_some("--recompute"),
+            options.undo.then_some("--undo"),
             options.accept_gap.then_some("--accept-gap"),
             is_running.then_some("--stops-first"),
             savepoint.as_deref(),

@@ -101,6 +101,9 @@ pub struct StartOptions {
     /// Keyed sinks whose targets are replaced by all rows of their queries. Rows of other writers are deleted
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refill: Vec<String>,
+    /// The definition has run before: undo what the later ones have done to views and sinks
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
     /// Input that is gone, such as records that a topic has deleted, may be left out
     #[serde(default)]
     pub accept_gap: bool,
@@ -183,6 +186,7 @@ impl StartOptions {
             from_now,
             recompute,
             refill,
+            undo,
             accept_gap,
             skip_refused,
             skip_record,
@@ -199,6 +203,9 @@ impl StartOptions {
         if !refill.is_empty() && (from_now || reprocess.is_some()) {
             return Err(Error::invalid("`refill` cannot be given with `from_now` or `reprocess`"));
         }
+        if undo && (from_savepoint.is_some() || from_now || reprocess.is_some()) {
+            return Err(Error::invalid("`undo` cannot be given with `from_savepoint`, `from_now` or `reprocess`"));
+        }
         let reprocess =
             reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
         Ok(Some(FirstStart {
@@ -209,6 +216,7 @@ impl StartOptions {
             from_now,
             recompute,
             refill,
+            undo,
             accept_gap,
             skip_refused,
             skip_record,

@@ -1,10 +1,10 @@
 //! Changes of a pipeline that has state.
 //!
 //! ```text
-//! dry run ─▶ handover or restart ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: the change is final
+//! dry run ─▶ handover or restart ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: probation begins
 //!    └▶ refused: the pipeline runs on                            └▶ fails before it: the previous deployment goes on
 //! ```
-//! A rollback has nothing to undo in tables that are written exactly once: nothing is published before a checkpoint.
+//! Until then a rollback has nothing to undo in tables that are written exactly once: nothing is published before a checkpoint.
 
 use crate::cluster::record::{Spec, Upgrade};
 use crate::cluster::state::Pipeline;
@@ -17,6 +17,7 @@ use highwater_core::time::Epoch;
 use highwater_plan::{Action, Caption, Plan, StepId, upstream};
 use highwater_start::Start;
 use highwater_start::backfill::Decision;
+use highwater_start::captions::describe_output;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -58,6 +59,12 @@ pub struct DryRun {
     /// The records that would be skipped and the watermarks that would be lowered, each in a sentence
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repairs: Vec<String>,
+    /// The views and sinks that would keep results of the version that it goes back from. Rows in append-only sinks do not count
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stay_wrong: Vec<String>,
+    /// True if a sink would still have to publish records of the version that is undone
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_records: bool,
     /// The questions that only the start itself will ask
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked: Vec<String>,
@@ -114,6 +121,8 @@ impl DryRun {
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
+            stay_wrong: decision.stay_wrong.iter().map(|id| describe_output(&plan.steps[*id].name)).collect(),
+            keeps_records: !decision.keep_records.is_empty(),
             handover: false,
             restart_reason: obstacle,
             unchecked: unchecked.into_iter().map(str::to_owned).collect(),

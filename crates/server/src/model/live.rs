@@ -7,7 +7,7 @@ use super::watermark;
 use highwater_connector::passwords::mask_passwords;
 use highwater_core::time::{Epoch, Micros, format_micros};
 use highwater_runtime::metrics::Role;
-use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, WorkerFacts};
+use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, StepFacts, WorkerFacts};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -47,6 +47,9 @@ pub struct Live {
     /// True while an exactly-once sink has not written a checkpoint of this attempt, and may still refuse its first rows
     #[serde(default)]
     pub awaits_first_publish: bool,
+    /// True while a sink has rows of this attempt, and its target has taken none of them
+    #[serde(default)]
+    pub awaits_first_rows: bool,
     /// The causes for which the pipeline waits, the nearest first
     pub why: Vec<Cause>,
     /// The verdict that follows from them
@@ -220,8 +223,15 @@ impl Live {
             splits: facts.iter().flat_map(|facts| facts.splits.iter().map(|of| split(facts, of))).collect(),
             checkpoints: facts.iter().flat_map(|facts| &facts.checkpoints).map(checkpoint).collect(),
             awaits_first_publish: sum(|worker| worker.publishing.is_untried.into()).is_some_and(|count| count > 0),
+            awaits_first_rows: facts.is_some_and(|facts| facts.steps.iter().any(awaits_first_rows)),
             health: Health::of(&why),
             why,
         }
     }
+}
+
+fn awaits_first_rows(step: &StepFacts) -> bool {
+    let delivery = step.delivery();
+    // The rows that wait may be those of an earlier attempt.
+    delivery.waiting_rows > 0 && !delivery.has_taken_rows && step.workers.iter().any(|worker| worker.rows_in > 0)
 }

@@ -33,7 +33,10 @@ impl Server {
         let processes = submission.processes.or(before.map(|spec| spec.processes)).unwrap_or(1);
         let standby = submission.standby.or(before.map(|spec| spec.standby)).unwrap_or(false);
         // options of a first start that has not committed anything still apply
-        let first_start = accepted.first_start.clone().or_else(|| before?.first_start.clone());
+        let first_start = accepted
+            .first_start
+            .clone()
+            .or_else(|| Some(before?.first_start.as_ref()?.inherited(before?.version == version)));
         let mut spec =
             Spec { first_start, autoscale, standby, ..Spec::running(Deployment { version, workers, processes }) };
         let is_same = before.is_some_and(|before| before.persistent() == spec);
@@ -44,7 +47,10 @@ impl Server {
         if is_same && !(submission.restart && course == Course::HandOver) {
             return None;
         }
-        if !submission.restart && accepted.first_start.is_none() && state.attempt_to_keep(known, &spec).is_some() {
+        // A version that still runs has nothing to undo.
+        let has_options =
+            accepted.first_start.as_ref().is_some_and(|options| !options.only_undoes() || known.is_current(open));
+        if !submission.restart && !has_options && state.attempt_to_keep(known, &spec).is_some() {
             spec.keeps = Some(open.number);
             // The options of a change that this submission calls off go with it.
             return Some(if known.is_current(open) { spec } else { Spec { first_start: None, upgrade: None, ..spec } });

@@ -6,6 +6,7 @@
 
 mod columns;
 mod edits;
+mod going_back;
 mod idle_sinks;
 mod input_states;
 mod key_records;
@@ -15,6 +16,8 @@ mod recompute;
 pub(crate) mod refills;
 mod sinks;
 mod snapshots;
+
+pub(crate) use going_back::GoingBack;
 
 use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
@@ -26,6 +29,7 @@ use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_resu
 use crate::captions::describe_steps;
 use crate::changed_sinks::{SinkChange, SinkChanges};
 use crate::comparison::Comparison;
+use going_back::Need;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::Context;
@@ -36,6 +40,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const EARLIER_RELEASE: &str = "the checkpoint is of an earlier release";
 
+/// The rows that a start is to write besides those that an edit needs.
+#[derive(Default)]
+pub(crate) struct Requests<'a> {
+    pub refills: Refills,
+    /// True if the keyed sinks whose rows are all in state get them once more.
+    pub shows_keyed_sinks: bool,
+    pub going_back: GoingBack<'a>,
+}
+
 impl Decision {
     /// The decision alone, for a `manifest` that has been [translated](highwater_checkpoint::legacy::translate) for `plan`.
     /// [`prepare`](crate::prepare()) gives the whole start.
@@ -43,19 +56,17 @@ impl Decision {
     /// # Errors
     /// Those of [`Comparison::new`], and of a source that is asked whether it still has its rows.
     pub fn new(manifest: &Manifest, plan: &Plan, options: BackfillOptions, context: &Context) -> Result<Decision> {
-        Decision::make(manifest, plan, options, context, &Resyncs::new(), &Refills::default(), false)
+        Decision::make(manifest, plan, options, context, &Resyncs::new(), &Requests::default())
     }
 
-    /// As [`Decision::new`], with the `resyncs` of mirrored tables and the `refills` of sinks.
-    /// If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
+    /// As [`Decision::new`], with the `resyncs` of mirrored tables and further `requests`.
     pub(crate) fn make(
         manifest: &Manifest,
         plan: &Plan,
         options: BackfillOptions,
         context: &Context,
         resyncs: &Resyncs,
-        refills: &Refills,
-        shows_keyed_sinks: bool,
+        requests: &Requests,
     ) -> Result<Decision> {
         let mut comparison = Comparison::new(manifest, plan, context)?;
         let resyncs = adjust_matches(plan, &mut comparison.matches, resyncs);
@@ -65,8 +76,9 @@ impl Decision {
         // whether a table can keep its state shows only when the backfills are known; each round takes at least one state away
         loop {
             let mut decider = Decider::new(&manifest, plan, &comparison, &captions, &resyncs, options, context);
-            decider.refills = refills.clone();
-            decider.decide(shows_keyed_sinks)?;
+            decider.refills = requests.refills.clone();
+            decider.going_back = requests.going_back;
+            decider.decide(requests.shows_keyed_sinks)?;
             let mut unfit = decider.tables_with_placeholders();
             unfit.extend(decider.states_with_stale_readers());
             if unfit.is_empty() {
@@ -141,6 +153,9 @@ struct Decider<'a> {
     filled: BTreeSet<StepId>,
     /// The steps whose state gets the columns that it lacks.
     completed: BTreeSet<StepId>,
+    going_back: GoingBack<'a>,
+    /// The steps that take the rows since an earlier checkpoint.
+    needs: BTreeMap<StepId, Need<'a>>,
     decision: Decision,
 }
 
@@ -197,6 +212,8 @@ impl<'a> Decider<'a> {
             with_same_rows: BTreeSet::new(),
             filled: BTreeSet::new(),
             completed: BTreeSet::new(),
+            going_back: GoingBack::No,
+            needs: BTreeMap::new(),
             decision: Decision::default(),
         }
     }
@@ -217,7 +234,7 @@ impl<'a> Decider<'a> {
         for (id, step) in plan.steps.iter().enumerate() {
             match &step.action {
                 Action::Sink(sink) if plan.idle_sinks.contains(&sink.table) => self.keep_idle(id, sink),
-                Action::Sink(sink) => self.sink(id, sink)?,
+                Action::Sink(sink) => self.any_sink(id, sink)?,
                 _ if holds_rows(step) => self.state(id)?,
                 _ => {}
             }
@@ -233,6 +250,7 @@ impl<'a> Decider<'a> {
             self.show_keyed_sinks()?;
         }
         self.note_completed_columns();
+        self.finish_going_back();
         self.finish_sinks();
         Ok(())
     }
@@ -240,6 +258,7 @@ impl<'a> Decider<'a> {
     fn finish(mut self, comparison: &Comparison) -> Decision {
         let mut losses = self.find_losses(&comparison.matches);
         losses.extend(self.find_losses_of_idle_sinks());
+        let allows_losses = self.options.drop_state || (self.undoes_all_states() && comparison.loses_only_state());
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
         decision.recomputes_nothing = options.recompute && decision.pasts.is_empty();
@@ -262,7 +281,7 @@ impl<'a> Decider<'a> {
         let (dropped, refusal) = comparison.describe_losses(losses);
         decision.dropped = dropped;
         decision.refusal_of_losses = refusal
-            .filter(|_| !options.drop_state)
+            .filter(|_| !allows_losses)
             .map(|refusal| idle_sinks::blame_migration(plan, &decision.edited, &decision.dropped).unwrap_or(refusal));
         decision
     }

@@ -45,6 +45,18 @@ pub struct Decision {
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
     pub snapshots: BTreeSet<String>,
+    /// The tables that take one if their logs no longer reach back to the checkpoint.
+    pub snapshots_after_gap: BTreeSet<String>,
+    /// The savepoint that an undo has chosen.
+    pub savepoint: Option<String>,
+    /// The views and sinks that keep results of the definition that the start goes back from. Appended rows do not count.
+    pub stay_wrong: BTreeSet<StepId>,
+    /// The sinks whose unpublished records are dropped, because they get their rows in another way.
+    pub superseded: BTreeSet<StepId>,
+    /// The sinks that still have to publish records of the definition that is undone.
+    pub keep_records: BTreeSet<StepId>,
+    /// The sources that cannot catch up after all. The decision has to be made again without that.
+    pub(crate) conflicts: BTreeSet<StepId>,
 }
 
 impl Decision {

@@ -27,6 +27,8 @@ pub enum Correction {
     Keys(SinkKeys),
     /// The last steps before the sink, which have not changed, compute whole rows from these states.
     Rows(FormerStates),
+    /// Only [other checkpoints](Backfill::other_keys) have keys.
+    OtherKeys,
     /// It need not be known, because the target loses all its rows when it gets the new ones (ADR 76).
     All,
 }
@@ -51,6 +53,26 @@ pub struct LogRole {
     pub copied: Option<SinkKeys>,
     /// True if it adds up the changelog of the query; false if it records each change that the sink gets.
     pub sums_weights: bool,
+    /// Set if it has only the [keys since an edit](highwater_checkpoint::sink_keys::RecentKeys): the digest of the query before that.
+    pub replaced_query: Option<String>,
+}
+
+/// The part of a backfill that takes only the input since earlier checkpoints (ADR 75).
+///
+/// Sources that are read again stop at the positions of each of these checkpoints. That divides their past into *segments*, which have
+/// times of their own, so that a step can leave out those whose rows it has had.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct CatchUp {
+    /// The savepoint that has the rewound states. Its paths are those in the pipeline's store.
+    pub savepoint: Option<Manifest>,
+    /// For each step that is restored from it, the name of its state there.
+    pub rewound: BTreeMap<StepId, String>,
+    /// The number of stops. There is one segment more.
+    pub stops: usize,
+    /// For the steps that leave out segments: the first one that each shard takes. One entry stands for all workers.
+    pub first_segments: BTreeMap<StepId, Vec<usize>>,
+    /// The keyed sinks that are corrected without getting all their rows again.
+    pub keyed_sinks: BTreeSet<StepId>,
 }
 
 /// A run's backfill. By default no step has a part in it.
@@ -82,6 +104,12 @@ pub struct Backfill {
     pub(super) null_columns: BTreeMap<StepId, BTreeSet<String>>,
     /// The sinks from which the keys of the former query are deleted.
     pub corrected: BTreeMap<StepId, Correction>,
+    /// For some of them, further keys to delete, each with the epoch of the checkpoint that has them.
+    pub other_keys: BTreeMap<StepId, Vec<(Epoch, SinkKeys)>>,
+    /// Those checkpoints.
+    pub other_checkpoints: BTreeMap<Epoch, Manifest>,
+    /// The steps that take only a recent part of the past.
+    pub catch_up: CatchUp,
     /// The sinks whose keys are known.
     pub key_records: BTreeMap<StepId, KeyRecord>,
     /// The checkpoint with all its state; only if the run reads state that no step restores, such as the former keys of a sink.
@@ -116,6 +144,25 @@ pub struct PastSplit {
     pub end: u64,
     /// The watermark at that position.
     pub watermark: Watermark,
+    /// The ends of all [segments](CatchUp) but the last.
+    pub stops: Vec<Stop>,
+}
+
+/// How far a split had been read at a checkpoint.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Stop {
+    /// The position of its next row.
+    pub position: u64,
+    /// Its watermark.
+    pub watermark: Watermark,
+}
+
+impl PastSplit {
+    /// The end of the `segment` with this number.
+    pub fn end_of(&self, segment: usize) -> Stop {
+        let stop = self.stops.get(segment).copied().unwrap_or(Stop { position: self.end, watermark: self.watermark });
+        Stop { position: stop.position.min(self.end), watermark: stop.watermark.min(self.watermark) }
+    }
 }
 
 impl Backfill {
@@ -172,6 +219,24 @@ impl Backfill {
     /// The times at which sources are read again.
     pub fn reread_times(&self, first: Epoch) -> Range<Epoch> {
         self.state_times(first).end..first
+    }
+
+    /// The part of these times that belongs to a [`segment`](CatchUp). It is empty after the last one.
+    pub fn segment_times(&self, first: Epoch, segment: usize) -> Range<Epoch> {
+        let all = self.reread_times(first);
+        let length = (all.end - all.start) / (self.catch_up.stops as Epoch + 1);
+        let start_of =
+            |segment| if segment > self.catch_up.stops { all.end } else { all.start + segment as Epoch * length };
+        start_of(segment)..start_of(segment + 1)
+    }
+
+    /// The times whose rows step `id` has had already: on one `worker`, or else on all.
+    pub fn skipped_times(&self, id: StepId, worker: Option<usize>, first: Epoch) -> Range<Epoch> {
+        let Some(segments) = self.catch_up.first_segments.get(&id) else { return 0..0 };
+        let own = worker.and_then(|worker| segments.get(worker)).or(segments.iter().min());
+        // A keyed sink also takes the rows that rewound states emit.
+        let start = if self.catch_up.keyed_sinks.contains(&id) { self.reread_times(first).start } else { 0 };
+        start..self.segment_times(first, own.copied().unwrap_or_default()).start
     }
 
     /// The backfill of a dataflow that gives the former rows of `sinks`.

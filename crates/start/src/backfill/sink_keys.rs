@@ -69,7 +69,7 @@ impl<'a> KeyedSink<'a> {
         let sums_weights = steps.properties(self.query()).keys.is_unique(&self.key)
             && !back_to_state(self.plan, self.id).any(|before| keeps_only_keys(self.plan, before));
         let name = names.find(|name| !taken.contains(name)).expect("there are fewer states than numbers");
-        LogRole { name, is_new: true, copied: None, sums_weights }
+        LogRole { name, is_new: true, copied: None, sums_weights, replaced_query: None }
     }
 
     /// True if keys leave the sink when their rows leave the state. Otherwise a log would grow in a pipeline whose state is bounded.
@@ -90,6 +90,13 @@ impl<'a> KeyedSink<'a> {
     pub fn keys_in_log(&self, name: &str) -> SinkKeys {
         let columns = self.describe_columns(0..);
         SinkKeys { state: name.to_owned(), is_log: true, columns, count_column: Some(self.key.len()), kept_from: None }
+    }
+
+    /// The `stored` keys with their columns in the order of the present key. None unless that has the same names.
+    pub(super) fn with_present_columns(&self, stored: &SinkKeys) -> Option<SinkKeys> {
+        let find = |column: &KeyColumn| stored.columns.iter().find(|old| old.name == column.name).cloned();
+        let columns: Vec<KeyColumn> = self.describe_columns(0..).iter().map(find).collect::<Option<_>>()?;
+        (stored.columns.len() == columns.len()).then(|| SinkKeys { columns, ..stored.clone() })
     }
 
     /// The step whose state has exactly the keys that the query gives. The state is named after the step.

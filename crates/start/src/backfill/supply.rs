@@ -1,5 +1,6 @@
 //! Finds where the rows come from that a step's inputs have given up to a checkpoint.
 
+use super::catch_up::Positions;
 use super::dropped_tables::{DroppedTable, Recovery};
 use super::resyncs::Resyncs;
 use super::roles::{PastSplit, back_to_state, holds_rows};
@@ -471,14 +472,13 @@ impl Suppliers<'_> {
         if !replaced.is_empty() && !self.options.accept_gap {
             return Ok(gap);
         }
-        let active = splits.iter().filter(|split| !split.idle && split.watermark != Watermark::END);
-        let reached = active.map(|split| split.watermark).min().unwrap_or(Watermark::NONE);
+        let positions = Positions::of(self.manifest, table);
         let past = |(split, start): (&SplitState, SplitStart)| PastSplit {
             number: split.number,
             start,
             end: end_of(split),
-            // an idle split did not hold the others back
-            watermark: if split.idle { split.watermark.max(reached) } else { split.watermark },
+            watermark: positions.stop_of(split.start.id()).watermark,
+            stops: Vec::new(),
         };
         let loss = (has_gap || !replaced.is_empty()).then_some(Loss::Gap).or(loses_rows.then_some(Loss::Compaction));
         Ok(Supply::Reread { splits: same.into_iter().map(past).collect(), loss })

@@ -28,8 +28,8 @@ use std::thread;
 const FIRST_START_OPTIONS: [&str; 6] =
     ["--reprocess", "--from-savepoint", "--fall-back-to", "--refill", "--skip-record", "--reset-watermark"];
 /// Options without a value that only the first generation gets.
-const FIRST_START_FLAGS: [&str; 5] =
-    ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute"];
+const FIRST_START_FLAGS: [&str; 6] =
+    ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute", "--undo"];
 
 /// Runs `plan`, generation after generation, until it ends. `signals` are forwarded to its process.
 pub fn supervise(

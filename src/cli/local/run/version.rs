@@ -6,6 +6,7 @@ use super::POLL_INTERVAL;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::local::definition::{Definition, Planned, read};
 use crate::resume::Purpose;
+use highwater_checkpoint::probation;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::worked::VersionDigest;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -17,7 +18,7 @@ use highwater_server::restarts::BACKOFF;
 use highwater_sql::{self as sql, graph};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ fn has_worked(definition: &Definition, connectors: &dyn Connectors) -> Result<bo
     version.has_worked(&Store::existing(location, &settings.name)?)
 }
 
-/// A thread that records in the store that a version has worked, as soon as its run has.
+/// A thread that records in the store that a version has worked, and then that it has passed its probation, as soon as its run has.
 pub struct Recorder {
     /// Dropped at the end of the run.
     running: Sender<()>,
@@ -88,19 +89,15 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts to watch the run of `control`.
-    pub fn start(version: VersionDigest, store: Store, control: Arc<RunControl>) -> Result<Self> {
+    /// Starts to watch the run of `control`. Only a server asks about its probation, so that is recorded only if the run `is_attempt` of one.
+    pub fn start(version: VersionDigest, store: Store, control: Arc<RunControl>, is_attempt: bool) -> Result<Self> {
         let (running, ended) = channel();
         let record = move || {
-            let mut pause = POLL_INTERVAL;
-            let mut is_running = true;
-            while is_running {
-                is_running = ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
-                if control.has_worked() && !control.handover().is_following() {
-                    let Err(error) = version.record_worked(&store) else { return };
-                    tracing::warn!(%error, "cannot record that this definition has worked");
-                    pause = BACKOFF.after(pause);
-                }
+            let has_worked = || (control.has_worked() && !control.handover().is_following()).then_some(());
+            if record_when(has_worked, |()| version.record_worked(&store), &ended) && is_attempt {
+                // A publisher that fails in another process looks like one that is done, until its error has arrived.
+                let has_passed = || control.proven_since().filter(|_| !control.failed());
+                record_when(has_passed, |epoch| probation::record_passed(&store, epoch), &ended);
             }
         };
         let thread = thread::Builder::new().name("worked".into()).spawn(record);
@@ -116,4 +113,19 @@ impl Recorder {
             let _ = self.thread.join();
         }
     }
+}
+
+/// Waits until there is a `fact`, and calls `record` with it until that succeeds. Returns false if the run has `ended` before.
+fn record_when<T>(fact: impl Fn() -> Option<T>, record: impl Fn(T) -> Result<()>, ended: &Receiver<()>) -> bool {
+    let mut pause = POLL_INTERVAL;
+    let mut is_running = true;
+    while is_running {
+        is_running = ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        if let Some(fact) = fact() {
+            let Err(error) = record(fact) else { return true };
+            tracing::warn!(%error, "cannot record that this definition has worked");
+            pause = BACKOFF.after(pause);
+        }
+    }
+    false
 }

@@ -200,7 +200,7 @@ impl Ledger {
         let records = if error.kind() == ErrorKind::Data { refused() } else { Vec::new() };
         let Some((shard, _)) = records.first() else { return error.into() };
         let table = self.table_among_several(*shard).map(str::to_owned);
-        Failure::Refused(Box::new(Refusal { error, records, table, savepoint: None }))
+        Failure::Refused(Box::new(Refusal { error, records, table, advises_undo: false }))
     }
 
     /// Adds what the log knows about `failure`. A run that was replaced ends for that reason, whatever its target has said.
@@ -211,7 +211,9 @@ impl Ledger {
         }
         if let Failure::Refused(refusal) = &mut failure {
             let (_, first) = &refusal.records[0];
-            refusal.savepoint = savepoint::before_recent_change(&log, first.epoch).map(str::to_owned);
+            let is_on_server =
+                matches!(log.newest_start(), Some(Record::Start { attempt: Some(attempt), .. }) if !attempt.over);
+            refusal.advises_undo = !is_on_server && savepoint::follows_recent_change(&log, first.epoch);
         }
         failure
     }

@@ -29,6 +29,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The [interval](Rules::check_interval) for a target that can tell whether it has lost its marker.
 pub const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+const UNDO_ADVICE: &str = "if the last change is the cause, run the former definition with --undo";
+
 const SKIP_ADVICE: &str = "start with --skip-refused to continue without such records, which loses them";
 
 /// The settings of one publisher.
@@ -136,28 +138,23 @@ impl From<Error> for Failure {
     }
 }
 
-/// Records that the target will never accept. They are in a checkpoint, so neither a repetition nor another definition changes them.
+/// Records that the target will never accept. They are in a checkpoint, so a repetition does not change them.
 pub struct Refusal {
     pub error: Error,
     /// The records, each with the index of its shard. There is at least one entry.
     pub records: Vec<(usize, RefusedRecords)>,
     /// The table of the first records, if the publisher has several.
     pub table: Option<String>,
-    /// The savepoint before a recent change of the pipeline, which may be the cause.
-    pub savepoint: Option<String>,
+    /// True if a recent change of the pipeline may be the cause, and undoing it is up to the user. A server gives its own advice.
+    pub advises_undo: bool,
 }
 
 impl Refusal {
     /// The error that ends the run, with the ways to continue.
     fn into_error(self) -> Error {
-        let rollback = self.savepoint.map(|name| {
-            format!(
-                "if the last change is the cause, roll it back with --from-savepoint {name}, which computes all rows since then \
-                 again, so that sinks without a key get duplicates (a plain rollback would fail on the same records)"
-            )
-        });
+        let undo = self.advises_undo.then(|| UNDO_ADVICE.to_owned());
         let skip = (!NarrowColumn::is_cause_of(&self.error)).then(|| SKIP_ADVICE.to_owned());
-        let remedies = [self.error.advice().map(str::to_owned), rollback, skip];
+        let remedies = [self.error.advice().map(str::to_owned), undo, skip];
         let help = Vec::from_iter(remedies.into_iter().flatten()).join("; or ");
         let (_, first) = &self.records[0];
         let error = self.error.help(help).within(format!("checkpoint {}, {}", first.epoch, count_records(first)));

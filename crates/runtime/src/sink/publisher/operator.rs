@@ -186,7 +186,12 @@ pub fn watch<'scope>(
             if inheritance.is_resharded && queue.frontier() < frontier.min(inheritance.first) {
                 waker.wake_by_ref();
             }
+            let has_advanced = frontier > queue.frontier();
             queue.on_frontier(frontier);
+            // A publisher that has failed gives up its capability, although its target has not taken the rows.
+            if has_advanced && frontier < Epoch::MAX && !local.control.failed() {
+                local.note_taken_rows();
+            }
             if queue.untaken() != before {
                 counters.iter().for_each(|of| of.account().set_untaken(queue.untaken()));
             }

@@ -11,6 +11,7 @@ export const OPTIONS = {
   },
   "--from-now": { label: "From now", about: "do not read sources again to backfill new queries" },
   "--recompute": { label: "Recompute", about: "rebuild the steps that hold results of an older query" },
+  "--undo": { label: "Undo", about: "this definition has run before: undo what the later ones have done" },
   "--skip-refused": { label: "Skip refused", about: "skip records that a sink's target permanently rejects" },
   "--take-over": { label: "Take over", about: "take it over from another server" },
   "--from-savepoint": { label: "From savepoint", about: "begin at this savepoint", example: "its name, or its URL" },

@@ -247,6 +247,7 @@ fn a_pipeline_that_keeps_restarting_has_its_last_error_named() {
             restart: true,
             pause_ms: 0,
             restarts: Default::default(),
+            is_undone: false,
         };
         let start = |number: i64| NOON - uptime - (failures - number) * 20 * SECOND;
         let attempt = |number: i64| Attempt {

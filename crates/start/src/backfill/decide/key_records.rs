@@ -1,10 +1,10 @@
 //! Finds the keys that each sink had at the checkpoint, and decides how the run goes on recording them (ADR 48).
 
-use super::Decider;
+use super::{Decider, GoingBack};
 use crate::backfill::roles::{KeyRecord, LogRole, back_to_state, holds_rows};
 use crate::backfill::sink_keys::KeyedSink;
 use crate::changed_sinks::SinkChange;
-use highwater_checkpoint::sink_keys::{KeyColumn, SinkKeys};
+use highwater_checkpoint::sink_keys::{RECENT_KEYS_MAX, SinkKeys};
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{Action, StepId};
 use std::collections::BTreeSet;
@@ -44,11 +44,9 @@ impl Decider<'_> {
             let is_table = matches!(self.plan.steps[step].action, Action::Upsert { .. });
             return Some(SinkKeys { state: self.states.get(&step).filter(|_| is_table)?.clone(), ..keys });
         };
-        let find = |column: &KeyColumn| stored.columns.iter().find(|old| old.name == column.name).cloned();
-        let by_name: Option<Vec<KeyColumn>> = sink.describe_columns(0..).iter().map(find).collect();
         // columns with other names but the same values were only renamed
-        let columns = by_name.or_else(|| has_same_keys.then(|| stored.columns.clone()))?;
-        (stored.columns.len() == sink.key.len()).then(|| SinkKeys { columns, ..stored.clone() })
+        let is_renamed = has_same_keys && stored.columns.len() == sink.key.len();
+        sink.with_present_columns(stored).or_else(|| is_renamed.then(|| stored.clone()))
     }
 
     /// Describes how the PRIMARY KEY of sink `id` has changed, if its former keys are of no use for that reason.
@@ -63,7 +61,9 @@ impl Decider<'_> {
     pub(super) fn record_keys(&mut self) {
         let mut replayed = BTreeSet::new();
         for sink in KeyedSink::all(self.plan) {
-            if let Some(record) = self.choose_record(&sink, &mut replayed) {
+            let is_partly_written = self.decision.backfill.catch_up.keyed_sinks.contains(&sink.id);
+            let record = if is_partly_written { None } else { self.choose_record(&sink, &mut replayed) };
+            if let Some(record) = record.or_else(|| self.log_of_recent_keys(&sink).map(KeyRecord::Log)) {
                 self.decision.backfill.key_records.insert(sink.id, record);
             }
         }
@@ -72,6 +72,38 @@ impl Decider<'_> {
             let role = if holds_rows(&self.plan.steps[id]) { &mut backfill.from_state } else { &mut backfill.takers };
             role.insert(id);
         }
+    }
+
+    /// The log that lets a rollback delete what an edit has written to `sink`, whose other keys are not recorded.
+    fn log_of_recent_keys(&self, sink: &KeyedSink) -> Option<LogRole> {
+        let manifest = self.suppliers.manifest;
+        let log = LogRole { sums_weights: false, ..self.new_log(sink) };
+        if self.edited.contains_key(&sink.id) {
+            let stored = &self.stored[&sink.id];
+            let query = if stored.rows.is_empty() { &stored.latest_query } else { &stored.rows };
+            // Going back leaves nothing to undo.
+            return matches!(self.going_back, GoingBack::No)
+                .then(|| LogRole { replaced_query: Some(query.clone()), ..log });
+        }
+        let recent = manifest.recent_keys.get(self.former_name(sink.id)?)?;
+        let name = &recent.keys.state;
+        let sections = manifest.state.iter().flat_map(|object| &object.sections);
+        let entries: u64 = sections.filter(|section| section.step == *name).map(|section| section.rows).sum();
+        let replaced_query = Some(recent.replaced_query.clone());
+        (entries < RECENT_KEYS_MAX && recent.keys == sink.keys_in_log(name)).then(|| LogRole {
+            name: name.clone(),
+            is_new: false,
+            replaced_query,
+            ..log
+        })
+    }
+
+    /// An empty log for `sink`. Objects have the entries of dropped logs until they are folded, so it needs another name than these.
+    fn new_log(&self, sink: &KeyedSink) -> LogRole {
+        let manifest = self.suppliers.manifest;
+        let sections = manifest.state.iter().flat_map(|object| &object.sections);
+        let logs = manifest.sink_keys.values().chain(manifest.recent_keys.values().map(|recent| &recent.keys));
+        sink.new_log(&sections.map(|section| &section.step).chain(logs.map(|keys| &keys.state)).collect())
     }
 
     /// None if the keys of `sink` are unknown from now on. Adds the steps to `replayed` that have to fill a new log from their state.
@@ -100,10 +132,7 @@ impl Decider<'_> {
         if !sink.can_have_log() {
             return None;
         }
-        // objects have the entries of dropped logs until they are folded
-        let sections = self.suppliers.manifest.state.iter().flat_map(|object| &object.sections);
-        let logs = self.suppliers.manifest.sink_keys.values().map(|keys| &keys.state);
-        let mut log = sink.new_log(&sections.map(|section| &section.step).chain(logs).collect());
+        let mut log = self.new_log(sink);
         // in an outdated sink an update may add a key
         log.sums_weights &= has_keys_of_query;
         Some(KeyRecord::Log(match former {

@@ -63,6 +63,10 @@ impl Decider<'_> {
         if !lineage.outputs.is_empty() && lineage.outputs.iter().all(|step| is_sink_of_mirror(self.plan, step)) {
             return None;
         }
+        // The views and sinks that a later definition has added go with it.
+        if self.undo().is_some() && !lineage.outputs.is_empty() && self.former_outputs(lineage).next().is_none() {
+            return None;
+        }
         let new_steps = descriptors.keys().copied().filter(|id| !self.states.contains_key(id));
         let what = describe_stored(state, lineage);
         if lineage.is_derived == Some(true) {

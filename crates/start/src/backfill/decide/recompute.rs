@@ -27,7 +27,8 @@ impl Decider<'_> {
         let affected: BTreeMap<StepId, BTreeSet<StepId>> =
             self.plan.outputs().filter(is_affected).map(|output| (output, self.steps_to_rebuild(output))).collect();
         // a restart of the same definition must not undo an earlier --from-now
-        let is_edited = |output: &StepId| self.upstream(*output).any(|id| self.edited.contains_key(&id));
+        let is_edited =
+            |output: &StepId| self.upstream(*output).any(|id| self.edited.contains_key(&id) || self.is_affected(id));
         let mut chosen: BTreeSet<StepId> = affected
             .keys()
             .copied()
@@ -61,7 +62,7 @@ impl Decider<'_> {
         for id in states {
             if self.is_new(id)
                 || self.edited.contains_key(&id)
-                || (self.is_outdated(id) && self.loses_no_history(id))
+                || (self.is_outdated(id) && (self.loses_no_history(id) || self.is_affected(id)))
                 || input_states(self.plan, id).any(|before| rebuilt.contains(&before))
             {
                 rebuilt.insert(id);
@@ -72,18 +73,33 @@ impl Decider<'_> {
 
     /// True if rebuilding `steps` gives `output` the rows of a fresh run, and takes nothing from other queries.
     fn can_rebuild_exactly(&self, output: StepId, steps: &BTreeSet<StepId>) -> Result<bool> {
-        let is_old_sink = matches!(self.plan.steps[output].action, Action::Sink(_)) && !self.is_new(output);
-        if !steps.iter().all(|id| self.loses_no_history(*id)) || (is_old_sink && !self.can_correct(output)) {
+        let is_sink = matches!(self.plan.steps[output].action, Action::Sink(_));
+        let is_possible = match self.undo() {
+            // The history that these steps have recorded is the mistake. Their sink is corrected as far as it can be.
+            Some(undo) => steps.is_disjoint(&undo.unrepeatable),
+            None => {
+                steps.iter().all(|id| self.loses_no_history(*id))
+                    && (!is_sink || self.is_new(output) || self.can_correct(output))
+            }
+        };
+        if !is_possible {
             return Ok(false);
         }
+
         let mut suppliers = self.suppliers.clone();
         suppliers.empty.extend(steps);
-        let supplies = suppliers.of_inputs(output)?;
-        let disturbs_others = |(table, supply): (&StepId, &Supply)| {
-            matches!(supply, Supply::StateAndSnapshot(_))
-                && (suppliers.held.contains(table) || self.output_missing_changes(*table).is_some())
-        };
-        Ok(supplies.is_complete() && !supplies.by_step.iter().any(disturbs_others))
+        let takers = steps.iter().filter(|id| if self.undo().is_some() { **id != output } else { **id == output });
+        for id in takers {
+            let supplies = suppliers.of_inputs(*id)?;
+            let disturbs_others = |(table, supply): (&StepId, &Supply)| {
+                matches!(supply, Supply::StateAndSnapshot(_))
+                    && (suppliers.held.contains(table) || self.output_missing_changes(*table).is_some())
+            };
+            if !supplies.is_complete() || supplies.by_step.iter().any(disturbs_others) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// True if neither the old nor the new rows of step `id` are a record of append-only input or of other history.

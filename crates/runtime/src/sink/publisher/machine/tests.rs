@@ -79,7 +79,7 @@ fn published(epoch: Epoch) -> Progress {
 fn refusal() -> Failure {
     let records = vec![(0, RefusedRecords { epoch: FIRST, numbers: [3, 4].into() })];
     let error = Error::data("too large").help("raise the limit");
-    Failure::Refused(Box::new(Refusal { error, records, table: None, savepoint: Some("before-9".into()) }))
+    Failure::Refused(Box::new(Refusal { error, records, table: None, advises_undo: true }))
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn refused_records_end_the_run_with_advice() {
     let error = publisher.fail(refusal()).unwrap_err();
     assert_eq!(error.to_string(), "table \"out\": checkpoint 10, 2 records: too large");
     let remedies = Vec::from_iter(error.advice().unwrap().split("; or "));
-    assert!(matches!(remedies[..], ["raise the limit", rollback, SKIP_ADVICE] if rollback.contains("before-9")));
+    assert_eq!(remedies, ["raise the limit", UNDO_ADVICE, SKIP_ADVICE]);
 }
 
 #[test]

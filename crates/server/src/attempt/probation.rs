@@ -1,0 +1,96 @@
+//! Decides whether a version that has failed permanently is rolled back by itself, or whether its error advises a rollback (ADR 75).
+//!
+//! ```text
+//! first attempt ─ first checkpoint ─── probation ───┬─ every sink has taken rows ─┬─ a failure is left to the user
+//!                                                   └─ ten minutes have passed ───┘
+//! ```
+
+use crate::cluster::features::Feature;
+use crate::cluster::record::{Definition, Ended, FirstStart, Name, Outcome};
+use crate::cluster::state::{Attempt, Pipeline};
+use crate::definition::upgrade::DryRun;
+use crate::node::Server;
+use highwater_checkpoint::probation::has_passed_since;
+use highwater_core::error::{ErrorKind, Result};
+use highwater_core::time::Micros;
+
+/// The longest probation, from the first attempt of a version.
+const PROBATION: Micros = 10 * 60 * 1_000_000;
+
+/// The time after a change in which it is a likely cause of a failure.
+const RECENT_CHANGE: Micros = 24 * 60 * 60 * 1_000_000;
+
+impl Server {
+    /// Completes the `end` of the newest attempt of `pipeline`, if that is a permanent failure which the version before might not have.
+    pub(super) fn with_way_back(&self, name: &Name, pipeline: &Pipeline, mut end: Ended) -> Ended {
+        let is_final = end.how == Outcome::Failed && !end.restart;
+        // A change without a checkpoint is rolled back in any case, and has nothing to undo.
+        let is_pending = pipeline.pending_upgrade(end.checkpoint).is_some_and(|upgrade| upgrade.previous.is_some());
+        let Some((first, earlier)) = last_change(pipeline).filter(|_| is_final && !is_pending) else { return end };
+        let age = self.clock.wall() - first.at;
+        let Some(error) = end.error.as_mut().filter(|_| age < RECENT_CHANGE) else { return end };
+        if self.state().node_without(Feature::Undo).is_some() {
+            return end;
+        }
+        let undo = match self.preview_undo(name, earlier) {
+            Ok(undo) if undo.refusal.is_none() => undo,
+            Ok(_) => return end,
+            Err(error) => {
+                tracing::warn!(
+                    pipeline = name.as_str(),
+                    "cannot tell whether version {earlier} could undo the change: {error}"
+                );
+                return end;
+            }
+        };
+        // The earlier version would fail on the same records.
+        if undo.keeps_records && error.clone().into_error().kind() == ErrorKind::Data {
+            return end;
+        }
+
+        let is_exact = undo.stay_wrong.is_empty();
+        end.is_undone = is_exact && age < PROBATION && is_on_probation(name, pipeline, first, earlier);
+        let remedies = error.help.iter().flat_map(|help| help.split("; or ")).map(str::to_owned);
+        let remedies: Vec<String> = if end.is_undone {
+            // The flags of a start are of no use for a version that no longer runs.
+            remedies.filter(|remedy| !remedy.contains("--")).collect()
+        } else {
+            let caveat =
+                if is_exact { String::new() } else { format!(", which cannot correct {}", undo.stay_wrong.join(", ")) };
+            let rollback =
+                format!("if version {} is the cause, run `highwater rollback {name}`{caveat}", first.version);
+            [rollback].into_iter().chain(remedies).collect()
+        };
+        error.help = (!remedies.is_empty()).then(|| remedies.join("; or "));
+        end
+    }
+
+    /// What would happen if the `earlier` version of pipeline `name` undid the later ones.
+    fn preview_undo(&self, name: &Name, earlier: u64) -> Result<DryRun> {
+        let (definition, draft) = self.submitted(name, Some(earlier))?;
+        let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
+        let options = FirstStart { undo: true, ..FirstStart::default() };
+        self.compare(&draft.placed(name, &definition), &options, false, broker.as_deref())
+    }
+}
+
+/// The first attempt of the version that `pipeline` runs, and the version that ran before it, if that is an older one.
+fn last_change(pipeline: &Pipeline) -> Option<(&Attempt, u64)> {
+    let version = pipeline.last()?.version;
+    let before = pipeline.attempts.iter().rposition(|attempt| attempt.version != version)?;
+    let earlier = pipeline.attempts[before].version;
+    (earlier < version).then(|| (&pipeline.attempts[before + 1], earlier))
+}
+
+/// True unless a run has passed its probation since the attempt `first`, or a user has taken the matter in hand.
+fn is_on_probation(name: &Name, pipeline: &Pipeline, first: &Attempt, earlier: u64) -> bool {
+    let Some(recorded) =
+        pipeline.spec.as_ref().filter(|recorded| pipeline.last().is_some_and(|last| last.spec == recorded.record))
+    else {
+        return false;
+    };
+    let previous = recorded.spec.upgrade.and_then(|upgrade| upgrade.previous);
+    let has_passed = |definition| has_passed_since(&Definition::open_store(definition, name)?, first.checkpoint);
+    previous.is_some_and(|previous| previous.version == earlier)
+        && pipeline.definition(first.version).is_some_and(|definition| matches!(has_passed(definition), Ok(false)))
+}
