@@ -21,8 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const KEEPS_OTHER_KEYS: &str = "may keep keys that only the newer version has written";
 
-const KEEPS_EARLIER_VALUES: &str = "is corrected only since the savepoint, because the earlier input is gone: \
-                                    earlier rows that the newer version has overwritten stay wrong or are deleted";
+const KEEPS_EARLIER_VALUES: &str = "keeps the newer version's rows for the input before the savepoint, which is gone";
+
+const MAY_LOSE_REPEATED_KEYS: &str = "is corrected only since the savepoint, because the earlier input is gone: \
+                                      an earlier row is deleted if only the newer version has written its key again";
 
 /// The way in which a start goes back.
 #[derive(Clone, Copy, Default)]
@@ -232,8 +234,12 @@ impl<'a> Decider<'a> {
         self.decision.superseded.extend((!is_written).then_some(id));
         self.delete_other_keys(id, other_keys);
 
-        if !writes_all_rows && !is_exact_since_savepoint {
+        if !writes_all_rows && !has_earlier_rows {
             self.leave_inexact(id, KEEPS_EARLIER_VALUES);
+        } else if !writes_all_rows && !is_exact_since_savepoint {
+            // Keys seldom repeat, and no later command could tell whether they have, so the sink does not count as outdated.
+            self.decision.outdated.insert(id, MAY_LOSE_REPEATED_KEYS.to_owned());
+            self.decision.stay_wrong.insert(id);
         } else if !knows_keys {
             self.leave_inexact(id, KEEPS_OTHER_KEYS);
         }
