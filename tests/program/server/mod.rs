@@ -20,6 +20,8 @@ mod page;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod preview;
+#[cfg(feature = "postgres")]
+mod probation;
 mod refused_rows;
 mod region;
 mod released;

@@ -144,7 +144,7 @@ fn serve_small_numbers(taken: Arc<Mutex<Vec<u64>>>) -> SocketAddr {
 }
 
 #[test]
-fn the_advice_after_a_version_with_refused_rows_loses_none() {
+fn the_rollback_of_a_version_with_refused_rows_loses_none() {
     let taken = Arc::<Mutex<Vec<u64>>>::default();
     let address = serve_small_numbers(Arc::clone(&taken));
     let version = |value: &str| {
@@ -162,17 +162,8 @@ fn the_advice_after_a_version_with_refused_rows_loses_none() {
     wait_for_rows(1);
     machine.submit("copy", &version("n + 1000"), &["--wait"]);
     machine.append(1..2);
-    let error = machine.wait_for_status("copy", "failed")["error"].clone();
-    let mut help = error["help"].as_str().unwrap().split([' ', ',']);
-    let savepoint = help.find(|word| word.starts_with("before-change-")).unwrap_or_else(|| panic!("{error}"));
-
-    // Each failed rollback creates a savepoint, and three of them must not evict the advised one.
-    for version in ["1", "2", "1"] {
-        let (code, _, said) = machine.run(&["rollback", "copy", "--to", version, "--wait"]);
-        assert!(code == 3 && said.contains(savepoint), "{code}: {said}");
-    }
-    machine.ask(&["rollback", "copy", "--from-savepoint", savepoint, "--wait"]);
     wait_for_rows(2);
+    assert_eq!(machine.wait_for_status("copy", "running")["rollback"]["failed"]["version"], 2);
     machine.ask(&["stop", "copy"]);
     assert_eq!(*taken.lock().unwrap(), [0, 1]);
 }

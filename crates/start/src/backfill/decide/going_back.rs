@@ -112,8 +112,8 @@ impl<'a> Decider<'a> {
         Ok(true)
     }
 
-    /// Computes the rows again that the append-only sink `id` has not published. Returns none if it keeps its records, or else whether a
-    /// shard may get rows that another one has published.
+    /// Computes the rows again that the append-only sink `id` has not published. Returns none if it keeps its records, or else whether its
+    /// target may have some of these rows already.
     fn recompute_unpublished_rows(&mut self, id: StepId, sink: &SinkStep, undo: &'a Undo) -> Result<Option<bool>> {
         let Some(unpublished) = undo.unpublished.get(&id) else { return Ok(None) };
         let Some(since) = &unpublished.since else { return Ok(None) };
@@ -135,7 +135,8 @@ impl<'a> Decider<'a> {
         let shards = if sink.sink.single() { 1 } else { workers };
         let mut of_shards = Vec::from_iter((0..shards).map(|shard| since.get(&shard).copied()));
         let has_other_shards = shards > 1 && self.suppliers.context.workers != workers;
-        let repeats_rows = has_other_shards && of_shards.iter().any(|since| *since != of_shards[0]);
+        let has_no_markers = sink.sink.staging().is_some_and(|staging| staging.repeats());
+        let repeats_rows = has_no_markers || (has_other_shards && of_shards.iter().any(|since| *since != of_shards[0]));
         if has_other_shards {
             of_shards = vec![since.values().min().copied()];
         }

@@ -1,0 +1,174 @@
+//! Versions whose rows a database refuses: on probation, after it, and without a way back.
+
+use super::advice::Advice;
+use super::{Machine, broker_with, topic, wait_for};
+use crate::faults::job::{PARTITIONS, committed};
+use crate::support::kafka::produce_texts;
+use crate::support::postgres::{Server, sql, unique};
+use highwater::broker::Broker;
+use serde_json::Value;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const RIGHT: &str = "1";
+
+/// A pipeline on two workers that enters each order into a ledger, which refuses negative amounts, and copies it to a topic.
+struct Shop {
+    machine: Machine,
+    broker: Broker,
+    database: Server,
+}
+
+impl Shop {
+    fn open() -> Shop {
+        let broker = broker_with(&[("orders", PARTITIONS), ("copy", PARTITIONS)]);
+        let shop = Shop { machine: Machine::new(&[]), broker, database: Server::start() };
+        shop.database.sql("CREATE TABLE ledger (id int8, cents int8 CHECK (cents > 0))");
+        shop.order(0..4);
+        shop.machine.submit("shop", &shop.definition(RIGHT), &["--workers", "2", "--wait"]);
+        shop.expect_each_once(4);
+        shop
+    }
+
+    fn definition(&self, cents: &str) -> String {
+        let [orders, copy] = ["orders", "copy"].map(|name| topic(&self.broker.address(), name));
+        format!(
+            "SET 'checkpoint_interval' = '200 ms';
+             CREATE TABLE orders (id BIGINT) WITH ({orders});
+             CREATE TABLE copy (id BIGINT) WITH ({copy});
+             CREATE TABLE ledger (id BIGINT, cents BIGINT) WITH ({});
+             INSERT INTO copy SELECT id FROM orders;
+             INSERT INTO ledger SELECT id, {cents} FROM orders;",
+            table(&self.database.database("postgres"), "ledger")
+        )
+    }
+
+    fn order(&self, ids: Range<i32>) {
+        let texts = |partition| {
+            Vec::from_iter(ids.clone().filter(|id| id % PARTITIONS == partition).map(|id| format!("{{\"id\":{id}}}")))
+        };
+        for partition in 0..PARTITIONS {
+            let texts = texts(partition);
+            produce_texts(
+                &self.broker.address(),
+                "orders",
+                partition,
+                &Vec::from_iter(texts.iter().map(String::as_str)),
+            );
+        }
+    }
+
+    fn ledger(&self, condition: &str) -> Vec<u64> {
+        let ids = self.database.sql(&format!("SELECT id FROM ledger WHERE {condition} ORDER BY id"));
+        ids.lines().map(|id| id.parse().unwrap()).collect()
+    }
+
+    fn expect_each_once(&self, orders: u64) {
+        let copied = || {
+            let records = committed(&self.broker.address(), "copy").into_iter();
+            let mut ids =
+                Vec::from_iter(records.map(|(_, value)| value.parse::<Value>().unwrap()["id"].as_u64().unwrap()));
+            ids.sort_unstable();
+            ids
+        };
+        let all = Vec::from_iter(0..orders);
+        let has_all = |ids: Vec<u64>| all.iter().all(|id| ids.contains(id));
+        wait_for("orders", || (has_all(self.ledger("true")) && has_all(copied())).then_some(()));
+        assert_eq!([self.ledger("true"), copied()], [all.clone(), all]);
+    }
+}
+
+fn table(url: &str, name: &str) -> String {
+    format!("'connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = '{name}'")
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_version_whose_first_rows_are_refused_is_rolled_back_and_fails_the_deployment() {
+    let shop = Shop::open();
+    shop.machine.submit("shop", &shop.definition("-1"), &["--wait"]);
+    shop.order(4..12);
+    shop.expect_each_once(12);
+    assert_eq!(shop.machine.wait_for_status("shop", "running")["version"], 1);
+
+    // Orders keep coming, so the next version has rows by its first checkpoint.
+    std::fs::write(shop.machine.path("shop.sql"), shop.definition("-2")).unwrap();
+    let is_deploying = AtomicBool::new(true);
+    let (orders, (code, _, said)) = std::thread::scope(|scope| {
+        let address = shop.broker.address();
+        let is_deploying = &is_deploying;
+        let trade = scope.spawn(move || {
+            let ids = (12..).take_while(|_| is_deploying.load(Ordering::Relaxed));
+            ids.inspect(|id| produce_texts(&address, "orders", id % PARTITIONS, &[&format!("{{\"id\":{id}}}")])).last()
+        });
+        let outcome = shop.machine.run(&["submit", "shop.sql", "--wait"]);
+        is_deploying.store(false, Ordering::Relaxed);
+        (trade.join().unwrap().unwrap() + 1, outcome)
+    });
+    assert!(code == 3 && said.contains("was rolled back") && !said.contains("--skip-refused"), "{code}: {said}");
+    shop.expect_each_once(orders as u64);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn an_outage_causes_no_rollback_and_a_refusal_after_the_probation_is_undone_by_the_advised_command() {
+    let mut shop = Shop::open();
+    shop.machine.submit("shop", &shop.definition("CASE WHEN id = 13 THEN -2 ELSE 2 END"), &["--wait"]);
+    shop.database.stop();
+    shop.order(4..9);
+    wait_for("rows that wait", || (shop.machine.live("shop")["awaits_first_rows"] == true).then_some(()));
+    shop.database.restart();
+    shop.expect_each_once(9);
+    let proof = || shop.machine.live("shop")["awaits_first_rows"] == false;
+    wait_for("end of the probation", || proof().then_some(()));
+    shop.order(9..10);
+    shop.expect_each_once(10);
+
+    // One shard is refused, while the other may publish its part of the same checkpoint.
+    shop.order(10..20);
+    let failed = shop.machine.wait_for_status("shop", "failed");
+    assert_eq!(failed["version"], 2);
+    shop.order(20..24);
+    let written = shop.ledger("cents = 2");
+    let command = Advice::of_problem(&failed["error"]).command("rollback") + " --wait";
+    let (code, _, said) = shop.machine.run(&Vec::from_iter(command.split(' ')));
+    let said = Vec::from_iter(said.split_whitespace()).join(" ");
+    assert!(code == 0 && said.contains("kept table \"copy\""), "{said}");
+    assert!(
+        said.contains(&format!("keeps {} rows that the newer version has written from 20", written.len())),
+        "{said}"
+    );
+    shop.expect_each_once(24);
+    assert_eq!(shop.ledger("cents = 2"), written);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_version_that_cannot_be_undone_exactly_fails_and_its_rollback_names_the_output_that_stays_wrong() {
+    let name = unique("inserts");
+    Server::shared().sql(&format!("CREATE DATABASE {name}"));
+    let url = Server::shared().database(&name);
+    sql(
+        &url,
+        "CREATE TABLE orders (cents int8); CREATE TABLE ledger (k int8 PRIMARY KEY, cents int8 CHECK (cents > 0))",
+    );
+    let definition = |cents: &str| {
+        format!(
+            "SET 'checkpoint_interval' = '200 ms'; SET 'unbounded_state' = 'true';
+             CREATE TABLE orders (cents BIGINT) WITH ({}, 'scan.changes' = 'inserts');
+             CREATE TABLE ledger (k BIGINT, cents BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({});
+             INSERT INTO ledger SELECT 1, sum({cents}) FROM orders;",
+            table(&url, "orders"),
+            table(&url, "ledger")
+        )
+    };
+    let machine = Machine::new(&[]);
+    sql(&url, "INSERT INTO orders VALUES (5)");
+    machine.submit("shop", &definition("cents"), &["--wait"]);
+    machine.submit("shop", &definition("cents - 100"), &["--wait", "--allow-dropped-state"]);
+    sql(&url, "INSERT INTO orders VALUES (7)");
+    assert_eq!(machine.wait_for_status("shop", "failed")["version"], 2);
+
+    let (_, out, said) = machine.run(&["rollback", "shop", "--dry-run"]);
+    assert!(out.contains("outdated table \"ledger\""), "{out}\n{said}");
+}
