@@ -172,7 +172,8 @@ fn a_table_that_delta_cannot_hold_is_set_aside_until_it_can() {
     ));
     let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress --log info", None);
     let await_copy = |run: &mut Program, table: &str| {
-        let expected = sorted(&sql(&url, &format!("SELECT * FROM {table}")));
+        // CSV writes nothing for NULL.
+        let expected = sorted(&sql(&url, &format!("SELECT * FROM {table}")).replace("NULL", ""));
         run.until(|_| {
             _ = std::fs::remove_file(folder.path().join(format!("{table}.csv")));
             let is_open = folder.path().join(format!("{table}/_delta_log/{:020}.json", 1)).exists();

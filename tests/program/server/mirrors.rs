@@ -37,6 +37,9 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
     assert_eq!(printed.trim_end(), "public.t: 2 rows, 1 changed, repaired\n  changed  id = 2");
     assert_eq!(database.sql("TABLE copies.t ORDER BY id"), "1|a\n2|b");
 
+    database.sql("DROP TABLE keyless");
+    wait_for("the table is forgotten", || (!machine.ask(&["why", "shop"]).contains("keyless")).then_some(()));
+
     let (code, _, said) = machine.run(&["reconcile", "files.sql"]);
     assert!(code == 2 && said.contains("connector 'file' cannot be compared"), "{said}");
 }

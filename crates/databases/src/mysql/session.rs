@@ -6,8 +6,9 @@ use mysql::prelude::{FromRow, Queryable};
 use mysql::{Conn, MySqlError, Params};
 use std::time::Duration;
 
-/// The code for a table with more columns than its engine allows.
-const TOO_MANY_COLUMNS: u16 = 1117;
+/// Codes without a class for a table that cannot be created or altered: it has too many columns, is a view, has too long a key, lacks a
+/// required key, or a foreign key depends on the index or column.
+const ABOUT_A_DEFINITION: [u16; 8] = [1117, 1347, 1709, 3750, 1553, 1832, 1833, 3780];
 
 /// The server must refuse a value instead of cutting it, and write 0 as 0. Without gap locks shards do not wait for each other.
 pub(super) const SETTINGS: [&str; 2] = [
@@ -94,7 +95,8 @@ pub(super) fn classify(error: mysql::Error) -> Error {
         (1142 | 1143, _) => invalid_request(&refusal)
             .help("a lookup needs SELECT; a sink needs INSERT, and with a PRIMARY KEY also SELECT, UPDATE and DELETE"),
         (1665, _) => invalid_request(&refusal).help("SET GLOBAL binlog_format = 'ROW'"),
-        (1095 | TOO_MANY_COLUMNS, _) | (_, "42") => invalid_request(&refusal),
+        _ if ABOUT_A_DEFINITION.contains(&code) => invalid_request(&refusal),
+        (1095, _) | (_, "42") => invalid_request(&refusal),
         _ => Error::new(ErrorKind::Unavailable, message),
     };
     converted.caused_by(refusal)

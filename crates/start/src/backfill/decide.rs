@@ -259,6 +259,9 @@ impl<'a> Decider<'a> {
         let mut losses = self.find_losses(&comparison.matches);
         losses.extend(self.find_losses_of_idle_sinks());
         let allows_losses = self.options.drop_state || (self.undoes_all_states() && comparison.loses_only_state());
+        let (dropped, refusal) = comparison.describe_losses(losses);
+        let refusal =
+            refusal.filter(|_| !allows_losses).map(|refusal| self.blame_migration(&dropped).unwrap_or(refusal));
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
         decision.recomputes_nothing = options.recompute && decision.pasts.is_empty();
@@ -278,11 +281,8 @@ impl<'a> Decider<'a> {
         decision.backfill.indexes = suppliers.manifest.indexes().cloned().collect();
         decision.inexact =
             find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), !edited.is_empty());
-        let (dropped, refusal) = comparison.describe_losses(losses);
         decision.dropped = dropped;
-        decision.refusal_of_losses = refusal
-            .filter(|_| !allows_losses)
-            .map(|refusal| idle_sinks::blame_migration(plan, &decision.edited, &decision.dropped).unwrap_or(refusal));
+        decision.refusal_of_losses = refusal;
         decision
     }
 

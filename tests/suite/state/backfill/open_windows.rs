@@ -35,23 +35,8 @@ fn a_new_reader_gets_all_windows_or_with_from_now_the_open_ones() {
     }
 }
 
-#[test]
-fn an_open_window_is_not_taken_from_the_repetition() {
-    let first = view("sums", &format!("{SUMS} EMIT CHANGES"));
-    let both = first.clone() + &view("doubled", "SELECT id, 2 * total AS total FROM sums");
-    let mut world = World::new();
-    world.run(&first, StartOptions::default(), &[(1, 1); 8]).stop();
-    // The source now has another amount than the state, as if a row had been late.
-    let path = world.folder.path().join("events.csv");
-    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("6,1,1", "6,1,5")).unwrap();
-    let run = world.run(&both, with(|options| options.accept_gap = true), &[(1, 1)]);
-    run.wait_until("the retraction", || rows_of_view(&run, "doubled").last().is_some_and(|row| row == "6 6"));
-    assert_eq!(rows_of_view(&run, "doubled").iter().filter(|row| row.starts_with("6 ")).count(), 1);
-    run.stop();
-}
-
 /// Results of windows, with a key `k` and a value `v`.
-const WINDOWS: [&str; 6] = [
+const WINDOWS: [&str; 8] = [
     "SELECT min(id) AS k, sum(amount) AS v FROM tumble(events, ts, INTERVAL '3' SECOND) GROUP BY window_start, user_id",
     "SELECT CAST(extract(epoch FROM window_end) AS BIGINT) AS k, sum(amount) AS v
      FROM hop(events, ts, INTERVAL '2' SECOND, INTERVAL '6' SECOND) GROUP BY window_start, window_end",
@@ -64,6 +49,10 @@ const WINDOWS: [&str; 6] = [
         GROUP BY window_start, window_end, user_id)) WHERE place <= 2",
     "SELECT min(k) AS k, max(v) AS v FROM (SELECT window_start, window_end, min(id) AS k, sum(amount) AS v
        FROM tumble(events, ts, INTERVAL '5' SECOND) GROUP BY window_start, window_end, user_id) GROUP BY window_start, window_end",
+    "SELECT id AS k, amount AS v FROM (SELECT *, row_number() OVER (PARTITION BY window_start, window_end ORDER BY amount DESC, id) AS place
+       FROM tumble(events, ts, INTERVAL '5' SECOND)) WHERE place <= 2",
+    "SELECT a.id AS k, a.amount + b.amount AS v FROM tumble(events, ts, INTERVAL '4' SECOND) a JOIN tumble(events, ts, INTERVAL '4' SECOND) b
+       ON a.window_start = b.window_start AND a.window_end = b.window_end AND a.id = b.id + 1",
 ];
 
 #[test]

@@ -8,8 +8,7 @@ use super::refills::cannot_refill;
 use crate::backfill::roles::KnownKeys;
 use crate::comparison::{Advice, Loss};
 use highwater_core::error::Error;
-use highwater_plan::{Plan, SinkStep, StepId};
-use std::collections::BTreeSet;
+use highwater_plan::{SinkStep, StepId};
 
 impl Decider<'_> {
     pub(super) fn keep_idle(&mut self, id: StepId, sink: &SinkStep) {
@@ -24,26 +23,33 @@ impl Decider<'_> {
 
     /// The losses of the sinks that become idle now, and that could not be corrected later.
     pub(super) fn find_losses_of_idle_sinks(&self) -> Vec<Loss> {
-        let idle = self.plan.sinks().filter(|(_, sink)| self.plan.idle_sinks.contains(&sink.table));
-        let is_lost = |id: &StepId| {
-            self.edited.contains_key(id)
-                && (self.stored[id].is_derived != Some(true) || self.former_keys(*id).is_none())
-        };
-        let loss = |id: StepId| Loss::new(format!("the query of {}", self.captions[id]), Advice::Allow);
-        idle.map(|(id, _)| id).filter(is_lost).map(loss).collect()
+        let loss = |(id, _): (StepId, _)| Loss::new(format!("the query of {}", self.captions[id]), Advice::Allow);
+        self.newly_idle().filter(|(id, _)| self.cannot_return(*id)).map(loss).collect()
     }
-}
 
-/// The refusal to lose the `dropped` states, if one of the `edited` steps is a sink that becomes idle. The definition has not changed
-/// then, so the start is repeated until the table or the definition is corrected.
-pub(super) fn blame_migration(plan: &Plan, edited: &BTreeSet<StepId>, dropped: &[String]) -> Option<Error> {
-    let (_, sink) = plan.sinks().find(|(id, sink)| plan.idle_sinks.contains(&sink.table) && edited.contains(id))?;
-    let status = plan.set_aside.iter().rfind(|status| status.table == sink.table)?;
-    let error = Error::invalid(format!(
-        "a migration has broken the query of table \"{}\", and setting it aside would drop the state of {}: {}",
-        sink.table,
-        dropped.join(", "),
-        status.reason
-    ));
-    Some(error.external().help("correct the table or the definition; --allow-dropped-state lets the other tables continue, and loses that state"))
+    /// The refusal to lose the `dropped` states, if a sink becomes idle. The definition has not changed then, so the start is repeated
+    /// until the table or the definition is corrected.
+    pub(super) fn blame_migration(&self, dropped: &[String]) -> Option<Error> {
+        let (_, sink) = self.newly_idle().max_by_key(|(id, _)| self.cannot_return(*id))?;
+        let status = self.plan.set_aside.iter().rfind(|status| status.table == sink.table)?;
+        let error = Error::invalid(format!(
+            "a migration has broken the query of table \"{}\" ({}), and setting it aside would drop the state of {}",
+            sink.table,
+            status.reason,
+            dropped.join(", "),
+        ));
+        let advice = "correct the table or the definition; --allow-dropped-state lets the other tables continue, and loses that state";
+        Some(error.external().help(advice))
+    }
+
+    fn newly_idle(&self) -> impl Iterator<Item = (StepId, &SinkStep)> {
+        self.plan
+            .sinks()
+            .filter(|(id, sink)| self.plan.idle_sinks.contains(&sink.table) && self.edited.contains_key(id))
+    }
+
+    /// True if the former query of sink `id` cannot be computed again, or its keys cannot be deleted.
+    fn cannot_return(&self, id: StepId) -> bool {
+        self.stored[&id].is_derived != Some(true) || self.former_keys(id).is_none()
+    }
 }
