@@ -131,6 +131,11 @@ impl Supplies {
         self.newest_versions.is_some() || self.by_step.values().any(is_lossy)
     }
 
+    /// True if a source is read again from its beginning.
+    pub(super) fn reads_sources(&self) -> bool {
+        self.by_step.values().any(|supply| matches!(supply, Supply::Reread { .. }))
+    }
+
     /// True if no earlier row is missing.
     pub(super) fn is_complete(&self) -> bool {
         self.gone().is_none() && !self.has_loss()

@@ -109,11 +109,13 @@ pub(super) fn is_append_only(plan: &Plan, id: StepId, sink: &SinkStep) -> bool {
     !sink.replaces_by_key() && plan.steps[id].emit != Emit::Updating
 }
 
-/// True if the target of `sink`, step `id`, was written by that step at the checkpoint `manifest`, or by any step under another name.
-pub(super) fn has_target(manifest: &Manifest, plan: &Plan, id: StepId, sink: &SinkStep) -> bool {
+/// The step that wrote the target of sink `id` at the checkpoint `manifest`. A target without a name is known only by its step.
+pub(super) fn step_of_target<'m>(manifest: &'m Manifest, plan: &Plan, id: StepId) -> Option<&'m String> {
+    let Action::Sink(sink) = &plan.steps[id].action else { return None };
     let targets = &manifest.targets.present;
-    targets.get(&plan.steps[id].name).is_some_and(|target| sink.target.has_name(&target.name))
-        || targets.values().any(|target| target.is_written_by(sink))
+    let own = targets.get_key_value(&plan.steps[id].name).filter(|(_, target)| sink.target.has_name(&target.name));
+    let renamed = || targets.iter().find(|(_, target)| !target.name.is_empty() && target.is_written_by(sink));
+    own.or_else(renamed).map(|(step, _)| step)
 }
 
 /// The savepoint whose views and sinks have the queries of `plan`: the newest of those with the fewest outdated results.
@@ -230,6 +232,7 @@ impl Finder<'_> {
             let stored = self.undo.checkpoint.lineages.get(&name);
             let has_same_query = match &step.action {
                 Action::Sink(sink) if plan.is_of_mirror(&sink.table) => continue,
+                Action::Sink(_) if step_of_target(&self.undo.checkpoint, plan, id).is_none() => false,
                 Action::Sink(_) => stored.is_some_and(|stored| stored.is_of_query(&self.lineages[&id].rows)),
                 // The columns of a table are filled in like those that any edit adds.
                 _ if source_of(plan, id).is_some() => self.matches.get(&id).is_some_and(|it| !it.differences.rows),
@@ -276,13 +279,15 @@ impl Finder<'_> {
     fn consider_sink(&mut self, id: StepId, sink: &SinkStep, history: &History) -> Result<()> {
         let plan = self.plan;
         let name = &plan.steps[id].name;
-        let is_written = has_target(&self.undo.checkpoint, plan, id, sink);
+        let is_written = step_of_target(&self.undo.checkpoint, plan, id).is_some();
         let is_append_only = is_append_only(plan, id, sink);
         let lacks_rows = if is_append_only { !is_written } else { sink.replaces_by_key() && !is_derived(plan, id) };
         let mut unpublished = first_unpublished(&self.undo.checkpoint, name);
         unpublished.retain(|_, _| is_written && has_unpublished(&self.undo.checkpoint, name));
         let was_published = |saved: &Manifest| unpublished.values().all(|first| *first > saved.epoch);
-        if lacks_rows && self.saved.is_some_and(|saved| has_target(saved, plan, id, sink) && was_published(saved)) {
+        if lacks_rows
+            && self.saved.is_some_and(|saved| step_of_target(saved, plan, id).is_some() && was_published(saved))
+        {
             self.rewind(id)?;
         }
         if unpublished.is_empty() {
