@@ -80,9 +80,9 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
             let hint = summary.error.as_ref().and_then(|error| error.help.clone());
             let hint = hint.unwrap_or_else(|| "fix the cause".to_owned());
             let cause = Cause::new(Reason::Failed, format!("it has failed: {}", detail()));
-            // A repair starts the pipeline by itself.
-            let has_repair = hint.contains("`highwater repair ");
-            Some(cause.help(if has_repair { hint } else { format!("{hint}; then `highwater start {name}`") }))
+            // A repair or a rollback starts the pipeline by itself, and a start without the advised flag would fail again.
+            let names_remedy = hint.contains("`highwater ") || hint.split(' ').any(|word| word.starts_with("--"));
+            Some(cause.help(if names_remedy { hint } else { format!("{hint}; then `highwater start {name}`") }))
         }
         Status::Stopped => {
             let cause = Cause::new(Reason::Stopped, "somebody has stopped it".to_owned());
