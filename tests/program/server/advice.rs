@@ -5,8 +5,10 @@
 mod commands;
 mod rows;
 mod servers;
+mod targets;
 
-use super::{Machine, wait_for};
+use super::{Guarded, Machine, wait_for};
+use crate::support::postgres::{Server, sql, unique};
 use serde_json::{Value, json};
 
 /// A text that tells the user what to do.
@@ -56,6 +58,12 @@ impl Machine {
         Advice::new(said.split_once("help: ").unwrap_or_else(|| panic!("{line}: no advice in {said}")).1)
     }
 
+    /// Starts a command line of `highwater run` beside the test.
+    fn run_by_hand(&self, line: &str) -> Guarded {
+        println!("highwater {line}");
+        Guarded(self.command(&Vec::from_iter(line.split(' '))).arg("--no-restart").spawn().unwrap())
+    }
+
     /// Waits until pipeline `p` has an error, and returns its advice.
     fn await_advice(&self) -> Advice {
         let error = wait_for("error", || Some(self.get("pipelines/p")["error"].take()).filter(Value::is_object));
@@ -82,4 +90,13 @@ fn listing(options: &str) -> String {
          CREATE TABLE numbers (n BIGINT) WITH ({options});
          CREATE MATERIALIZED VIEW v AS SELECT n FROM numbers;"
     )
+}
+
+/// Creates a database with these `statements`, and returns its address.
+fn database(statements: &str) -> String {
+    let name = unique("advice");
+    Server::shared().sql(&format!("CREATE DATABASE {name}"));
+    let url = Server::shared().database(&name);
+    sql(&url, statements);
+    url
 }

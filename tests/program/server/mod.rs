@@ -204,15 +204,21 @@ impl Machine {
         file.write_all(text.as_bytes()).unwrap();
     }
 
+    /// The numbers in the files of [`COPY`], in ascending order.
+    fn copies(&self) -> Vec<u64> {
+        let files = fs::read_dir(self.path("out")).into_iter().flatten().map(|entry| entry.unwrap().path());
+        let parts = files.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("part-"));
+        let text: String = parts.map(|path| fs::read_to_string(path).unwrap_or_default()).collect();
+        let mut copies: Vec<u64> =
+            text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["n"].as_u64().unwrap()).collect();
+        copies.sort_unstable();
+        copies
+    }
+
     /// Waits until there are copies of the numbers up to `end`, each once.
     fn wait_for_copies(&self, end: u64) {
         wait_for("copies", || {
-            let files = fs::read_dir(self.path("out")).into_iter().flatten().map(|entry| entry.unwrap().path());
-            let parts = files.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("part-"));
-            let text: String = parts.map(|path| fs::read_to_string(path).unwrap_or_default()).collect();
-            let mut copies: Vec<u64> =
-                text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["n"].as_u64().unwrap()).collect();
-            copies.sort_unstable();
+            let copies = self.copies();
             assert!(copies.windows(2).all(|two| two[0] < two[1]), "a number was written twice");
             (copies == (0..end).collect::<Vec<_>>()).then_some(())
         });

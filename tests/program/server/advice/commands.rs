@@ -1,9 +1,8 @@
 //! Advice that names a command: to look something up, or to start, stop or remove a pipeline.
 
-use super::super::{COPY, Guarded, Machine, wait_for};
+use super::super::{COPY, Machine, wait_for};
 use super::{Advice, FOLLOWED, listing};
 use std::fs;
-use std::process::Stdio;
 
 #[test]
 fn advised_commands_show_what_was_asked_for() {
@@ -14,7 +13,11 @@ fn advised_commands_show_what_was_asked_for() {
     ];
     let machine = Machine::new(&files);
     machine.append(1..2);
-    fs::write(machine.path("p.sql"), listing(FOLLOWED)).unwrap();
+    fs::write(
+        machine.path("p.sql"),
+        listing(FOLLOWED) + "SET 'checkpoint_retain' = '1000'; SELECT n + 7000 AS n FROM numbers;",
+    )
+    .unwrap();
     let first = Advice::new(&machine.follow("ls")).command("submit");
     assert_eq!(machine.provoke("describe p").command("submit"), first);
     machine.follow(&format!("{} --wait", first.replace("FILE", "p.sql")));
@@ -38,7 +41,7 @@ fn advised_commands_show_what_was_asked_for() {
         ("functions zzqqx", "functions", "", "tumble"),
         ("check taken.sql", "functions", "", "lower"),
         ("check show.sql", "tables", "p.sql", "numbers"),
-        ("replay p", "replay", "", "epoch"),
+        ("replay p", "replay", "", "7001"),
     ] {
         let shown = machine.follow(&machine.provoke(mistake).command(command).replace("FILE", file));
         assert!(shown.contains(expected), "{mistake}: {shown}");
@@ -138,7 +141,7 @@ fn advice_for_removing_state_leads_to_a_fresh_start() {
 
     fs::write(machine.path("own.sql"), format!("SET 'checkpoint_store' = 'own'; {COPY}")).unwrap();
     machine.append(0..3);
-    let mut run = Guarded(machine.command(&["run", "own.sql", "--no-restart"]).stderr(Stdio::null()).spawn().unwrap());
+    let mut run = machine.run_by_hand("run own.sql");
     machine.wait_for_copies(4);
     machine.follow(&machine.provoke("state rm own.sql --all").command("stop").replace("FILE", "own.sql"));
     assert!(run.0.wait().unwrap().success());
@@ -156,4 +159,24 @@ fn advised_explanation_has_the_step_that_passes_nothing() {
     });
     let plan = machine.follow(&Advice::of_problem(&cause).command("explain").replace("FILE", "p.sql"));
     assert!(plan.contains("n > 123456"), "{plan}");
+}
+
+#[test]
+fn advised_declaration_of_an_inferred_table_gives_the_same_rows() {
+    let inferred = "CREATE TABLE t WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json');";
+    let query = "SELECT n + 7000 AS n FROM t;";
+    let machine = Machine::new(&[("in.jsonl", "{\"n\":1}\n"), ("inferred.sql", &format!("{inferred} {query}"))]);
+    let (_, out, said) = machine.run(&["check", "inferred.sql"]);
+    let declaration = machine.follow(&Advice::new(&(out + &said)).command("tables").replace('…', "inferred.sql"));
+
+    fs::write(machine.path("declared.sql"), format!("{declaration} {query}")).unwrap();
+    assert!(declaration.contains("BIGINT") && machine.follow("run declared.sql").contains("7001"), "{declaration}");
+}
+
+#[test]
+fn advice_for_a_taken_metrics_port_lets_the_pipeline_run() {
+    let machine = Machine::new(&[("one.sql", "SELECT 7000 + 1 AS n;")]);
+    let taken = machine.address.rsplit(':').next().unwrap();
+    let flag = machine.provoke(&format!("run one.sql --metrics-port {taken}")).flag("--metrics-port", 0);
+    assert!(machine.follow(&format!("run one.sql {flag} 0")).contains("7001"));
 }

@@ -1,11 +1,11 @@
 //! Advice about input that is gone or has changed, and about the rows of sinks.
 
-use super::super::{COPY, Guarded, Machine, broker_with, topic, wait_for};
-use super::{Advice, FOLLOWED, listing};
+use super::super::{COPY, Machine, broker_with, topic, wait_for};
+use super::{Advice, FOLLOWED, database, listing};
 use crate::support::kafka::{create_topic_named, delete_topic, produce_texts};
-use crate::support::postgres::{Server, sql, unique};
+use crate::support::postgres::{Server, sql};
 use std::fs;
-use std::process::Stdio;
+use std::process::Command;
 
 fn send(broker: &str, topic: &str, n: u64) {
     produce_texts(broker, topic, 0, &[&format!("{{\"n\":{n}}}")]);
@@ -82,25 +82,6 @@ fn advice_for_a_delivered_file_that_is_replaced_reads_the_new_one() {
 }
 
 #[test]
-fn advice_for_a_file_that_was_not_followed_gets_its_appends() {
-    // The second table keeps the pipeline from finishing.
-    let endless = format!(
-        "CREATE TABLE other (n BIGINT) WITH ({}); CREATE MATERIALIZED VIEW w AS SELECT n FROM other;",
-        FOLLOWED.replace("in.jsonl", "other.jsonl")
-    );
-    let files = [("in.jsonl", "{\"n\":1}\n"), ("other.jsonl", "")];
-    let machine = running(Machine::new(&files), &(listing(&FOLLOWED.replace("'true'", "'false'")) + &endless), &[1]);
-    machine.follow("stop p");
-    machine.append(2..3);
-
-    machine.submit("p", &(listing(FOLLOWED) + &endless), &["--wait"]);
-    let warning = Advice::new(&machine.follow("logs p"));
-    machine.follow(&format!("submit p.sql --wait {}", warning.flag("--reprocess", 1)));
-    machine.append(3..4);
-    machine.expect_numbers(&[1, 2, 3]);
-}
-
-#[test]
 fn advice_for_a_backfill_that_meets_omitted_values_completes_them_or_begins_now() {
     let counting = format!(
         "SET 'checkpoint_interval' = '100 ms';
@@ -132,7 +113,7 @@ fn advice_for_a_new_sink_whose_target_has_the_earlier_rows_writes_none_twice() {
     let machine = running(Machine::new(&[("in.jsonl", "{\"n\":0}\n")]), &listing(FOLLOWED), &[0]);
     machine.follow("stop p");
     fs::create_dir(machine.path("out")).unwrap();
-    machine.append_text("out/part-other.json", "{\"n\":0}\n");
+    machine.append_text("out/part-0-0.json", "{\"n\":0}\n");
     let sink = &COPY[COPY.find("CREATE TABLE copies").unwrap()..].replace("'out/',", "'out/', 'sink.append' = 'true',");
     fs::write(machine.path("p.sql"), listing(FOLLOWED) + sink).unwrap();
 
@@ -151,25 +132,27 @@ fn advice_for_a_lost_slot_restores_the_table_or_skips_its_changes() {
         ("n BIGINT", "--reprocess", &[2, 3, 4]),
         (keyed, "--accept-gap", &[1, 2, 4]),
     ] {
-        let name = unique("lost");
-        Server::shared().sql(&format!("CREATE DATABASE {name}"));
-        let url = Server::shared().database(&name);
         let key =
             if columns == keyed { "(n int8 PRIMARY KEY)" } else { "(n int8); ALTER TABLE t REPLICA IDENTITY FULL" };
-        sql(&url, &format!("CREATE TABLE t {key}; INSERT INTO t VALUES (1), (2)"));
+        let url = database(&format!("CREATE TABLE t {key}; INSERT INTO t VALUES (1), (2)"));
         let define = |more: &str| {
             listing(&format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 't'{more}"))
                 .replace("n BIGINT", columns)
         };
         let machine = running(Machine::new(&[]), &define(""), &[1, 2]);
         machine.follow("stop p");
-        let slots = format!("FROM pg_replication_slots WHERE database = '{name}'");
+        let slots = "FROM pg_replication_slots WHERE database = current_database()";
         wait_for("idle slot", || sql(&url, &format!("SELECT 1 {slots} AND active")).is_empty().then_some(()));
         sql(&url, &format!("SELECT pg_drop_replication_slot(slot_name) {slots}"));
         sql(&url, "DELETE FROM t WHERE n = 1; INSERT INTO t VALUES (3)");
 
         machine.follow("start p");
         let remedy = machine.await_advice().flag(remedy, usize::from(remedy == "--reprocess"));
+        if columns != keyed {
+            // The first remedy is refused for this table, with the same advice.
+            fs::write(machine.path("snapshot.sql"), define(", 'scan.snapshot.version' = '2'")).unwrap();
+            assert_eq!(machine.provoke("check snapshot.sql").flag("--reprocess", 1), remedy);
+        }
         if remedy.starts_with("--") {
             machine.follow(&format!("submit p.sql --wait {remedy}"));
         } else {
@@ -204,10 +187,7 @@ fn advice_for_a_column_with_more_digits_keeps_them_or_rounds() {
     for (declared, flag, expected) in
         [("DECIMAL(11, 2)", None, &[100, 126]), ("DECIMAL(10, 1)", Some("--accept-gap"), &[100, 130])]
     {
-        let name = unique("digits");
-        Server::shared().sql(&format!("CREATE DATABASE {name}"));
-        let url = Server::shared().database(&name);
-        sql(&url, "CREATE TABLE t (id int PRIMARY KEY, price numeric(10, 1)); INSERT INTO t VALUES (1, 1)");
+        let url = database("CREATE TABLE t (id int PRIMARY KEY, price numeric(10, 1)); INSERT INTO t VALUES (1, 1)");
         let define = |declared: &str| {
             format!(
                 "SET 'checkpoint_interval' = '100 ms';
@@ -242,16 +222,49 @@ fn advice_for_a_pipeline_that_a_server_runs_moves_it_without_a_row_twice() {
         } else {
             machine.follow(&advice.command("stop").replace("NAME", "copy"));
         }
-        let _run = Guarded(
-            machine
-                .command(&Vec::from_iter(by_hand.split(' ')))
-                .arg("--no-restart")
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap(),
-        );
+        let _run = machine.run_by_hand(&by_hand);
         wait_for("end on the server", || (machine.get("pipelines/copy")["status"] != "running").then_some(()));
         machine.append(10..20);
         machine.wait_for_copies(20);
     }
+}
+
+#[test]
+fn advice_for_a_bad_record_in_a_backfill_skips_only_that_one() {
+    let records = "{\"n\":1,\"m\":10}\n{\"n\":2,\"m\":\"x\"}\n{\"n\":3,\"m\":30}\n";
+    let machine = running(Machine::new(&[("in.jsonl", records)]), &listing(FOLLOWED), &[1, 2, 3]);
+    machine.follow("stop p");
+    let wider = listing(FOLLOWED).replace("n BIGINT", "n BIGINT, m BIGINT");
+    fs::write(machine.path("p.sql"), wider + "CREATE MATERIALIZED VIEW w AS SELECT sum(m) AS m FROM numbers;").unwrap();
+
+    let flag = machine.provoke("submit p.sql --wait").flag("--skip-record", 1).replace('\'', "");
+    machine.follow(&format!("submit p.sql --wait {flag}"));
+    machine.wait_for_answer("p", "SELECT m FROM w", serde_json::json!([[40]]));
+    machine.expect_numbers(&[1, 2, 3]);
+}
+
+#[test]
+fn advice_for_a_restored_store_repeats_the_rows_since_the_savepoint_and_loses_none() {
+    let machine = Machine::new(&[("own.sql", &format!("SET 'checkpoint_store' = 'own'; {COPY}"))]);
+    let copy_up_to = |end| {
+        machine.append(end - 5..end);
+        let _run = machine.run_by_hand("run own.sql");
+        machine.wait_for_copies(end);
+        machine.follow("stop own.sql");
+    };
+    copy_up_to(5);
+    machine.follow("savepoint own.sql five");
+    assert!(
+        Command::new("cp").arg("-a").args(["own", "backup"].map(|name| machine.path(name))).status().unwrap().success()
+    );
+    copy_up_to(10);
+    fs::remove_dir_all(machine.path("own")).unwrap();
+    fs::rename(machine.path("backup"), machine.path("own")).unwrap();
+    machine.append(10..15);
+
+    let flag = machine.provoke("run own.sql --no-restart").flag("--from-savepoint", 1).replace("NAME", "five");
+    let _run = machine.run_by_hand(&format!("run own.sql {flag}"));
+    let mut expected = Vec::from_iter((0..10).chain(5..15));
+    expected.sort_unstable();
+    wait_for("copies", || (machine.copies() == expected).then_some(()));
 }
