@@ -45,6 +45,8 @@ pub struct RequestedRepairs {
     pub reset_watermark: Vec<String>,
     /// The sinks to refill.
     pub refill: Vec<String>,
+    /// True if a refill may leave out input that is gone.
+    pub accept_gap: bool,
 }
 
 /// The [`StopRequest`] of a repair. It takes the place of a plain one, so that a run has only one object to poll for.

@@ -95,7 +95,7 @@ impl Site {
             false => error,
         };
         let Some(Located { place, record }) = located else { return self.local.control.fail(error) };
-        let needs_option = self.local.origins.repairs.command.is_some()
+        let needs_option = record.is_some()
             && error.advice().is_some_and(|advice| advice.contains("'bad_record'") && !advice.contains("'on_error'"));
         let by_option = needs_option.then_some("with 'bad_record', the table's 'on_error' handles such records");
         self.local.control.fail(self.local.advise_skip(error.within(place), by_option, record));

@@ -51,6 +51,9 @@ pub struct Arguments {
     /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
     #[arg(long, value_name = "TABLE", help_heading = "Repairs")]
     refill: Vec<String>,
+    /// Refill from the input that is left, if some is no longer available; the rows of the rest are lost
+    #[arg(long, requires = "refill", help_heading = "Repairs")]
+    accept_gap: bool,
     #[command(flatten)]
     server: ServerArguments,
 }
@@ -69,6 +72,7 @@ fn repair_on_server(arguments: &Arguments, client: &Client, name: &str) -> Resul
         skip_record: flags.records(),
         reset_watermark: flags.resets(),
         refill: refill.clone(),
+        accept_gap: arguments.accept_gap,
         dry_run: *dry_run,
     };
     let mut report: RepairReport = client.send(Method::POST, &["pipelines", name, "repairs"], &request)?;
@@ -97,8 +101,12 @@ fn repair_file(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
     let (status, text) = if arguments.dry_run {
         ("unchanged", UNCHANGED.to_owned())
     } else {
-        let request =
-            RequestedRepairs { skip_record: flags.records(), reset_watermark: flags.resets(), refill: refill.clone() };
+        let request = RequestedRepairs {
+            skip_record: flags.records(),
+            reset_watermark: flags.resets(),
+            refill: refill.clone(),
+            accept_gap: arguments.accept_gap,
+        };
         let path = request.send(&store)?;
         log.refresh()?;
         if is_running(&log) {
@@ -130,7 +138,12 @@ fn preview(arguments: &Arguments, plan: &Plan, store: &Store, log: &Log) -> Resu
     let mut stored = Stored::read(store, log, &StartFrom::Latest)?;
     stored.assume_published();
     let refill = arguments.refill.iter().cloned().collect();
-    let options = StartOptions { repairs: arguments.flags.repairs(), refill, ..StartOptions::default() };
+    let options = StartOptions {
+        repairs: arguments.flags.repairs(),
+        refill,
+        accept_gap: arguments.accept_gap,
+        ..StartOptions::default()
+    };
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let mut start = prepare(plan, stored, &options, highwater_start::Purpose::DryRun, &context)?;
 

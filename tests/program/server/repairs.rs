@@ -103,6 +103,32 @@ fn a_repair_that_cannot_work_is_refused_and_changes_nothing() {
     assert_eq!(machine.describe("copy")["attempt"], attempt);
 }
 
+#[test]
+fn a_refill_of_a_stopped_pipeline_writes_each_key_again() {
+    let broker = broker_with(&[("out", 1)]);
+    let at = broker.address();
+    let machine = Machine::new(&[]);
+    let definition = format!(
+        "SET 'checkpoint_interval' = '100 ms'; SET 'unbounded_state' = 'true';
+         CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true');
+         CREATE TABLE counts (n BIGINT, times BIGINT, PRIMARY KEY (n) NOT ENFORCED) WITH ({});
+         INSERT INTO counts SELECT n, count(*) FROM numbers GROUP BY n;",
+        topic(&at, "out")
+    );
+    machine.append(0..2);
+    machine.submit("p", &definition, &[]);
+    let written = || numbers_of(committed(&at, "out").into_iter().map(|(_, value)| value));
+    wait_for("rows", || (written() == [0, 1]).then_some(()));
+    machine.ask(&["stop", "p"]);
+
+    assert!(machine.ask(&["repair", "p", "--refill", "counts", "--wait"]).starts_with("table \"counts\" "));
+    machine.ask(&["restart", "p"]);
+    machine.append(2..3);
+    wait_for("rows", || written().contains(&2).then_some(()));
+    assert_eq!(written(), [0, 0, 1, 1, 2]);
+    assert_eq!(machine.ask(&["audit"]).matches("with a repair: refill counts").count(), 1);
+}
+
 /// Counts clicks by the second, in a view.
 fn counts(settings: &str) -> String {
     format!(
@@ -171,7 +197,7 @@ fn a_run_without_checkpoints_advises_a_command_with_all_skipped_records() {
     let definition = "CREATE TABLE t (n BIGINT) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv');
         CREATE TABLE o (n BIGINT) WITH ('connector' = 'print', 'format' = 'json'); INSERT INTO o SELECT 6 / n FROM t;";
     let machine =
-        Machine::unstarted(super::folder_with(&[("p.sql", definition), ("in.csv", "1\nx\n2\n0\n\ny\n3\n")]), None);
+        Machine::unstarted(super::folder_with(&[("p.sql", definition), ("in.csv", "1\nx\n2\nz\n\ny\n3\n")]), None);
     let mut result = machine.run(&["run", "p.sql"]);
     for _ in 0..3 {
         assert_eq!(result.0, 3, "{result:?}");

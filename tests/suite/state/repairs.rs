@@ -27,7 +27,8 @@ const QUERIES: [&str; 10] = [
     "SELECT k, v FROM (SELECT *, row_number() OVER (PARTITION BY window_start, window_end ORDER BY v DESC, t) AS n
        FROM tumble(events, ts, INTERVAL '10' SECOND)) WHERE n <= 2",
     "SELECT a.v, b.v FROM events a JOIN events b ON a.k = b.k AND b.ts BETWEEN a.ts + INTERVAL '1' SECOND AND a.ts + INTERVAL '5' SECOND",
-    "SELECT k, sum(v) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '9' SECOND PRECEDING AND CURRENT ROW) FROM events",
+    "SELECT k, sum(v) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '9' SECOND PRECEDING AND CURRENT ROW) FROM events
+     EMIT ON WINDOW CLOSE",
     "SELECT a.v, b.v FROM tumble(events, ts, INTERVAL '5' SECOND) a JOIN tumble(events, ts, INTERVAL '5' SECOND) b
        ON a.k = b.k AND a.window_start = b.window_start AND a.window_end = b.window_end",
     "SELECT max(s), sum(s) FROM tumble(sums, ts, INTERVAL '20' SECOND) GROUP BY window_start, window_end",
@@ -130,6 +131,21 @@ fn windows_open_again_without_their_former_rows_and_a_replay_agrees() {
             assert_eq!(net_rows(&batches), sorted(&[&before, &after]), "{query}");
         }
     });
+}
+
+#[test]
+fn a_partial_match_from_the_future_does_not_block_its_key() {
+    let world = World::new();
+    let query = "SELECT a, b FROM events MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES A.v AS a, B.v AS b
+        PATTERN (A B) DEFINE B AS B.v = A.v + 1)";
+    let text = world.text(KEPT, "events.csv", query);
+    let lines = |rows: [(i64, i64); 2]| rows.map(|(second, v)| format!("{},1,{v}\n", world.first + second)).concat();
+    world.run(&text, 1, None, &lines([(TWO_HOURS_AHEAD, 50), (TWO_HOURS_AHEAD + 5, 51)])).stop();
+
+    let reset = format!("events@{}", format_micros(world.first * SECOND));
+    let mut rows = world.run(&text, 1, Some(&reset), &lines([(1, 7), (2, 8)])).stop();
+    rows.extend(world.run(&text, 1, None, "").drain());
+    assert_eq!(rows.len(), 2, "7 and 8 match, and 50 and 51: {rows:?}");
 }
 
 #[test]

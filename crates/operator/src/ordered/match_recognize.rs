@@ -357,6 +357,10 @@ impl Operator for MatchRecognize {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
+        // After a reset of the watermark an attempt may begin beyond it, and would keep all earlier rows from starting one. Its rows wait again.
+        if let Some(mark) = mark.moment() {
+            self.keys.table.values.iter_mut().for_each(|state| _ = state.begin.take_if(|begin| begin.time > mark));
+        }
         for rows in self.waiting.take_all() {
             let times = event_times(rows.column(self.spec.time))?;
             let keys = self.key_numbers(&rows)?;

@@ -381,7 +381,9 @@ impl Reader {
             if self.local.mode.recorded().is_none() {
                 let [first, last] = [0, polled - 1].map(|row| open.split.place(row));
                 let refused = refused.iter().map(|refused| refused.origin.place.clone()).collect();
-                let positions = self.local.origins.repairs.command.as_ref().and_then(|_| open.split.row_positions());
+                // A run without checkpoints starts over in any case, so an expression that fails is better guarded than passed by a skip.
+                let may_skip = self.local.origins.repairs.command.is_some() && self.local.takes_checkpoints();
+                let positions = may_skip.then(|| open.split.row_positions()).flatten();
                 let positions = match polled_rows {
                     Some(polled_rows) => {
                         positions.and_then(|all| polled_rows.iter().map(|row| all.get(*row).copied()).collect())

@@ -22,6 +22,8 @@ pub struct RepairRequest {
     pub reset_watermark: Vec<String>,
     /// Keyed sinks whose targets are replaced by all rows of their queries. Rows of other writers are deleted
     pub refill: Vec<String>,
+    /// A refill may leave out input that is gone, such as records that a topic has deleted
+    pub accept_gap: bool,
     /// Only say what the repairs would do
     pub dry_run: bool,
 }
@@ -41,9 +43,10 @@ impl Server {
     /// # Errors
     /// `NotFound` if there is no such pipeline, and `Invalid` for a repair that it would refuse.
     pub fn repair(&self, name: &Name, request: &RepairRequest, caller: &Caller) -> Result<RepairReport> {
-        let RepairRequest { skip_record, reset_watermark, refill, dry_run } = request.clone();
-        let requested = StartOptions { skip_record, reset_watermark, refill, ..StartOptions::default() }.kept()?;
-        let requested = requested.ok_or_else(|| {
+        let RepairRequest { skip_record, reset_watermark, refill, accept_gap, dry_run } = request.clone();
+        let requested =
+            StartOptions { skip_record, reset_watermark, refill, accept_gap, ..StartOptions::default() }.kept()?;
+        let requested = requested.filter(|options| options.describe_repairs().is_some()).ok_or_else(|| {
             Error::invalid("the request names no repair")
                 .help("give a record to skip, a watermark to reset or a sink to refill")
         })?;
@@ -81,7 +84,7 @@ impl Server {
         add(&mut options.skip_record, requested.skip_record);
         add(&mut options.reset_watermark, requested.reset_watermark);
         add(&mut options.refill, requested.refill);
-        Ok(FirstStart { key: requested.key, ..options })
+        Ok(FirstStart { key: requested.key, accept_gap: options.accept_gap || requested.accept_gap, ..options })
     }
 
     /// Says what the repairs among `options` would do to the present version of pipeline `name`, or fails as its start would.

@@ -64,6 +64,7 @@ impl TakenRequests {
             options.repairs.skips.extend(skips);
             options.repairs.resets.extend(resets);
             options.refill.extend(request.refill);
+            options.accept_gap |= request.accept_gap;
             paths.push(path);
         }
         Ok(Arc::new(TakenRequests { store: store.clone(), paths: Mutex::new(paths) }))
