@@ -32,9 +32,7 @@ pub(super) fn note_recomputed(effects: &[OutputEffect]) {
 
 /// Says what a start that goes back does to each view and sink.
 pub(super) fn note_effects(effects: &[OutputEffect]) {
-    if !effects.is_empty() {
-        print_wrapped(table_of(rows_by_output(effects)).trim_start_matches('\n'));
-    }
+    table_of(rows_by_output(effects)).lines().skip(1).for_each(print_wrapped);
 }
 
 /// Says so if a submission with `--recompute` has had no effect on pipeline `name`. That flag does not look at the targets.

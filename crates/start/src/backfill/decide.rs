@@ -137,6 +137,8 @@ struct Decider<'a> {
     /// The lineages of the plan's steps.
     lineages: BTreeMap<StepId, Lineage>,
     sink_changes: &'a SinkChanges,
+    /// The sinks that read a table which names another input than before.
+    with_other_input: BTreeSet<StepId>,
     /// The names of the sinks and views in the checkpoint.
     stored_names: BTreeMap<StepId, String>,
     /// The lineages in the checkpoint of the steps that are not new.
@@ -203,6 +205,11 @@ impl<'a> Decider<'a> {
             matches,
             lineages: lineages_with(plan, &states),
             sink_changes: &comparison.sinks,
+            with_other_input: plan
+                .sinks()
+                .map(|(id, _)| id)
+                .filter(|id| comparison.reads_other_input(plan, *id))
+                .collect(),
             states,
             stored_names,
             stored,

@@ -149,6 +149,11 @@ impl<'a> KeyedSink<'a> {
         }
     }
 
+    /// True if a column of the key is a bound of the windows of a GROUP BY.
+    pub(super) fn has_window_in_key(&self) -> bool {
+        self.key.iter().any(|column| is_bound_of_window(self.plan, self.input(), *column).unwrap_or(false))
+    }
+
     /// The key columns, which have these `indices` in the key of a state.
     pub(super) fn describe_columns(&self, indices: impl IntoIterator<Item = usize>) -> Vec<KeyColumn> {
         let describe = |(column, index): (&usize, usize)| {
@@ -173,4 +178,32 @@ pub(crate) fn can_replace_contents(sink: &SinkStep) -> bool {
     sink.replaces_by_key()
         && sink.delivery == Delivery::ExactlyOnce
         && sink.sink.staging().is_some_and(|staging| staging.can_replace_contents())
+}
+
+/// Whether `column` of step `id` is a bound of the windows of a GROUP BY. None if it is computed.
+fn is_bound_of_window(plan: &Plan, id: StepId, mut column: usize) -> Option<bool> {
+    let step = &plan.steps[id];
+    let from = step.inputs.first()?.from;
+    match &step.action {
+        Action::Aggregate(spec) => {
+            let output = spec.output.get(column)?;
+            return Some(matches!(
+                output,
+                OutputColumn::WindowStart | OutputColumn::WindowEnd | OutputColumn::WindowTime
+            ));
+        }
+        Action::Transform(stages) => {
+            for (number, stage) in stages.iter().enumerate().rev() {
+                let input = stages[..number].last().map_or(&plan.steps[from].schema, |before| &before.schema);
+                match &stage.transform {
+                    Transform::Project(values) => column = values.get(column)?.as_distinct(input)?,
+                    Transform::Filter(_) => {}
+                    Transform::Unnest { .. } | Transform::AssignWindows { .. } => return None,
+                }
+            }
+        }
+        Action::Sort(_) | Action::Consolidate | Action::NetChanges(_) => {}
+        _ => return None,
+    }
+    is_bound_of_window(plan, from, column)
 }

@@ -118,7 +118,7 @@ pub(super) fn step_of_target<'m>(manifest: &'m Manifest, plan: &Plan, id: StepId
     own.or_else(renamed).map(|(step, _)| step)
 }
 
-/// The savepoint whose views and sinks have the queries of `plan`: the newest of those with the fewest outdated results.
+/// The last savepoint before the `newest` checkpoint whose views and sinks have the queries of `plan`.
 fn choose_savepoint(
     history: &History,
     plan: &Plan,
@@ -128,21 +128,18 @@ fn choose_savepoint(
 ) -> Result<Option<(String, Manifest)>> {
     // The copies of a mirror follow its migrations, which are no change of the definition.
     let is_copy = |id: &StepId| matches!(&plan.steps[*id].action, Action::Sink(sink) if plan.is_of_mirror(&sink.table));
-    let mut candidates = Vec::new();
-    for (name, mut saved) in history.savepoints()? {
+    for (name, mut saved) in history.savepoints()?.into_iter().rev().filter(|(_, saved)| saved.epoch < newest) {
         translate(&mut saved, plan);
         let has_query = |id: StepId| {
             saved.lineages.get(&plan.steps[id].name).is_some_and(|stored| stored.is_of_query(&lineages[&id].rows))
         };
-        if saved.epoch <= newest
-            && plan.outputs().filter(|id| !is_copy(id)).all(has_query)
+        if plan.outputs().filter(|id| !is_copy(id)).all(has_query)
             && ChangedInput::find_all(&saved, plan, context)?.is_empty()
         {
-            candidates.push((name, saved));
+            return Ok(Some((name, saved)));
         }
     }
-    let outdated = |saved: &Manifest| saved.lineages.values().filter(|stored| !stored.is_exact()).count();
-    Ok(candidates.into_iter().rev().min_by_key(|(_, saved)| outdated(saved)))
+    Ok(None)
 }
 
 /// Removes the unpublished records for the targets that only later definitions write. A sink that they have redirected keeps its name.
@@ -257,6 +254,7 @@ impl Finder<'_> {
             if let Some(stored) = stored.filter(|stored| reads_returned && !stored.rows.is_empty()) {
                 stored.latest_query = std::mem::take(&mut stored.rows);
                 stored.keys.clear();
+                stored.has_gap = false;
             }
         }
     }

@@ -131,8 +131,9 @@ impl<'a> Decider<'a> {
         Some(format!("keeps {rows} {unit} that the newer version has written from {first} to {last}"))
     }
 
-    fn has_unique_key(&self, id: StepId, sink: &SinkStep) -> bool {
-        self.plan.steps.properties(self.plan.steps[id].inputs[0].from).keys.is_unique(&sink.key)
+    /// True if the key of sink `id` has a bound of a window, so that it is written only until that window closes.
+    fn has_window_in_key(&self, id: StepId) -> bool {
+        KeyedSink::of(self.plan, id).is_some_and(|sink| sink.has_window_in_key())
     }
 
     /// The keys that sink `id` had at the checkpoint `manifest`.

@@ -78,8 +78,8 @@ impl Decider<'_> {
     fn log_of_recent_keys(&self, sink: &KeyedSink) -> Option<LogRole> {
         let manifest = self.suppliers.manifest;
         let log = LogRole { sums_weights: false, ..self.new_log(sink) };
-        if self.edited.contains_key(&sink.id) {
-            let stored = &self.stored[&sink.id];
+        let is_changed = self.edited.contains_key(&sink.id) || self.with_other_input.contains(&sink.id);
+        if let Some(stored) = self.stored.get(&sink.id).filter(|_| is_changed) {
             let query = if stored.rows.is_empty() { &stored.latest_query } else { &stored.rows };
             // Going back leaves nothing to undo.
             return matches!(self.going_back, GoingBack::No)

@@ -69,7 +69,7 @@ impl Decider<'_> {
 
         let has_same_keys = later.keys == self.lineages[&id].keys && !may_skip_changes;
         let knows_keys = has_same_keys || other_keys.iter().any(|(at, _)| at.epoch == abandoned.epoch);
-        let restores_values = writes_all_rows || (has_earlier_rows && (has_same_keys || self.has_unique_key(id, sink)));
+        let restores_values = writes_all_rows || (has_earlier_rows && (has_same_keys || self.has_window_in_key(id)));
         if has_other_rows && !(knows_keys && restores_values) {
             self.decision.outdated.insert(id, "may keep rows that the newer version has written".to_owned());
             self.decision.stay_wrong.insert(id);

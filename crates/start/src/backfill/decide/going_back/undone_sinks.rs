@@ -192,14 +192,11 @@ impl<'a> Decider<'a> {
         if self.has_same_keys(id) {
             return true;
         }
-        // The key of a window's result is written once, or only while the window is open.
         let columns = sink_columns(&steps[id], &self.plan.traces()[id]);
         let has_same_value = |column: &usize| {
             let name = steps[id].schema.field(*column).name();
             self.stored.get(&id).is_some_and(|stored| stored.sink_columns.get(name) == columns.get(name))
         };
-        self.has_unique_key(id, sink)
-            && sink.key.iter().all(has_same_value)
-            && !self.upstream(id).any(|before| steps[before].forgets())
+        self.has_window_in_key(id) && sink.key.iter().all(has_same_value)
     }
 }
