@@ -2,6 +2,7 @@
 
 use super::{Need, OtherKeys};
 use crate::backfill::decide::Decider;
+use crate::backfill::decide::refills::advise_refill;
 use crate::backfill::lineages::sink_columns;
 use crate::backfill::roles::Correction;
 use crate::backfill::supply::{Supplies, Supply};
@@ -121,7 +122,12 @@ impl<'a> Decider<'a> {
             // Its records are those of another target.
             self.decision.superseded.insert(id);
         } else if !knows_keys {
-            self.leave_inexact(id, KEEPS_OTHER_KEYS);
+            // A target that was replaced with another key takes no rows at all until it is replaced again.
+            let remedy = match self.describe_key_change(id) {
+                Some(key_change) => format!("; {key_change}, so {}", advise_refill(sink)),
+                None => String::new(),
+            };
+            self.leave_inexact(id, &format!("{KEEPS_OTHER_KEYS}{remedy}"));
         }
         Ok(true)
     }
