@@ -46,6 +46,27 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_server_names_a_query_that_is_set_aside_and_advises_no_recomputation() {
+    let database = Server::start();
+    database.sql("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a')");
+    let side = format!("'connector' = 'postgres', 'url' = '{}'", database.url);
+    let definition = format!(
+        "SET 'checkpoint_interval' = '200 ms';
+         CREATE MIRROR m FROM ({side}, 'table-name' = 'public.*') INTO ({side}, 'table-name' = 'copies.{{table}}');
+         CREATE TABLE texts (PRIMARY KEY (id) NOT ENFORCED) WITH ({side}, 'table-name' = 'copies.texts', 'sink.auto-create' = 'true')
+         AS SELECT id, v FROM m_from_public_t;"
+    );
+    let machine = Machine::new(&[("shop.sql", &definition)]);
+    machine.ask(&["submit", "shop.sql", "--wait"]);
+    database.sql("ALTER TABLE t DROP v; INSERT INTO t VALUES (2)");
+    wait_for("the copy goes on", || (database.sql("SELECT count(*) FROM copies.t") == "2").then_some(()));
+    wait_for("the query is named", || machine.ask(&["why", "shop"]).contains("texts is set aside").then_some(()));
+    let (_, printed, said) = machine.run(&["ls"]);
+    assert!(!format!("{printed}{said}").contains("--recompute"), "{printed}{said}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_stopped_mirror_reports_the_log_that_its_slot_holds() {
     let database = Server::start();
     database.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY); INSERT INTO t VALUES (1)");

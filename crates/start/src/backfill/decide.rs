@@ -288,6 +288,7 @@ impl<'a> Decider<'a> {
         decision.backfill.indexes = suppliers.manifest.indexes().cloned().collect();
         decision.inexact =
             find_inexact(&decision.backfill.lineages(plan, |step| step.name.clone()), !edited.is_empty());
+        decision.inexact.retain(|output| output.is_view || !plan.idle_sinks.contains(&output.name));
         decision.dropped = dropped;
         decision.refusal_of_losses = refusal;
         decision

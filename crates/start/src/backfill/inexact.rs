@@ -33,7 +33,8 @@ pub fn inexact_outputs(manifest: &Manifest) -> Vec<InexactOutput> {
     find_inexact(&manifest.lineages, false)
 }
 
-/// The steps that lose the effects of an earlier query by themselves, as windows close or rows expire.
+/// The steps that lose the effects of an earlier query by themselves, as windows close or rows expire, or as a query that is
+/// set aside returns.
 pub(super) fn ageing_steps(plan: &Plan) -> BTreeSet<StepId> {
     let mut ageing = BTreeSet::new();
     for (id, step) in plan.steps.iter().enumerate() {
@@ -50,7 +51,9 @@ pub(super) fn ageing_steps(plan: &Plan) -> BTreeSet<StepId> {
             matches!(step.action, Action::Sink(_)) || step.inputs.iter().all(|input| retracts(plan, input.from));
         let has_ageing_inputs =
             || input_states(plan, id).next().is_some() && input_states(plan, id).all(|state| ageing.contains(&state));
+        let is_idle = matches!(&step.action, Action::Sink(sink) if plan.idle_sinks.contains(&sink.table));
         if is_bounded_in_time
+            || is_idle
             || step.expiry.is_some()
             || step.retracts_expired_rows()
             || (follows_inputs && has_ageing_inputs())
