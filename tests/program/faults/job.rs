@@ -317,7 +317,10 @@ fn minus(all: &[String], known: &[String]) -> Vec<String> {
 
 /// A reader of committed records that stands at the beginning of `topic`.
 pub fn reader(bootstrap: &str, topic: &str) -> BaseConsumer {
-    let mut config = ClientConfig::new();
+    reader_with(ClientConfig::new(), bootstrap, topic)
+}
+
+fn reader_with(mut config: ClientConfig, bootstrap: &str, topic: &str) -> BaseConsumer {
     config.set("bootstrap.servers", bootstrap).set("group.id", "reader").set("enable.partition.eof", "true");
     config.set("isolation.level", "read_committed").set("enable.auto.commit", "false");
     let consumer: BaseConsumer = config.create().unwrap();
@@ -331,7 +334,10 @@ pub fn reader(bootstrap: &str, topic: &str) -> BaseConsumer {
 
 /// Keys and values of all committed records, in order within each partition; no value reads as an empty one.
 pub fn committed(bootstrap: &str, topic: &str) -> Vec<(String, String)> {
-    let consumer = reader(bootstrap, topic);
+    // The end of a partition shows only in an empty response, for which the broker would wait half a second.
+    let mut config = ClientConfig::new();
+    config.set("fetch.wait.max.ms", "20");
+    let consumer = reader_with(config, bootstrap, topic);
     let (mut found, mut ended, start) = (Vec::new(), 0, Instant::now());
     while ended < PARTITIONS {
         assert!(start.elapsed() < LIMIT, "no end of \"{topic}\"");

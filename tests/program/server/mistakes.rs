@@ -52,12 +52,12 @@ impl Trial {
         trial
     }
 
-    fn make_and_undo(&mut self, mistake: Mistake, kill: Kill) {
+    /// With `fails_at_once`, the unusual order is the first that the version gets, so it is still on probation.
+    fn make_and_undo(&mut self, mistake: Mistake, kill: Kill, fails_at_once: bool) {
         println!("{mistake:?}, with the kill {kill:?}");
         self.deploy(mistake, kill);
 
-        // Without earlier rows, the version is still on probation when it fails.
-        if !mistake.can_fail() || self.random.random_bool(0.7) {
+        if !fails_at_once {
             self.shop.trade(&mut self.random);
             wait_for("wrong row", || {
                 let has_written = self.shop.read_targets().iter().any(|row| mistake.has_written(row));
@@ -74,6 +74,8 @@ impl Trial {
 
         let command = if mistake.can_fail() { self.await_failure() } else { Some("rollback shop".to_owned()) };
         if let Some(command) = command {
+            // Over a database, the recomputed rows may already have ended the probation.
+            assert!(!fails_at_once || self.shop.input == Input::Changes, "a failure on probation needs `{command}`");
             let wait = if kill == Kill::DuringRollback { "" } else { " --wait" };
             println!("{}", self.machine.follow(&format!("{command}{wait}")));
         }
@@ -197,8 +199,9 @@ fn check(input: Input) {
                 ];
                 mistakes.shuffle(&mut trial.random);
                 kills.shuffle(&mut trial.random);
+                let first_to_fail = mistakes.into_iter().find(|mistake| mistake.can_fail());
                 for (mistake, kill) in mistakes.into_iter().zip(kills) {
-                    trial.make_and_undo(mistake, kill);
+                    trial.make_and_undo(mistake, kill, first_to_fail == Some(mistake));
                 }
             }
             trial.end();

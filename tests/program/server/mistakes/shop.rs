@@ -84,7 +84,7 @@ fn region_of(customer: i64) -> &'static str {
 }
 
 pub struct Shop {
-    input: Input,
+    pub input: Input,
     url: String,
     source_broker: Broker,
     sink_broker: Broker,
