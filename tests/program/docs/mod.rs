@@ -1,5 +1,6 @@
 //! The snippets, links and generated tables of the manual.
 
+mod advice;
 mod links;
 mod options;
 pub mod readme;
