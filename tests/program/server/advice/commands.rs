@@ -90,22 +90,23 @@ fn advised_flags_of_commands_name_what_was_meant() {
 
 #[test]
 fn advised_starts_resume_with_each_row_once() {
-    let machine = Machine::new(&[("in.jsonl", "{\"n\":1}\nno JSON\n")]);
-    machine.submit("p", &listing(FOLLOWED), &[]);
+    let machine = Machine::new(&[("out/part-0-0.json", "{\"n\":9}\n")]);
+    machine.append(0..2);
+    machine.submit("p", COPY, &[]);
     let failed = Advice::of_problem(&machine.cause("p", "failed"));
-    fs::write(machine.path("in.jsonl"), "{\"n\":1}\n{\"n\":2}\n").unwrap();
+    fs::remove_dir_all(machine.path("out")).unwrap();
     machine.follow(&failed.command("start"));
-    machine.expect_numbers(&[1, 2]);
+    machine.wait_for_copies(2);
+
+    machine.follow("stop p");
+    machine.append(2..3);
+    machine.follow(&Advice::of_problem(&machine.cause("p", "stopped")).command("start"));
+    machine.wait_for_copies(3);
 
     machine.follow("stop p");
     machine.append(3..4);
-    machine.follow(&Advice::of_problem(&machine.cause("p", "stopped")).command("start"));
-    machine.expect_numbers(&[1, 2, 3]);
-
-    machine.follow("stop p");
-    machine.append(4..5);
     machine.follow(&machine.provoke("query p SELECT(1)").command("start"));
-    machine.expect_numbers(&[1, 2, 3, 4]);
+    machine.wait_for_copies(4);
 }
 
 #[test]
