@@ -142,6 +142,28 @@ impl crate::migrations::Database<'_> {
         assert_eq!(self.lines("a", "notes"), ["1"]);
     }
 
+    /// A sink that is added again needs no flag to lose the keys that it has left, and spares those of other writers.
+    pub fn check_sink_that_is_added_again(&self) {
+        (self.query)("CREATE TABLE returned (a int PRIMARY KEY, n bigint)");
+        (self.query)("INSERT INTO returned VALUES (99, 0)");
+        let totals = Totals::new("returned", format!("{}, 'table-name' = 'returned'", self.options));
+        let below = |limit| counts(|[_, a, _]| (a < limit).then(|| a.to_string()));
+        totals.count_by("a", "sales");
+        totals.run_until("--workers 2", || self.lines("a, n", "returned WHERE a < 99") == below(40));
+
+        totals.define("SET 'pipeline.name' = 'returned'; CREATE MATERIALIZED VIEW v AS SELECT max(b) AS b FROM sales;");
+        for flags in ["--allow-dropped-state", ""] {
+            let mut run = totals.run(flags, None);
+            run.until(|run| run.log().contains("resuming from a checkpoint"));
+            run.stop();
+        }
+        totals.count_by("a", "sales WHERE a < 30");
+        totals.run_until("--allow-dropped-state --workers 3", || {
+            self.lines("a, n", "returned WHERE a < 99") == below(30)
+        });
+        assert_eq!(self.lines("a", "returned WHERE a >= 30"), ["99"]);
+    }
+
     /// Renames the key of a mirrored table, and replaces it by one that the old rows do not fit.
     pub fn check_copy_keeps_its_rows_until_it_is_replaced(&self, drop_key: &str) {
         let options = &self.options;

@@ -439,6 +439,12 @@ fn a_refill_replaces_all_rows_and_the_key_at_once() {
 
 #[test]
 #[ignore = "needs MySQL"]
+fn a_sink_that_is_added_again_loses_only_the_keys_that_it_has_left() {
+    with_database(|database| database.check_sink_that_is_added_again());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
 fn a_refill_spares_the_rows_that_refer_to_remaining_keys() {
     with_database(|database| database.check_refill_of_a_referenced_table());
 }

@@ -226,21 +226,6 @@ fn a_refill_writes_all_rows_into_a_target_that_cannot_be_replaced() {
     assert_eq!(world.tables["t"].rows(), world.fresh(TEAMS));
 }
 
-#[test]
-fn a_sink_that_is_added_again_loses_only_the_keys_that_it_has_left() {
-    // The first has the keys of a state that lives on, and the second a key log.
-    for query in [COPY, ADULTS] {
-        let mut world = World::new();
-        run(&mut world, &into_t(query), StartOptions::default(), &USERS);
-        run(&mut world, "", StartOptions::default(), &[(2, None)]);
-        run(&mut world, "", StartOptions::default(), &[(5, Some((1, 9)))]);
-        world.tables["t"].deletions.lock().unwrap().clear();
-        run(&mut world, &into_t(query), StartOptions::default(), &[]);
-        assert_eq!(world.tables["t"].rows(), world.fresh(query), "{query}");
-        assert_eq!(world.tables["t"].deletions.lock().unwrap().len(), 1, "{query}");
-    }
-}
-
 /// The key of the sink is not known to be unique, so the source gives positions to both queries.
 #[test]
 fn an_added_aggregate_is_backfilled_although_a_sink_needs_the_arrival_order() {
