@@ -162,12 +162,17 @@ impl ManifestBuilder {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
         }
 
-        // Rows are counted from the edit of a query on.
+        // Rows are counted from a change of the query or of its input on.
         let count = |step: &String| {
-            let (old, query) = (beginning.manifest.as_ref()?, &self.lineages.get(step)?.rows);
-            let edited = old.lineages.get(step).filter(|stored| !stored.is_of_query(query));
-            let anew = edited.map(|_| AppendedRows { query: query.clone(), ..AppendedRows::default() });
-            Some((step.clone(), anew.or_else(|| old.appended.get(step).filter(|rows| rows.query == *query).cloned())?))
+            let old = beginning.manifest.as_ref()?;
+            let StoredLineage { rows: query, has_gap, .. } = self.lineages.get(step)?;
+            let is_changed = |stored: &StoredLineage| !stored.is_of_query(query) || (*has_gap && !stored.has_gap);
+            let rows = if old.lineages.get(step).is_some_and(is_changed) {
+                AppendedRows { query: query.clone(), ..AppendedRows::default() }
+            } else {
+                old.appended.get(step).filter(|rows| rows.query == *query)?.clone()
+            };
+            Some((step.clone(), rows))
         };
         self.appended = self.append_only.iter().filter_map(count).collect();
     }

@@ -9,6 +9,7 @@ use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, Ended, FirstStart, Name, Outcome};
 use crate::cluster::state::{Attempt, Pipeline};
 use crate::definition::upgrade::DryRun;
+use crate::model::outputs::{Effect, OutputKind};
 use crate::node::Server;
 use highwater_checkpoint::probation::has_passed_since;
 use highwater_core::error::{ErrorKind, Result};
@@ -61,6 +62,15 @@ impl Server {
                 format!("if version {} is the cause, run `highwater rollback {name}`{caveat}", first.version);
             [rollback].into_iter().chain(remedies).collect()
         };
+        if end.is_undone {
+            let outdated = undo
+                .effects
+                .iter()
+                .filter(|output| output.effect == Effect::Outdated && output.kind == OutputKind::Table);
+            let kept =
+                outdated.filter_map(|output| Some(format!("; table \"{}\" {}", output.name, output.notes.last()?)));
+            error.detail.extend(kept);
+        }
         error.help = (!remedies.is_empty()).then(|| remedies.join("; or "));
         end
     }

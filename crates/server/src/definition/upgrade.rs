@@ -177,7 +177,8 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
     // each start rebuilds a view from its state, so an edit after the last state needs no backfill
     let is_rebuilt =
         kind == OutputKind::View && (filled.is_some() || stored.is_some_and(|stored| !stored.is_of_query(query)));
-    let effect = if decision.inexact.iter().any(|output| output.name == *name) {
+    let keeps_wrong_rows = decision.stay_wrong.contains(&id) || decision.keep_appended_rows.contains(&id);
+    let effect = if keeps_wrong_rows || decision.inexact.iter().any(|output| output.name == *name) {
         Effect::Outdated
     } else if stored.is_none() {
         Effect::New

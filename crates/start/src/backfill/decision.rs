@@ -51,6 +51,8 @@ pub struct Decision {
     pub savepoint: Option<String>,
     /// The views and sinks that keep results of the definition that the start goes back from. Appended rows do not count.
     pub stay_wrong: BTreeSet<StepId>,
+    /// The append-only sinks that keep rows of that definition.
+    pub keep_appended_rows: BTreeSet<StepId>,
     /// The sinks whose unpublished records are dropped, because they get their rows in another way.
     pub superseded: BTreeSet<StepId>,
     /// The sinks that still have to publish records of the definition that is undone.

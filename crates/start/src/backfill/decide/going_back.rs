@@ -120,7 +120,11 @@ impl<'a> Decider<'a> {
     /// The rows that another query has left in the append-only sink `id` up to the checkpoint `newest`, in words. None if there are none.
     fn describe_appended_rows(&self, id: StepId, newest: &Manifest, drops_unpublished: bool) -> Option<String> {
         let step = &self.plan.steps[id].name;
-        let Some(appended) = newest.appended.get(step).filter(|rows| rows.query != self.lineages[&id].rows) else {
+        // A query over another input has the same digest.
+        let has_other_input = newest.lineages.get(step).is_some_and(|stored| stored.has_gap);
+        let appended =
+            newest.appended.get(step).filter(|rows| has_other_input || rows.query != self.lineages[&id].rows);
+        let Some(appended) = appended else {
             return Some("keeps the rows that the newer version has written".to_owned());
         };
         let waiting = newest.waiting.iter().filter(|rows| rows.step == *step && drops_unpublished);

@@ -26,6 +26,7 @@ impl Decider<'_> {
         let has_other_rows = is_spoilt || !later.is_of_query(&self.lineages[&id].rows);
         if is_append_only(plan, id, sink) {
             if let Some(kept) = self.describe_appended_rows(id, abandoned, true).filter(|_| has_other_rows) {
+                self.decision.keep_appended_rows.insert(id);
                 self.decision.outdated.insert(id, format!("{kept}, and gets the rows of that time again"));
             }
             return Ok(());

@@ -37,6 +37,7 @@ impl<'a> Decider<'a> {
 
         let repeats_rows = self.recompute_unpublished_rows(id, sink, undo)?;
         let kept = self.describe_appended_rows(id, newest, repeats_rows.is_some());
+        self.decision.keep_appended_rows.extend(kept.is_some().then_some(id));
         let repeated = (repeats_rows == Some(true)).then(|| "may get some rows a second time".to_owned());
         let warning = Vec::from_iter(kept.into_iter().chain(repeated)).join(", and ");
         self.decision.outdated.extend((!warning.is_empty()).then_some((id, warning)));
