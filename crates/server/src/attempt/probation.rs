@@ -11,8 +11,9 @@ use crate::cluster::state::{Attempt, Pipeline};
 use crate::definition::upgrade::DryRun;
 use crate::model::outputs::{Effect, OutputKind};
 use crate::node::Server;
+use crate::problem::Problem;
 use highwater_checkpoint::probation::has_passed_since;
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::Result;
 use highwater_core::time::Micros;
 
 /// The longest probation, from the first attempt of a version.
@@ -45,33 +46,17 @@ impl Server {
             }
         };
         // The earlier version would fail on the same records.
-        if undo.keeps_records && error.clone().into_error().kind() == ErrorKind::Data {
+        if undo.keep_records.iter().any(|sink| error.detail.starts_with(&format!("{sink}: checkpoint "))) {
             return end;
         }
 
-        let is_exact = undo.stay_wrong.is_empty();
-        end.is_undone = is_exact && age < PROBATION && is_on_probation(name, pipeline, first, earlier);
-        let remedies = error.help.iter().flat_map(|help| help.split("; or ")).map(str::to_owned);
-        let remedies: Vec<String> = if end.is_undone {
-            // The flags of a start are of no use for a version that no longer runs.
-            remedies.filter(|remedy| !remedy.contains("--")).collect()
-        } else {
-            let caveat =
-                if is_exact { String::new() } else { format!(", which cannot correct {}", undo.stay_wrong.join(", ")) };
-            let rollback =
-                format!("if version {} is the cause, run `highwater rollback {name}`{caveat}", first.version);
-            [rollback].into_iter().chain(remedies).collect()
-        };
+        end.is_undone =
+            undo.stay_wrong.is_empty() && age < PROBATION && is_on_probation(name, pipeline, first, earlier);
         if end.is_undone {
-            let outdated = undo
-                .effects
-                .iter()
-                .filter(|output| output.effect == Effect::Outdated && output.kind == OutputKind::Table);
-            let kept =
-                outdated.filter_map(|output| Some(format!("; table \"{}\" {}", output.name, output.notes.last()?)));
-            error.detail.extend(kept);
+            explain_rollback(error, &undo);
+        } else {
+            advise_rollback(error, name, first.version, &undo);
         }
-        error.help = (!remedies.is_empty()).then(|| remedies.join("; or "));
         end
     }
 
@@ -82,6 +67,29 @@ impl Server {
         let options = FirstStart { undo: true, ..FirstStart::default() };
         self.compare(&draft.placed(name, &definition), &options, false, broker.as_deref())
     }
+}
+
+/// Adapts the `error` of a version to its automatic `undo`.
+fn explain_rollback(error: &mut Problem, undo: &DryRun) {
+    let outdated =
+        undo.effects.iter().filter(|output| output.effect == Effect::Outdated && output.kind == OutputKind::Table);
+    error
+        .detail
+        .extend(outdated.filter_map(|output| Some(format!("; table \"{}\" {}", output.name, output.notes.last()?))));
+
+    // The flags of a start are of no use for a version that no longer runs.
+    let remedies = error.help.iter().flat_map(|help| help.split("; or ")).filter(|remedy| !remedy.contains("--"));
+    error.help = Some(Vec::from_iter(remedies).join("; or ")).filter(|help| !help.is_empty());
+}
+
+/// Puts a rollback first among the remedies for the `error` of `version` of pipeline `name`.
+fn advise_rollback(error: &mut Problem, name: &Name, version: u64, undo: &DryRun) {
+    let mut help = format!("if version {version} is the cause, run `highwater rollback {name}`");
+    if !undo.stay_wrong.is_empty() {
+        help += &format!(", which may not correct {}", undo.stay_wrong.join(", "));
+    }
+    help.extend(error.help.iter().map(|others| format!("; or {others}")));
+    error.help = Some(help);
 }
 
 /// The first attempt of the version that `pipeline` runs, and the version that ran before it, if that is an older one.

@@ -19,7 +19,7 @@ use highwater_start::Start;
 use highwater_start::backfill::Decision;
 use highwater_start::captions::describe_output;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
 
 /// The effect that a submission would have on a pipeline's state
@@ -62,9 +62,9 @@ pub struct DryRun {
     /// The views and sinks that would keep results of the version that it goes back from. Rows in append-only sinks do not count
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stay_wrong: Vec<String>,
-    /// True if a sink would still have to publish records of the version that is undone
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keeps_records: bool,
+    /// The sinks that would still have to publish records of the version that is undone
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keep_records: Vec<String>,
     /// The questions that only the start itself will ask
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked: Vec<String>,
@@ -103,6 +103,8 @@ impl DryRun {
         let captions =
             listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
         let lineages = plan.lineages(|step| step.name.clone());
+        let describe_outputs =
+            |ids: &BTreeSet<StepId>| ids.iter().map(|id| describe_output(&plan.steps[*id].name)).collect();
 
         DryRun {
             name,
@@ -121,8 +123,8 @@ impl DryRun {
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
             captions: by_name(&captions.collect()),
-            stay_wrong: decision.stay_wrong.iter().map(|id| describe_output(&plan.steps[*id].name)).collect(),
-            keeps_records: !decision.keep_records.is_empty(),
+            stay_wrong: describe_outputs(&decision.stay_wrong),
+            keep_records: describe_outputs(&decision.keep_records),
             handover: false,
             restart_reason: obstacle,
             unchecked: unchecked.into_iter().map(str::to_owned).collect(),
