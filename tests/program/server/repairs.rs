@@ -1,7 +1,7 @@
 //! `highwater repair`, reached by following the advice of errors and of `why`.
 
 use super::{COPY, Machine, broker_with, topic, wait_for};
-use crate::faults::job::{Run, committed};
+use crate::faults::job::{PARTITIONS, Run, committed};
 use highwater::time::{Clock, SystemClock, format_micros};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -34,7 +34,7 @@ fn numbers_of(lines: impl Iterator<Item = String>) -> Vec<u64> {
 
 #[test]
 fn each_bad_record_of_a_topic_is_skipped_by_the_command_in_its_error() {
-    let broker = broker_with(&[("in", 1), ("out", 1)]);
+    let broker = broker_with(&[("in", 1), ("out", PARTITIONS)]);
     let at = broker.address();
     let machine = Machine::new(&[]);
     let definition = format!(
@@ -81,7 +81,7 @@ fn each_bad_record_of_a_topic_is_skipped_by_the_command_in_its_error() {
 
 #[test]
 fn a_repair_that_cannot_work_is_refused_and_changes_nothing() {
-    let machine = Machine::new(&[("in.jsonl", "{\"n\":0}\n[\n")]);
+    let machine = Machine::new(&[("in.jsonl", "{\"n\":0}\nnone\n")]);
     machine.submit("copy", COPY, &[]);
     let help = machine.wait_for_status("copy", "failed")["error"]["help"].as_str().unwrap().to_owned();
     machine.append(1..3);
@@ -105,7 +105,7 @@ fn a_repair_that_cannot_work_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_refill_of_a_stopped_pipeline_writes_each_key_again() {
-    let broker = broker_with(&[("out", 1)]);
+    let broker = broker_with(&[("out", PARTITIONS)]);
     let at = broker.address();
     let machine = Machine::new(&[]);
     let definition = format!(
@@ -195,7 +195,7 @@ fn a_watermark_from_the_future_is_taken_back_by_the_advice_of_why_or_by_a_lower_
 #[test]
 fn a_run_without_checkpoints_advises_a_command_with_all_skipped_records() {
     let definition = "CREATE TABLE t (n BIGINT) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv');
-        CREATE TABLE o (n BIGINT) WITH ('connector' = 'print', 'format' = 'json'); INSERT INTO o SELECT 6 / n FROM t;";
+        CREATE TABLE o (n BIGINT) WITH ('connector' = 'print', 'print.format' = 'json'); INSERT INTO o SELECT 6 / n FROM t;";
     let machine =
         Machine::unstarted(super::folder_with(&[("p.sql", definition), ("in.csv", "1\nx\n2\nz\n\ny\n3\n")]), None);
     let mut result = machine.run(&["run", "p.sql"]);
@@ -209,10 +209,10 @@ fn a_run_without_checkpoints_advises_a_command_with_all_skipped_records() {
 #[test]
 fn a_file_is_repaired_while_it_runs_and_after_it_has_failed() {
     let definition = "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms';
-        CREATE TABLE letters (record STRING, reason STRING) WITH ('connector' = 'print', 'format' = 'json');
+        CREATE TABLE letters (record STRING, reason STRING) WITH ('connector' = 'print', 'print.format' = 'json');
         CREATE TABLE clicks (page STRING, ts TIMESTAMP(6), WATERMARK FOR ts AS ts)
         WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true', 'on_error' = 'dead_letter(letters)');
-        CREATE TABLE counts (page BIGINT) WITH ('connector' = 'print', 'format' = 'json');
+        CREATE TABLE counts (page BIGINT) WITH ('connector' = 'print', 'print.format' = 'json');
         INSERT INTO counts SELECT max(CAST(page AS BIGINT)) FROM tumble(clicks, ts, INTERVAL '1' SECOND) GROUP BY window_start;";
     let machine = Machine::unstarted(super::folder_with(&[("p.sql", definition)]), None);
     click(&machine, "home", 0);
