@@ -132,8 +132,8 @@ impl Repairs {
             };
 
             skips.extend((!is_known).then(|| record.to_skip()));
-            let fate = if step.bad.dead_letters { "becomes a dead letter" } else { "is lost" };
-            Ok(format!("table \"{table}\" skips {subject}, which {fate}"))
+            let effect = if step.bad.dead_letters { "becomes a dead letter" } else { "is lost" };
+            Ok(format!("table \"{table}\" skips {subject}, which {effect}"))
         };
         self.skips.iter().map(add).collect()
     }

@@ -4,7 +4,7 @@
 
 use super::definition::Definition;
 use crate::cli::remote::client::{Client, Output, ServerArguments};
-use crate::cli::remote::pipelines::headline;
+use crate::cli::remote::pipelines::{headline, request_repair};
 use crate::cli::remote::submit::wait;
 use crate::cli::repair_flags::RepairFlags;
 use crate::cli::wrapping::fit_to_stdout;
@@ -20,9 +20,8 @@ use highwater_plan::{Connectors, Plan};
 use highwater_runtime::process::spawn::start_ticks;
 use highwater_server::child::host;
 use highwater_server::definition::upgrade::DryRun;
-use highwater_server::request::repair::{RepairReport, RepairRequest};
+use highwater_server::request::repair::RepairRequest;
 use highwater_start::{StartFrom, StartOptions, Stored, prepare};
-use reqwest::Method;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +74,7 @@ fn repair_on_server(arguments: &Arguments, client: &Client, name: &str) -> Resul
         accept_gap: arguments.accept_gap,
         dry_run: *dry_run,
     };
-    let mut report: RepairReport = client.send(Method::POST, &["pipelines", name, "repairs"], &request)?;
+    let mut report = request_repair(client, name, &request)?;
     print_effects(arguments, &report.effects)?;
     if arguments.wait {
         report.pipeline = wait(client, &report.pipeline, arguments.timeout)?;

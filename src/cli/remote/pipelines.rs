@@ -21,6 +21,7 @@ use highwater_server::model::live::Live;
 use highwater_server::model::view::{Details, Status, Summary};
 use highwater_server::problem::Problem;
 use highwater_server::request::StopOptions;
+use highwater_server::request::repair::{RepairReport, RepairRequest};
 use reqwest::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -362,6 +363,11 @@ pub fn start(arguments: &StartArguments) -> Result<()> {
     let summary: Summary =
         client.send(Method::POST, &["pipelines", name, "start"], &arguments.first_start.options())?;
     client.show(&summary, headline)
+}
+
+/// Asks for the repairs of `request`, or for their effects.
+pub fn request_repair(client: &Client, name: &str, request: &RepairRequest) -> Result<RepairReport> {
+    client.send(Method::POST, &["pipelines", name, "repairs"], request)
 }
 
 /// Stops a pipeline and starts it again.

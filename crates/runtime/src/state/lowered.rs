@@ -5,7 +5,6 @@
 //! the run's first checkpoint has all of it, and hides the older deltas.
 
 use super::migration::read_migrated;
-use super::restore::FOLD_MEMORY_FACTOR;
 use super::stored_state::StoredState;
 use crate::context::local::Local;
 use crate::operators::operator_of;
@@ -17,19 +16,20 @@ use highwater_plan::StepId;
 use highwater_plan::state::{Access, Migration};
 
 /// Calls `restore` with snapshots of this worker's share of the `stored` state of step `id`, at the watermark `former` and after the
-/// `migration`, if there is one. Each snapshot has as many key groups as fit into memory.
+/// `migration`, if there is one. Each snapshot has as many key groups as have about `bytes_max` stored bytes.
 pub(super) fn read_folded(
     local: &Local,
     id: StepId,
     stored: &StoredState,
     migration: Option<&Migration>,
     former: Watermark,
+    bytes_max: u64,
     restore: &mut dyn FnMut(Delta) -> Result<()>,
 ) -> Result<()> {
     let (plan, own) = (local.plan.as_ref(), local.groups());
     let combine = plan.declaration(id).spilling.map_or(Combine::Append, Access::combine);
     let bytes = stored.bytes() / local.context.workers as u64;
-    let passes = (bytes * FOLD_MEMORY_FACTOR).div_ceil(local.budget.epoch_bytes().max(1)).max(1);
+    let passes = bytes.div_ceil(bytes_max.max(1)).max(1);
     let width = own.len().div_ceil(passes as usize).max(1);
 
     for start in own.clone().step_by(width) {

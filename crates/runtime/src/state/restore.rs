@@ -88,8 +88,9 @@ pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<
         let is_single = migration.is_none() && runs_on_one_worker(step);
         let stored = StoredState::new(&checkpoints.store, manifest, name).on_single_worker(is_single);
         let restore = &mut |delta| state.restore(delta);
+        let bytes_max = local.budget.epoch_bytes() / FOLD_MEMORY_FACTOR;
         let read = match (former, &migration) {
-            (Some(former), _) => read_folded(local, id, &stored, migration.as_ref(), *former, restore),
+            (Some(former), _) => read_folded(local, id, &stored, migration.as_ref(), *former, bytes_max, restore),
             (None, Some(migration)) => read_migrated(local, id, &stored, migration, local.groups(), restore),
             (None, None) => {
                 let combine = plan.declaration(id).spilling.map_or(Combine::Append, Access::combine);
