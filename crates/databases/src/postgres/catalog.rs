@@ -1,6 +1,5 @@
 //! A table that is read, as the server's catalog has it, and the checks that its changes can be followed.
 
-use super::schemas::VERSION;
 use super::server::{Address, Client, Server};
 use super::target::{TableName, Target, quoted};
 use super::values::Conversion;
@@ -19,6 +18,18 @@ FROM pg_class WHERE oid = to_regclass($1)";
 pub(super) const TREE: &str = "\
 pg_class c WHERE c.oid = ANY (ARRAY(WITH RECURSIVE tree(oid) AS (SELECT $1::oid UNION ALL SELECT h.inhrelid FROM tree t \
   JOIN pg_inherits h ON h.inhparent = t.oid JOIN pg_class k ON k.oid = h.inhrelid AND k.relispartition) TABLE tree))";
+
+/// The version of table `c` of `pg_class`. It covers the columns, the key and the partitions.
+pub(super) const VERSION: &str = "\
+left(encode(sha256(convert_to(concat_ws(' ', c.oid, c.relreplident, c.relpersistence, \
+  (SELECT string_agg(concat_ws(':', a.attnum, quote_ident(a.attname), a.atttypid, a.atttypmod, a.attndims, a.attnotnull, \
+    a.attgenerated <> ''), ',' ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped), \
+  (SELECT string_agg(concat(i.indkey, i.indimmediate, i.indisreplident), ',' ORDER BY i.indisprimary) FROM pg_index i \
+    WHERE i.indrelid = c.oid AND (i.indisprimary OR i.indisreplident)), \
+  CASE WHEN c.relkind = 'p' THEN (WITH RECURSIVE below(oid, attached) AS (SELECT c.oid, '' UNION ALL \
+      SELECT h.inhrelid, h.xmin::text FROM below b JOIN pg_inherits h ON h.inhparent = b.oid) \
+    SELECT string_agg(concat_ws(':', b.oid, b.attached, (SELECT k.relfilenode FROM pg_class k WHERE k.oid = b.oid)), ',' ORDER BY b.oid) \
+    FROM below b) END), 'UTF8')), 'hex'), 16)";
 
 /// The columns of the index that is the replica identity of `c`.
 const IDENTITY: &str = "\

@@ -3,6 +3,7 @@
 //! A version covers only what a plan depends on, so a new default or privilege restarts nothing. `ALTER … USING` can change values and leave
 //! the definition as it was; the source's [facts](super::facts) notice that.
 
+use super::catalog::VERSION;
 use super::facts::Facts;
 use super::server::{Client, Server};
 use super::target::{TableName, quoted};
@@ -18,18 +19,6 @@ use highwater_core::time::Clock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio_postgres::Row;
-
-/// The version of table `c` of `pg_class`. It covers the columns, the key and the partitions.
-pub(super) const VERSION: &str = "\
-left(encode(sha256(convert_to(concat_ws(' ', c.oid, c.relreplident, c.relpersistence, \
-  (SELECT string_agg(concat_ws(':', a.attnum, quote_ident(a.attname), a.atttypid, a.atttypmod, a.attndims, a.attnotnull, \
-    a.attgenerated <> ''), ',' ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped), \
-  (SELECT string_agg(concat(i.indkey, i.indimmediate, i.indisreplident), ',' ORDER BY i.indisprimary) FROM pg_index i \
-    WHERE i.indrelid = c.oid AND (i.indisprimary OR i.indisreplident)), \
-  CASE WHEN c.relkind = 'p' THEN (WITH RECURSIVE below(oid, attached) AS (SELECT c.oid, '' UNION ALL \
-      SELECT h.inhrelid, h.xmin::text FROM below b JOIN pg_inherits h ON h.inhparent = b.oid) \
-    SELECT string_agg(concat_ws(':', b.oid, b.attached, (SELECT k.relfilenode FROM pg_class k WHERE k.oid = b.oid)), ',' ORDER BY b.oid) \
-    FROM below b) END), 'UTF8')), 'hex'), 16)";
 
 /// A word for the reason why the changes of table `c` cannot be read. `$1` is true if updates and deletions are read, and `$2` is the
 /// publication that the mirror names. One that has whole schemas is trusted here.

@@ -3,8 +3,7 @@
 //! A resumable split notes the page that it has come to. A row leaves its page only by an update, which the log has, or when the whole table is
 //! rewritten, which gives it other files.
 
-use super::catalog::{Relation, SourceTable};
-use super::schemas::VERSION;
+use super::catalog::{Relation, SourceTable, VERSION};
 use super::server::{Client, Server};
 use super::target::quoted;
 use super::wire::{Fields, Wire, malformed, timeout_error};
