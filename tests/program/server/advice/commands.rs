@@ -167,7 +167,7 @@ fn advised_declaration_of_an_inferred_table_gives_the_same_rows() {
     let inferred = "CREATE TABLE t WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json');";
     let query = "SELECT n + 7000 AS n FROM t;";
     let machine = Machine::new(&[("in.jsonl", "{\"n\":1}\n"), ("inferred.sql", &format!("{inferred} {query}"))]);
-    let (_, out, said) = machine.run(&["check", "inferred.sql"]);
+    let (_, out, said) = machine.run(&["explain", "inferred.sql"]);
     let declaration = machine.follow(&Advice::new(&(out + &said)).command("tables").replace('…', "inferred.sql"));
 
     fs::write(machine.path("declared.sql"), format!("{declaration} {query}")).unwrap();
