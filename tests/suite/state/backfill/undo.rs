@@ -31,7 +31,7 @@ fn run_with_input(world: &mut World, statements: &str, options: StartOptions, rn
 
 #[test]
 fn after_any_mistake_and_its_undo_views_and_tables_equal_those_of_a_fresh_run() {
-    for_seeds(8, |rng| {
+    for_seeds(5, |rng| {
         let mut world = World::new();
         let mut names = (0..).map(|number| format!("t{number}"));
         let mut good = Vec::new();

@@ -128,7 +128,8 @@ impl Decider<'_> {
         let obstacle = self.obstacle_to_repeating(id);
         // either flag allows other values
         let is_forced = self.is_told_to_recompute(id) || self.options.drop_state;
-        if let Some(obstacle) = obstacle.filter(|_| !is_forced) {
+        let is_undone = self.undo().is_some_and(|undo| undo.affected.contains(&id) && !undo.unrepeatable.contains(&id));
+        if let Some(obstacle) = obstacle.filter(|_| !is_forced && !is_undone) {
             return Ok(Err(obstacle.to_owned()));
         }
         let supplies = self.suppliers.of_inputs(id)?;
