@@ -14,7 +14,7 @@ use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -174,11 +174,15 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .try_for_each(|name| unregister(store, log, name))
 }
 
-/// True if an automatic savepoint was taken recently, and before checkpoint `epoch`.
+/// True if the definition was changed recently, and before checkpoint `epoch`. An automatic savepoint shows that, or a start with another plan.
 pub fn follows_recent_change(log: &Log, epoch: Epoch) -> bool {
     let newest = log.records().last().map_or(0, |(number, _)| *number);
     let mut earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
-    earlier.any(|(number, ..)| newest - number <= RECENT_RECORDS)
+    let plans = log.records().iter().filter_map(|(_, record)| match record {
+        Record::Start { fingerprint, .. } => Some(fingerprint),
+        _ => None,
+    });
+    earlier.any(|(number, ..)| newest - number <= RECENT_RECORDS) || BTreeSet::from_iter(plans).len() > 1
 }
 
 /// The work that [`save_before_change`] may have left, in this generation or an earlier one.
