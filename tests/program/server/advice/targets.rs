@@ -104,7 +104,7 @@ fn advice_for_a_refused_row_without_a_server_undoes_the_change() {
         let next = rows.split(' ').count() as u64;
         machine.append(next..next + 1);
         target.define("n", columns);
-        let _run = machine.run_by_hand(&format!("{run}"));
+        let _run = machine.run_by_hand(run);
         target.expect_rows(rows);
         machine.follow(stop);
     }
