@@ -83,7 +83,7 @@ class Shop:
         self.consumer = Consumer({**rig.brokers.client_config, "group.id": "drill", "isolation.level": "read_committed"})
         cleanup.callback(self.consumer.close)
         self.consumer.assign([TopicPartition(self.regions_topic, 0, OFFSET_BEGINNING)])
-        self.regions: dict[bytes, bytes | None] = {}
+        self.regions: dict[bytes | None, bytes | None] = {}
 
     def write_definition(self, queries: str) -> Path:
         def in_database(table: str) -> dict[str, str]:
