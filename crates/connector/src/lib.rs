@@ -680,7 +680,7 @@ pub trait Sink: Send + Sync {
         self.wrapped()?.evolution()
     }
     /// Says which rows belong into the same files. Rows of an [append-only](Changes::AppendOnly) sink are then routed so that one worker
-    /// writes each partition.
+    /// writes each partition, [unless it is busy](Partitioner::spreads_busy_partitions).
     fn partitioner(&self) -> Option<&dyn Partitioner> {
         self.wrapped()?.partitioner()
     }
@@ -712,6 +712,10 @@ pub trait Partitioner {
     /// Columns that are equal for the `rows` of one partition. Without any, the rows stay on their worker. Called after the worker has
     /// opened its shard or stager.
     fn partition_keys(&self, rows: &Batch) -> Vec<ArrayRef>;
+    /// True if several workers may write a partition that gets more than one worker's share of the rows.
+    fn spreads_busy_partitions(&self) -> bool {
+        false
+    }
 }
 
 /// Writes a sink exactly once, in two phases. First rows are staged: they become final *records*, which the checkpoint
