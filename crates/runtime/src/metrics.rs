@@ -358,6 +358,11 @@ impl StepCounters {
         Duration::from_nanos(self.busy_nanos.load(Relaxed))
     }
 
+    /// The batches that the step has taken, and their rows.
+    pub(crate) fn input(&self) -> (u64, u64) {
+        (self.batches_in.load(Relaxed), self.rows_in.load(Relaxed))
+    }
+
     fn cached_keys(&self) -> Option<u64> {
         Some(self.lookup_keys.load(Relaxed)).filter(|keys| *keys != UNKNOWN)
     }
@@ -511,6 +516,12 @@ impl Metrics {
     /// The size of the state that step `id` has in the memory of this process.
     pub(crate) fn held_bytes(&self, id: usize) -> u64 {
         self.steps[id].counters().map(|(_, cells)| cells.held_bytes.load(Relaxed)).sum()
+    }
+
+    /// The size of the state that step `id` has in this process, in memory and on disk.
+    pub(crate) fn state_bytes(&self, id: usize) -> u64 {
+        let spilled: u64 = self.steps[id].counters().map(|(_, cells)| cells.spilled_bytes.load(Relaxed)).sum();
+        self.held_bytes(id) + spilled
     }
 
     /// The rows that step `id` has emitted in this process.

@@ -430,7 +430,7 @@ impl Reader {
             counters: local.counters(id),
             splits: None,
             batches: 0,
-            alignment: Alignment::new(&local.plan, id, activator.clone(), &sources.backlogs),
+            alignment: Alignment::new(id, activator.clone(), &sources.backlogs, &local),
             activator,
             previews,
             snapshot_read: false,
@@ -590,7 +590,7 @@ impl Reader {
             matches!(self.local.plan.settings.tick, Tick::Every(_)) && self.local.mode.recorded().is_none();
         // the memory of finished epochs is released in a turn, and other sources may wait for it
         follows_metronome
-            && self.in_flight_bytes < reading::TURN_BYTES
+            && self.in_flight_bytes < alignment::TURN_BYTES
             && self.splits.iter_mut().flatten().all(|open| open.ended || open.split.wake_on_rows(waker))
     }
 

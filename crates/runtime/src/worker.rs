@@ -16,6 +16,7 @@ use crate::process::control::{Abandoned, RunControl};
 use crate::process::handover::Progress;
 use crate::process::io_thread::Offload;
 use crate::sink::groups::members::join_groups;
+use crate::source::alignment::peers::BacklogChannel;
 use crate::source::shared::Sources;
 use crate::startup::announcement::agree;
 use crate::startup::sinks::{expect_targets, use_pins};
@@ -188,6 +189,7 @@ fn run(
         }
     }
 
+    let mut backlog_channel = BacklogChannel::new(worker);
     let mut shared =
         Shared { sources: Rc::clone(sources), coordinator: None, view_store: Arc::clone(&process.view_store) };
     if local.worker == 0 {
@@ -211,6 +213,7 @@ fn run(
     let ticks_by_time = matches!(local.plan.settings.tick, Tick::Every(_));
     let mut unfinished = Some(0);
     while worker.has_dataflows() && !local.control.failed() {
+        backlog_channel.iter_mut().for_each(|channel| channel.exchange(&sources.backlogs.peers));
         step(worker);
         // the metronome has no input, so timely does not tell it that an epoch is finished
         let reached = local.probe.with_frontier(|frontier| frontier.first().copied());

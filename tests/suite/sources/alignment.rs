@@ -87,7 +87,15 @@ impl Split for Rest {
 }
 
 /// Runs `query` over the tables `a` and `b`, each given by its splits and the seconds of a batch.
-fn reads(query: &str, [a, b]: [(Vec<Range<i64>>, i64); 2]) -> Vec<i64> {
+fn reads(query: &str, tables: Tables) -> Vec<i64> {
+    let (text, connectors, reads) = pipeline(query, tables);
+    run_with(&text, &connectors, Shape::Threads(1)).1.unwrap();
+    reads.lock().unwrap().clone()
+}
+
+type Tables = [(Vec<Range<i64>>, i64); 2];
+
+fn pipeline(query: &str, [a, b]: Tables) -> (String, Builtin, Reads) {
     let reads = Reads::default();
     let source =
         |(splits, step)| Arc::new(Seconds { splits, step, reads: Arc::clone(&reads), pauses: Reads::default() });
@@ -96,8 +104,7 @@ fn reads(query: &str, [a, b]: [(Vec<Range<i64>>, i64); 2]) -> Vec<i64> {
     let text = format!(
         "CREATE TABLE a {table}; CREATE TABLE b {table}; CREATE TABLE out WITH ('connector' = 'blackhole') AS {query};"
     );
-    run_with(&text, &connectors, Shape::Threads(1)).1.unwrap();
-    reads.lock().unwrap().clone()
+    (text, connectors, reads)
 }
 
 #[test]
@@ -123,6 +130,57 @@ fn a_table_that_another_query_reads_waits_for_no_join() {
                  CREATE TABLE other WITH ('connector' = 'blackhole') AS SELECT ts FROM b";
     let reads = reads(query, [(vec![0..2500, 2500..5000], 5), (vec![9000..9500, 9500..10_000], 10)]);
     assert!(reads.last().is_some_and(|last| *last < 5000), "{reads:?}");
+}
+
+/// A lead of ten batches, and a state that is large from 256 KiB.
+const SMALL_BUDGET: &str = "SET 'tick' = '1 ms'; SET 'inflight_bytes' = '1 MiB';";
+
+/// A join that keeps 2 kB for each row of `b`.
+const HEAVY_JOIN: &str = "SELECT a.ts FROM a JOIN (SELECT ts, repeat(CAST(ts AS STRING), 100) AS body FROM b) AS b
+    ON a.ts BETWEEN b.ts AND b.ts + INTERVAL '1' SECOND AND a.ts = b.ts AND b.body <> CAST(a.ts AS STRING)";
+
+/// The most seconds by which a batch was read ahead of a later one.
+fn largest_lead(query: &str, tables: Tables, shape: Shape) -> i64 {
+    let (text, connectors, reads) = pipeline(query, tables);
+    run_with(&format!("{SMALL_BUDGET} {text}"), &connectors, shape).1.unwrap();
+    let reads = reads.lock().unwrap();
+    (0..reads.len()).map(|at| reads[at] - reads[at..].iter().min().unwrap()).max().unwrap()
+}
+
+#[test]
+#[expect(clippy::single_range_in_vec_init, reason = "each table has one split")]
+fn a_table_waits_for_its_partner_on_another_worker() {
+    for shape in [Shape::Threads(2), Shape::Threads(5), Shape::Processes(2, 1)] {
+        let lead = largest_lead(HEAVY_JOIN, [(vec![0..10_000], 5), (vec![0..10_000], 50)], shape);
+        assert!(lead < 3000, "{lead} s on {shape:?}");
+    }
+}
+
+#[test]
+fn splits_on_several_workers_wait_for_each_other_only_if_their_state_is_large() {
+    let lead = |columns: &str| {
+        let query =
+            format!("SELECT {columns} FROM tumble(a, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end");
+        // The first worker reads the first and the third split. Unless the second one waits, it is done before the third begins.
+        let tables = [(vec![0..4000, 10_000..14_000, 4000..8000], 10), (Vec::new(), 1)];
+        let (text, connectors, reads) = pipeline(&query, tables);
+        run_with(&format!("{SMALL_BUDGET} {text}"), &connectors, Shape::Threads(2)).1.unwrap();
+        let reads = reads.lock().unwrap();
+        let end_of_first_worker = reads.iter().position(|second| *second == 7990).unwrap();
+        reads[..end_of_first_worker].iter().max().unwrap() - 10_000
+    };
+    assert!(lead("count(DISTINCT repeat(CAST(ts AS STRING), 100))") < 2000);
+    assert_eq!(lead("count(*)"), 3990);
+}
+
+#[test]
+#[expect(clippy::single_range_in_vec_init, reason = "each table has one split")]
+fn a_split_that_stops_giving_rows_holds_no_other_worker_back() {
+    let tables = [(vec![STALLED - 1000..STALLED + 1], 5), (vec![STALLED + 50..STALLED + 5000], 50)];
+    let (text, connectors, reads) = pipeline(HEAVY_JOIN, tables);
+    let run = Run::start_with(&format!("{SMALL_BUDGET} {text}"), connectors, 2, None);
+    run.wait_until("the last batch is read", || reads.lock().unwrap().contains(&(STALLED + 4950)));
+    run.stop();
 }
 
 /// Starts `query` over the table `t` with these `splits`, whose batches have one row. Returns the seconds at which splits pause, too.

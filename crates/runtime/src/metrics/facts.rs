@@ -342,7 +342,7 @@ impl Release {
 }
 
 /// True if `action` holds rows until the watermark has passed them, or their window.
-pub(super) fn waits_for_watermark(action: &Action) -> bool {
+pub(crate) fn waits_for_watermark(action: &Action) -> bool {
     match action {
         Action::Aggregate(spec) => !matches!(spec.grouping, Grouping::Final | Grouping::Updating),
         Action::Join(join) => {

@@ -1,6 +1,6 @@
 //! One turn of a source: which splits it polls, in which order, and how much it may read.
 
-use super::alignment::Queue;
+use super::alignment::{Queue, TURN_BYTES};
 use super::commits::CommitReader;
 use super::footprint::Footprint;
 use super::logs::TurnEnd;
@@ -20,9 +20,6 @@ use highwater_format::bad_records::OnBad;
 use highwater_plan::Position;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Bytes to read before the other operators get their turn.
-pub(super) const TURN_BYTES: usize = 1 << 20;
 
 /// Limits of a turn and of its batches while several workers finish an epoch. They cut its latency to between a half and a quarter.
 const SHORT_TURN_BYTES: usize = 16 << 10;
@@ -271,7 +268,8 @@ impl Reader {
         }
         // watermark alignment is off for count-based epochs, which need their rows from every split
         let aligns_watermarks = limits.rows_per_split == u64::MAX && self.step.time.is_some();
-        let limit = if aligns_watermarks && !limits.is_awaited { self.alignment.limit() } else { Watermark::END };
+        let limit =
+            if aligns_watermarks && !limits.is_awaited { self.alignment.limit(&self.local) } else { Watermark::END };
         // the epochs that checkpoints record must have all rows, for replays and for queries that are added later
         let may_skip = self.local.mode.restores_from().is_none();
         let needed = may_skip.then(|| self.local.file_scans.needed_ranges(&self.local.plan, self.id)).flatten();
@@ -310,6 +308,7 @@ impl Reader {
             Polled::Rows { rows, bytes } => {
                 self.batches += 1;
                 open.last_batch = self.batches;
+                self.alignment.record(open.watermark, bytes);
                 let mut refused = open.split.take_refused();
                 let records = self.take(turn, rows, bytes, &mut refused, outbox)?;
                 self.bad_counter.count(&self.step, records, &refused)?;

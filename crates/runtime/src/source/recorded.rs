@@ -3,8 +3,8 @@
 //! Watermarks follow from the rows. If they and the positions of the splits are as in the log, the input has not changed since.
 //! What depended on timing is taken from the log: idleness, wall time, and what had been reached when a split was found.
 
+use super::alignment::TURN_BYTES;
 use super::bootstrap::Backlog;
-use super::reading::TURN_BYTES;
 use super::{EndedSplit, Event, Open, Reader, Turn};
 use crate::context::replay::Replay;
 use crate::epochs::assignment::Assignment;
