@@ -1,10 +1,11 @@
 //! Scaling by load: the number of workers that a pipeline should have. Like [`decide`](crate::cluster::decide), it is pure.
 //!
 //! Load is measured in periods, three of which make up the user's delay. The *demand* of a period is the number of fully busy workers
-//! that would keep up with the input and clear the lag within ten periods. A pipeline grows after three periods of high demand, and
-//! shrinks after thirty of low demand. Both aim well below the load at which it grows, so one step never causes the opposite one.
+//! that would keep up with the input and clear the lag within ten periods. A pipeline grows after three periods of high demand on its busiest
+//! worker, and shrinks after thirty of low demand. Both aim well below the load at which it grows, so one step never causes the opposite one.
 
 mod meter;
+mod spread;
 
 use crate::cluster::record::{Autoscale, Deployment, Event, Name, Spec, Upgrade};
 use crate::cluster::state::{Node, SpecRecord, State};
@@ -24,18 +25,21 @@ const PERIODS_REMEMBERED: u32 = 120;
 /// The number of times that the wait before shrinking can double.
 const DOUBLINGS_MAX: u32 = 3;
 
-/// Demand for each worker from which a pipeline grows.
+/// Demand on the busiest worker from which a pipeline grows.
 const OVERLOADED: f64 = 0.85;
 
-/// Demand for each worker after growing, and after shrinking.
+/// Demand on the busiest worker after growing, and after shrinking.
 const LOAD_AFTER_GROWING: f64 = 0.7;
 const LOAD_AFTER_SHRINKING: f64 = 0.6;
 
-/// Mean share of busy time below which workers are not the limit. Saturated ones stay under 1, since they wait for each other.
+/// Share of the busiest worker's time below which workers are not the limit. Saturated ones stay under 1, since they wait for each other.
 const BUSY_MIN: f64 = 0.6;
 
 /// The part of a linear speedup that added workers must bring before more follow.
 const SPEEDUP_MIN: f64 = 0.15;
+
+/// The factor by which a step has to lower the demand on the busiest worker to be worth more slots.
+const RELIEF_MIN: f64 = 0.97;
 
 /// The scaling of one pipeline. A new leader begins with an empty one, and so measures anew before it acts.
 #[derive(Debug, Default)]
@@ -110,7 +114,7 @@ impl Scaler {
         let length = Duration::from_secs(bounds.after_seconds.into()) / PERIODS_TO_GROW;
         let period = self.meter.add(facts, causes, length, now)?;
         let rate = period.read_rate;
-        let is_overloaded = |period: &Period| period.demand > OVERLOADED * f64::from(spec.slots());
+        let is_overloaded = |period: &Period| period.busiest_of(spec.slots() as usize) > OVERLOADED;
         self.last_step.take_if(|step| now >= step.at + length * PERIODS_REMEMBERED);
         if let Some(step) = self.last_step.as_mut().filter(|_| !is_overloaded(&period)) {
             step.overloaded_rate = None;
@@ -157,8 +161,8 @@ impl Scaler {
         if let Some(limit) = self.latest(PERIODS_TO_GROW).into_iter().flatten().find_map(|of| of.limit.clone()) {
             return hold(limit);
         }
-        if period.busy < BUSY_MIN {
-            return hold(format!("its workers are only {:.0} % busy, so more would not help", period.busy * 100.0));
+        if period.busiest < BUSY_MIN {
+            return hold(format!("its workers are only {:.0} % busy, so more would not help", period.busiest * 100.0));
         }
         if spec.workers >= bounds.max {
             return hold("it has reached its upper bound".to_owned());
@@ -172,16 +176,23 @@ impl Scaler {
         {
             return hold(format!("{} workers read hardly more than {from} did", to.workers));
         }
+
         // The speedup is only assumed, so it is measured again after each doubling.
-        let needed = (period.demand / LOAD_AFTER_GROWING / f64::from(spec.processes)).ceil() as u16;
-        let wanted = needed.min(spec.workers.saturating_mul(2)).min(bounds.max);
+        let Some(wanted) = relieving(period, spec, spec.workers.saturating_mul(2).min(bounds.max)) else {
+            return hold(match period.splits() {
+                Some(splits) => {
+                    format!("its {splits} splits would not be spread better over the workers that it may have")
+                }
+                None => "one worker has most of the work, so more would not help".to_owned(),
+            });
+        };
         let room = free_slots / u32::from(spec.processes.max(1));
-        if room == 0 {
+        let possible = u32::from(wanted).min(u32::from(spec.workers).saturating_add(room)) as u16;
+        relieving(period, spec, possible).ok_or_else(|| {
             let slots = u32::from(wanted) * u32::from(spec.processes) * copies(spec);
             let reason = format!("it wants {slots} slots, and too few are free: add a node, or raise --slots");
-            return Err(Held { reason, wanted_slots: Some(slots) });
-        }
-        Ok(u32::from(wanted).min(u32::from(spec.workers).saturating_add(room)) as u16)
+            Held { reason, wanted_slots: Some(slots) }
+        })
     }
 
     /// The fewest workers that would have sufficed in all recent periods, if the pipeline has more, and the reason.
@@ -192,13 +203,29 @@ impl Scaler {
             return None;
         }
         let workers = (bounds.min..spec.workers).find(|workers| {
-            let slots = f64::from(*workers) * f64::from(spec.processes);
+            let slots = slots_of(*workers, spec);
             periods.iter().all(|period| period.busiest_of(slots) <= LOAD_AFTER_SHRINKING)
         })?;
         let peak = periods.iter().map(|period| period.busy).fold(0.0, f64::max) * 100.0;
         let time = humantime::format_duration(Duration::from_secs((length * count).as_secs_f64().round() as u64));
         Some((workers, format!("workers were at most {peak:.0} % busy for {time}")))
     }
+}
+
+fn slots_of(workers: u16, spec: &Spec) -> usize {
+    usize::from(workers) * usize::from(spec.processes)
+}
+
+/// The fewest workers, up to `most`, that suffice for `period`, or else that come nearest to it. `None` if none are better than those of `spec`.
+fn relieving(period: &Period, spec: &Spec, most: u16) -> Option<u16> {
+    let demand = |workers: u16| period.busiest_of(slots_of(workers, spec));
+    let mut best = spec.workers;
+    for workers in spec.workers + 1..=most {
+        if demand(best) > LOAD_AFTER_GROWING && demand(workers) < demand(best) * RELIEF_MIN {
+            best = workers;
+        }
+    }
+    (best > spec.workers).then_some(best)
 }
 
 impl Rescale {

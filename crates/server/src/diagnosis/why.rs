@@ -13,6 +13,7 @@
 
 mod accounting;
 mod dropped;
+mod load;
 mod sinks;
 mod startup;
 mod store;
@@ -159,20 +160,6 @@ fn sum(step: &StepFacts, of: fn(&WorkerFacts) -> u64) -> u64 {
     step.workers.iter().map(of).sum()
 }
 
-/// The cause for a slow `step`, if it calls Python functions.
-fn slow_function(step: &StepFacts) -> Option<Cause> {
-    let calls = Vec::from_iter(step.functions.iter().map(|name| format!("{name}()")));
-    let subject = match calls.as_slice() {
-        [] => return None,
-        [call] => format!("function {call}"),
-        calls => format!("one of the functions {}", calls.join(", ")),
-    };
-    Some(Cause::new(Reason::SlowStep, format!("{subject} cannot keep up with its input")).help(
-        "if it waits for a service, look for an outage in the log, or use 'call' = 'async' with a higher 'concurrency'; \
-         if it computes, use 'call' = 'arrow', or more workers and partitions",
-    ))
-}
-
 /// `no_rows` with the split whose watermark is behind the others. More rows in those would not release any result.
 fn with_holder(no_rows: Cause, holder: Cause) -> Cause {
     let help = Vec::from_iter([holder.help, no_rows.help.clone()].into_iter().flatten()).join("; ");
@@ -312,8 +299,8 @@ impl Analyzer<'_> {
         let workers = self.steps().map(|(_, step)| step.workers.len()).max()?;
         let worker =
             (0..workers).max_by(|a, b| load(*a).total_cmp(&load(*b))).filter(|worker| load(*worker) >= SATURATED)?;
-        let (id, step) = self.steps().max_by(|(_, a), (_, b)| share(a, worker).total_cmp(&share(b, worker)))?;
-        Some(self.busy(step).step(id))
+        let (id, _) = self.steps().max_by(|(_, a), (_, b)| share(a, worker).total_cmp(&share(b, worker)))?;
+        Some(self.busy(id).step(id))
     }
 
     /// Steps that have finished fewer epochs than their inputs.
@@ -363,37 +350,9 @@ impl Analyzer<'_> {
                 );
                 Cause::new(Reason::SlowSink, text).help("look at the broker, disk or service that it writes to")
             }
-            _ => self.busy(step),
+            _ => self.busy(found),
         };
         cause.since(self.ago(due)).step(found)
-    }
-
-    fn busy(&self, step: &StepFacts) -> Cause {
-        if let Some(cause) = slow_function(step) {
-            return cause;
-        }
-        let mut shares: Vec<(f64, usize)> =
-            step.workers.iter().enumerate().map(|(worker, of)| (of.share, worker)).collect();
-        shares.sort_by(|a, b| b.0.total_cmp(&a.0));
-        match shares.as_slice() {
-            [(most, worker), (next, _), ..] if *most >= BUSY && *next < most / 2.0 => {
-                let text = format!(
-                    "worker {worker} alone is busy with {}, {:.0} % of its time: one key or split has most of the rows",
-                    step.name,
-                    most.min(1.0) * 100.0
-                );
-                Cause::new(Reason::SlowWorker, text).help("group by more columns first, or leave the key out")
-            }
-            shares => {
-                let most = shares.first().map_or(0.0, |(most, _)| *most);
-                let text = format!(
-                    "{} cannot keep up with its input: it takes {:.0} % of a worker's time",
-                    step.name,
-                    most.min(1.0) * 100.0
-                );
-                Cause::new(Reason::SlowStep, text).help("`highwater submit FILE --workers N` gives it more workers")
-            }
-        }
     }
 
     /// True if a step waits for the watermark of `source`.

@@ -10,7 +10,7 @@ use highwater::cluster::view::Summary;
 use highwater::cluster::why::why;
 use highwater_core::error::Error;
 use highwater_runtime::metrics::Role;
-use highwater_runtime::metrics::facts::{Facts, Release, StepFacts, WorkerFacts};
+use highwater_runtime::metrics::facts::{Facts, Release, SplitFacts, StepFacts, WorkerFacts};
 use highwater_testkit::depth;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -39,6 +39,8 @@ enum Limit {
     Cores,
     /// The network limits the input to half of what one worker can process.
     Link,
+    /// All work is beside the source, which has so many even splits.
+    Splits(u32),
 }
 
 struct Model {
@@ -118,6 +120,10 @@ impl Model {
     fn process(&mut self, workers: u32, load: f64, seconds: u64) {
         if self.facts.steps[0].workers.len() != workers as usize {
             self.facts = fresh_facts(workers as usize);
+            if let Limit::Splits(splits) = self.limit {
+                let split = |number| SplitFacts { worker: (number % workers) as usize, ..SplitFacts::default() };
+                self.facts.splits = (0..splits).map(split).collect();
+            }
         }
         self.now += seconds;
         self.worker_seconds += seconds * u64::from(workers);
@@ -131,6 +137,7 @@ impl Model {
             Limit::HotKey => 1.0 / (0.7 + 0.3 / workers),
             Limit::Cores => speedup.min(2.0),
             Limit::Link => 0.5,
+            Limit::Splits(splits) => f64::from(splits) / (f64::from(splits) / workers).ceil(),
         };
         self.lag += load * self.rng.random_range(0.85..1.15) * seconds;
         let done = self.lag.min(capacity * seconds);
@@ -138,6 +145,7 @@ impl Model {
         self.worst_lag = self.worst_lag.max(self.lag);
         let (busy_role, cpu_seconds) = match self.limit {
             Limit::Waiting(role) => (role, done / 10.0),
+            Limit::Splits(_) => (Role::Inner, done),
             _ => (Role::Inner, done * workers / speedup),
         };
         *self.facts.cpu_seconds.get_or_insert(0.0) += cpu_seconds;
@@ -148,6 +156,10 @@ impl Model {
                     _ if step.role != busy_role => 0.0,
                     Limit::HotKey if index > 0 => done * 0.3 / workers,
                     Limit::Link => done / speedup,
+                    Limit::Splits(splits) => {
+                        let own = self.facts.splits.iter().filter(|split| split.worker == index).count();
+                        done * own as f64 / f64::from(splits)
+                    }
                     _ => done / capacity * self.timed,
                 };
                 worker.busy += busy;
@@ -263,6 +275,30 @@ fn other_limits_get_no_workers() {
         assert!(held.reason.contains(reason) && held.wanted_slots.is_none(), "{limit:?}: {held:?}");
         assert_eq!(model.steps, steps, "{limit:?}");
     }
+}
+
+#[test]
+fn each_step_gives_the_busiest_worker_fewer_splits() {
+    for (splits, first, load, next) in [(8, 4, 4.1, 8), (8, 7, 4.1, 8), (12, 2, 3.6, 4)] {
+        let mut model = Model { limit: Limit::Splits(splits), ..Model::new(0, first) };
+        model.run(6 * HOUR, |_| load);
+        assert_eq!((model.steps.first(), model.lag), (Some(&next), 0.0), "{:?}", model.steps);
+        assert!(model.steps.iter().all(|workers| splits % u32::from(*workers) == 0), "{:?}", model.steps);
+    }
+
+    let mut model = Model { limit: Limit::Splits(8), ..Model::new(0, 8) };
+    model.run(2 * HOUR, |_| 3.0);
+    assert!(model.steps.is_empty(), "{:?}", model.steps);
+    model.run(2 * HOUR, |_| 1.8);
+    assert_eq!(model.steps, [4]);
+}
+
+#[test]
+fn a_pipeline_does_not_grow_beyond_its_splits() {
+    let mut model = Model { limit: Limit::Splits(3), ..Model::new(0, 1) };
+    model.run(HOUR, |_| 9.0);
+    assert_eq!(model.steps, [2, 3]);
+    assert!(model.scaler.held.unwrap().reason.starts_with("its 3 splits"));
 }
 
 #[test]

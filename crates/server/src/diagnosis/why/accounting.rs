@@ -72,7 +72,7 @@ impl Analyzer<'_> {
                 return None;
             }
             let mut readers = self.steps().filter(|(later, step)| !step.functions.is_empty() && self.reads(*later, id));
-            if let Some(cause) = readers.find_map(|(later, step)| Some(super::slow_function(step)?.step(later))) {
+            if let Some(cause) = readers.next().map(|(later, _)| self.busy(later).step(later)) {
                 return Some(cause.since(self.ago(growth)));
             }
             let text =

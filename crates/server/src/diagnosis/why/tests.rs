@@ -334,6 +334,36 @@ fn step_behind_its_inputs_is_reported_as_slow() {
     assert_eq!(check(lookup, &[Reason::SlowLookup])[0].step, Some(1));
 }
 
+/// The cause for a step with a Python function, whose workers have these `shares` of busy time and read so many `splits`.
+fn cause_of_load(id: usize, shares: &[f64], splits: &[usize], expected: Reason) -> String {
+    let change = |facts: &mut Facts| {
+        facts.steps.iter_mut().for_each(|step| step.workers.resize(shares.len(), step.workers[0].clone()));
+        facts.steps[id].functions = vec!["score".into()];
+        facts.steps[id].workers.iter_mut().zip(shares).for_each(|(worker, share)| worker.share = *share);
+        let workers = splits.iter().enumerate().flat_map(|(worker, count)| vec![worker; *count]);
+        facts.splits = workers.map(|worker| SplitFacts { worker, ..split("0") }).collect();
+    };
+    let cause = check(change, &[expected]).remove(0);
+    format!("{}: {}", cause.text, cause.help.unwrap())
+}
+
+#[test]
+fn a_function_does_not_hide_a_hot_key() {
+    assert!(cause_of_load(2, &[0.1, 0.95], &[1, 1], Reason::SlowWorker).starts_with("worker 1 alone is busy"));
+    let two_keys = [0.95, 0.1, 0.1, 0.9, 0.1, 0.1, 0.1, 0.1];
+    assert!(cause_of_load(2, &two_keys, &[1; 8], Reason::SlowWorker).starts_with("only 2 of 8 workers are busy"));
+}
+
+#[test]
+fn splits_that_do_not_divide_among_the_workers_are_told_from_a_hot_one() {
+    let uneven = cause_of_load(1, &[1.0, 0.45, 0.45], &[2, 1, 1], Reason::SlowStep);
+    assert!(uneven.contains("it reads 2 of the 4 splits") && uneven.ends_with("with 4 workers in all"), "{uneven}");
+    let too_few = cause_of_load(1, &[1.0, 1.0, 0.0], &[1, 1, 0], Reason::SlowWorker);
+    assert!(too_few.contains("has 2 splits") && too_few.ends_with("more partitions"), "{too_few}");
+    assert!(cause_of_load(1, &[1.0, 0.1, 0.1], &[2, 1, 1], Reason::SlowWorker).starts_with("worker 0 alone is busy"));
+    assert!(cause_of_load(1, &[1.0; 3], &[2, 1, 1], Reason::SlowStep).starts_with("function score() cannot keep up"));
+}
+
 #[test]
 fn dropped_and_buffered_rows_are_reported() {
     let filtered = |facts: &mut Facts| {
