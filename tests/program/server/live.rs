@@ -116,7 +116,7 @@ fn a_pipeline_says_what_it_waits_for() {
     machine.cause("day", "window_open");
     machine.cause("seldom", "waits_for_checkpoint");
     let failed = machine.cause("bad", "failed");
-    assert!(failed["help"].as_str().unwrap().ends_with("then `highwater start bad`"), "{failed}");
+    assert!(failed["help"].as_str().unwrap().contains("`highwater repair bad --skip-record numbers:"), "{failed}");
 
     let metrics = machine.http("GET /metrics", &[], "").body;
     for line in [

@@ -14,6 +14,7 @@ use crate::process::budget::Budget;
 use crate::process::control::RunControl;
 use crate::process::handover::Progress;
 use highwater_connector::Context;
+use highwater_connector::schema_change::NarrowColumn;
 use highwater_core::error::Error;
 use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
@@ -150,9 +151,10 @@ impl Local {
     }
 
     /// Adds the advice `by_option` to the `error` of a bad record, and last the command that skips the `record`. The version that runs
-    /// beside a follower has read its records, so a follower advises no skip.
+    /// beside a follower has read its records, so a follower advises no skip. Neither does a column that is too narrow: more rows would follow.
     pub fn advise_skip(&self, error: Error, by_option: Option<&str>, record: Option<RecordId>) -> Error {
-        let skip = record.filter(|_| !self.is_following()).and_then(|record| self.origins.repairs.advise_skip(&record));
+        let may_skip = !self.is_following() && !NarrowColumn::is_cause_of(&error);
+        let skip = record.filter(|_| may_skip).and_then(|record| self.origins.repairs.advise_skip(&record));
         let advice = Vec::from_iter(error.advice().into_iter().chain(by_option).chain(skip.as_deref())).join("; ");
         if advice.is_empty() { error } else { error.help(advice) }
     }

@@ -104,13 +104,34 @@ fn advice_for_a_refused_row_without_a_server_undoes_the_change() {
         let next = rows.split(' ').count() as u64;
         machine.append(next..next + 1);
         target.define("n", columns);
-        let _run = machine.run_by_hand(run);
+        let _run = machine.run_by_hand(&format!("{run} --save-first"));
         target.expect_rows(rows);
         machine.follow(stop);
     }
     machine.append(5..6);
     let flag = machine.provoke(&format!("{run} --no-restart")).flag("--undo", 0);
 
+    target.define("n", "n, 10 * n");
+    let _run = machine.run_by_hand(&format!("{run} {flag}"));
+    target.expect_rows("1|10 2|20 3|30 4|40 5|50");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn advice_for_a_row_that_is_refused_right_after_a_change_needs_no_savepoint() {
+    let target = Target::new();
+    let machine = &target.machine;
+    let run = "run p.sql --set checkpoint_store=own";
+    machine.append(3..4);
+    target.define("n", "n, 10 * n");
+    let first = machine.run_by_hand(run);
+    target.expect_rows("1|10 2|20 3|30");
+    machine.follow("stop p.sql --set checkpoint_store=own");
+    drop(first);
+
+    machine.append(4..6);
+    target.define("n", "n, 99 * n");
+    let flag = machine.provoke(&format!("{run} --no-restart")).flag("--undo", 0);
     target.define("n", "n, 10 * n");
     let _run = machine.run_by_hand(&format!("{run} {flag}"));
     target.expect_rows("1|10 2|20 3|30 4|40 5|50");
