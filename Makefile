@@ -26,7 +26,7 @@ else
 clippy := $(cargo) clippy --locked --all-targets -- -D warnings
 endif
 
-.PHONY: help build program demo demo-kafka test ci ci-rest check quick unit profiling test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-views bench-handover bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
+.PHONY: help build program demo demo-kafka test ci ci-rest check quick unit profiling test-connectors page superset api-fuzz kills drill trial alerts sim soak wagtail scoring fuzz bench bench-topics bench-threads bench-views bench-handover bench-mirror bench-everyday bench-tpch bench-python bench-lake bench-connectors bench-updating install docs dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -154,6 +154,11 @@ bench-topics: ## Five jobs from topic to topic beside kcat and Flink; needs Pyth
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/topics/run.sh $(release) $(WITH)
+
+bench-threads: ## The CPU time of each thread on 16 workers, and the speedup that it allows; needs Python
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/threads/run.sh $(release) $(WITH)
 
 bench-views: ## Queries of a materialized view beside PostgreSQL; needs Python and PostgreSQL
 	@tools/need.sh build

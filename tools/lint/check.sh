@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=$(tools/python.sh)
 
 worker=crates/functions/src/python/worker
-folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,lake,mirror,python,topics,tpch,views} tools/{docs,drill,feeds,foreign,runner,scoring,spark,superset,trust,wagtail})
+folders=(python "$worker" examples/{python,scoring} benches/{everyday,handover,lake,mirror,python,threads,topics,tpch,views} tools/{docs,drill,feeds,foreign,runner,scoring,spark,superset,trust,wagtail})
 "$python" -m ruff format --no-cache --check "${folders[@]}"
 "$python" -m ruff check --no-cache "${folders[@]}"
 
@@ -23,6 +23,7 @@ check_types drill "${without_libraries[@]}" tools/drill
 check_types trust tools/trust
 check_types everyday benches/everyday
 MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics
+MYPYPATH=benches/everyday check_types threads "${without_libraries[@]}" benches/threads
 MYPYPATH=tools/drill:benches/everyday check_types handover "${without_libraries[@]}" benches/handover
 MYPYPATH=benches/everyday:benches/views check_types mirror "${without_libraries[@]}" benches/mirror
 MYPYPATH=benches/everyday check_types tpch benches/tpch

@@ -31,6 +31,7 @@ SCRIPTS = [
     (DOC_TESTS, "costly"),
     ("benches/everyday/check.sh", "slow, needs Python"),
     ("benches/topics/check.sh", "slow, needs Kafka"),
+    ("benches/threads/check.sh", "slow, needs Python"),
     ("benches/tpch/check.sh", "slow, needs Python"),
     ("benches/mirror/check.sh", "slow, needs PostgreSQL"),
     ("benches/handover/check.sh", "slow, needs Python and S3"),
