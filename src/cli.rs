@@ -195,7 +195,8 @@ pub fn main() -> ExitCode {
 /// With `--processes` the other processes run this program, too.
 pub fn main_with(extensions: &Extensions) -> ExitCode {
     let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
-    if matches!(cli.command, Command::Run(_)) {
+    // The processes of a server inherit this, so they get no huge pages before they come here either.
+    if matches!(cli.command, Command::Run(_) | Command::Server(_)) {
         highwater_runtime::process::huge_pages::postpone();
     }
     let telemetry = start_logging(&cli);

@@ -148,6 +148,8 @@ fn interpreter(path: &Path) -> Result<PathBuf> {
 
 /// Runs the server until it is stopped by a signal.
 pub fn run(arguments: Arguments, extensions: &Extensions) -> Result<()> {
+    // each pipeline takes about eight descriptors
+    highwater_core::open_files::raise_limit();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let network = arguments.network.open(arguments.store.as_deref())?;
     let no_home = || Error::invalid("there is no home directory for the server's data").help("--dir names a folder");

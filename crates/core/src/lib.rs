@@ -6,6 +6,7 @@ pub mod bundle;
 pub mod error;
 pub mod fail;
 pub mod memory;
+pub mod open_files;
 pub mod state;
 pub mod tasks;
 pub mod terminal;

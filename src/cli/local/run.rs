@@ -39,6 +39,7 @@ use highwater_functions::python::preload;
 use highwater_plan::{Connectors, Plan, Settings};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
 use highwater_runtime::metrics::Role;
+use highwater_runtime::process::memory::release_memory_of_start;
 use highwater_runtime::process::spawn::{Assignment, Children, spawn_with_errors, start_ticks};
 use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartOptions, Workers};
 use highwater_server::admin_socket;
@@ -540,8 +541,14 @@ fn wait_with_progress(
     // a server has many idle pipelines, and shows no progress line
     let pause = if child::admin_socket().is_some() { 2 * REFRESH } else { REFRESH };
     let mut last_polls = PollInterval::default();
+    // connectors may open their clients late, so this is repeated, less and less often
+    let mut next_release = Duration::from_secs(2);
     run_control.unpark_when_ending();
     while !running.finished() {
+        if elapsed() >= next_release {
+            next_release = 2 * elapsed();
+            release_memory_of_start();
+        }
         std::thread::park_timeout(if run_control.is_ending() { last_polls.next(elapsed()) } else { pause });
         if !quiet && elapsed().saturating_sub(last_refresh) >= REFRESH {
             last_refresh = elapsed();

@@ -26,6 +26,7 @@ mod refused_rows;
 mod region;
 mod released;
 mod repairs;
+mod resources;
 mod scaling;
 mod security;
 mod several;

@@ -3,13 +3,13 @@
 //! Scratch files have no name, so the kernel frees them however the process ends.
 
 use highwater_core::error::{Error, Result};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use highwater_core::open_files;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{LazyLock, Once};
+use std::sync::LazyLock;
 
 /// Bytes that are collected before they are written. Smaller SSTables get no file.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -99,10 +99,7 @@ impl Content {
 /// Prepares the process for many open files, and `file` for lookups. Both are only advice, so failures are ignored.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn prepare(file: &File) {
-    static RAISE_LIMIT: Once = Once::new();
-    RAISE_LIMIT.call_once(|| {
-        let _ = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    });
+    open_files::raise_limit();
     #[cfg(target_os = "linux")]
     let _ = nix::fcntl::posix_fadvise(file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_RANDOM);
 }

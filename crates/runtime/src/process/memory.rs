@@ -38,6 +38,23 @@ pub(crate) fn release_freed_memory() {
     mi_collect(true);
 }
 
+// librdkafka and OpenSSL use the allocator of the C library, which keeps the pages between its live blocks.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[expect(unsafe_code, reason = "the function has no preconditions")]
+unsafe extern "C" {
+    safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+}
+
+/// Returns the memory that the start of a run has freed to the kernel. Allocators do that only when they are called, which an idle
+/// pipeline seldom does. A large process is left alone, because it would soon need the pages again.
+pub fn release_memory_of_start() {
+    if usage::anonymous_memory() < huge_pages::LARGE_BYTES {
+        release_freed_memory();
+        #[cfg(all(target_os = "linux", target_env = "gnu"))]
+        malloc_trim(0);
+    }
+}
+
 /// Upper bound of the rate at which a worker gets new pages, in bytes a second. With it the next check comes in time.
 const GROWTH_MAX: f64 = 2e9;
 
