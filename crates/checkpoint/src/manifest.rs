@@ -366,6 +366,9 @@ pub struct WaitingRows {
     pub rows: u64,
     /// The time at which the first of them has reached the sink.
     pub since: Micros,
+    /// The number of workers after the shard's own whose rows it has taken, too.
+    #[serde(default)]
+    pub other_workers: u32,
 }
 
 /// The rows that an append-only sink has got from its present query. A rollback cannot remove them, and names them instead.

@@ -763,6 +763,11 @@ pub trait Staging: Send + Sync {
     fn acknowledgements(&self) -> u64 {
         0
     }
+    /// The most workers whose records go through one shard, in a process that has so many `workers`. Each of them still has its own
+    /// stager. More than one suits a publisher that is costly to keep open, and that does little for a record. It does no I/O.
+    fn workers_per_shard(&self, _workers: usize) -> usize {
+        1
+    }
     /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.
     /// Sources open further ones to try rows out, and drop their records.
     fn stager(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Stager>>;
@@ -797,7 +802,7 @@ pub struct ShardName {
     pub incarnation: String,
     /// Name of the table.
     pub table: String,
-    /// Number of the worker whose rows the shard takes.
+    /// Number of the worker whose rows the shard takes, or of the first of [several](Staging::workers_per_shard).
     pub shard: usize,
 }
 

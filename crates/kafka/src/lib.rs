@@ -73,6 +73,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &sink::PARTITIONER,
     &sink::keys::KEY_PARTITIONS,
     &sink::COMPRESSION,
+    &sink::WORKERS_PER_PRODUCER,
     &sink::names::ID_PREFIX,
     &highwater_connector::catalog::PRODUCER_GROUP,
     &progress::TOPIC,

@@ -1,6 +1,7 @@
-//! One client for the recurring metadata requests of all tables that connect to a cluster in the same way.
+//! How many workers share a client that moves records, and the one client for the recurring metadata requests of all tables that
+//! connect to a cluster in the same way.
 //!
-//! It is not a consumer that fetches: a broker answers the requests of a connection in order, so they would wait for its long polls.
+//! That is not a consumer that fetches: a broker answers the requests of a connection in order, so they would wait for its long polls.
 
 use crate::client::{ClientMonitor, ClusterClient, REQUEST_TIMEOUT, not_created};
 use crate::config::Connection;
@@ -12,6 +13,17 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
+
+/// The most workers that share a client. More would contend for its locks, and wait for its one thread for each broker.
+pub(crate) const WORKERS_MAX: usize = 4;
+
+/// The number of busy clients of a kind that are worth their threads and connections. Up to so many workers have one each.
+const CLIENTS_MIN: usize = 4;
+
+/// The number of workers, out of so many `workers`, that share a transactional producer or the consumer of a backlog.
+pub(crate) fn workers_per_client(workers: usize) -> usize {
+    (workers / CLIENTS_MIN).clamp(1, WORKERS_MAX)
+}
 
 /// The shared client. It is closed when no table holds it any more.
 pub(crate) struct MetadataClient {

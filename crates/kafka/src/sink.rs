@@ -24,6 +24,7 @@ use crate::offsets::{has_records, open_transactions};
 use crate::partitioner::Partitioner;
 use crate::progress;
 use crate::record::Layout;
+use crate::shared::workers_per_client;
 use crate::staged;
 use crate::topics::{PATTERN, TOPIC, Topics};
 use arrow::datatypes::SchemaRef;
@@ -64,6 +65,13 @@ pub(crate) const COMPRESSION: OptionSpec = OptionSpec::writing(
     Takes::Choice(&["none", "lz4", "snappy", "zstd", "gzip"]),
     Preset::Is("none"),
     "the compression codec for record batches",
+);
+
+pub(crate) const WORKERS_PER_PRODUCER: OptionSpec = OptionSpec::writing(
+    "sink.workers-per-producer",
+    Takes::Whole(1, 1024),
+    Preset::None("up to 4"),
+    "the most workers of a process that share a producer; by default none do with `sink.compression`, and an exactly-once sink keeps at least 4 producers in a process",
 );
 
 /// Maximum time that a new access right may take to reach all brokers, and the pause between two attempts.
@@ -130,10 +138,11 @@ impl KafkaSink {
         let progress_topic = progress::named(options, &topics)?;
         let transaction_bytes = usize::try_from(options.bytes(&publish::BYTES)?).unwrap_or(usize::MAX);
         let wanted_group = options.text(&PRODUCER_GROUP).filter(|group| !group.is_empty()).map(str::to_owned);
+        let workers = options.if_given(&WORKERS_PER_PRODUCER, Options::whole)?;
         let destinations = Destinations {
             has_many: wanted_group.is_some() || topics.only().is_none(),
             allowed: topics,
-            producers: Producers { connection, compression, delays: Arc::default() },
+            producers: Producers { connection, compression, workers, delays: Arc::default() },
             creation,
             hashes_keys: partitioner == Partitioner::Default && layout.writes_keys(),
             key_partitions: options.if_given(&keys::KEY_PARTITIONS, Options::whole)?,
@@ -312,6 +321,10 @@ impl Staging for KafkaSink {
 
     fn records(&self) -> SchemaRef {
         if self.layout.topic_column().is_some() { staged::schema_with_topics() } else { staged::schema() }
+    }
+
+    fn workers_per_shard(&self, workers: usize) -> usize {
+        self.producers().workers_each(workers_per_client(workers))
     }
 
     fn stager(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {

@@ -14,6 +14,7 @@ pub(crate) mod refused_rows;
 mod row_check;
 mod shard;
 mod shared_commits;
+pub(crate) mod shared_shards;
 mod skipped;
 pub(crate) mod staging;
 pub(crate) mod tap;

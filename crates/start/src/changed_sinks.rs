@@ -195,15 +195,20 @@ pub(crate) fn has_unpublished(manifest: &Manifest, step: &str) -> bool {
         && !manifest.targets.present.get(step).is_some_and(|target| target.is_published)
 }
 
-/// For each shard of sink `step` that has records in `manifest` beyond its recorded progress, the first checkpoint with such records.
+/// For each worker whose shard of sink `step` has records in `manifest` beyond its recorded progress, the first checkpoint with such records.
 pub(crate) fn first_unpublished(manifest: &Manifest, step: &str) -> BTreeMap<usize, Epoch> {
     let progress = manifest.sinks.iter().find(|progress| progress.step == step);
+    let waiting = manifest.waiting.iter().filter(|rows| rows.step == step);
+    let others = BTreeMap::from_iter(waiting.map(|rows| ((rows.shard as usize, rows.epoch), rows.other_workers)));
     let mut first = BTreeMap::new();
     for object in &manifest.outputs {
         let own = object.sections.iter().filter(|section| section.kind == SectionKind::Output && section.step == step);
         for shard in own.filter_map(|section| section.table.parse::<usize>().ok()) {
             if Some(object.epoch) > progress.and_then(|progress| *progress.shards.get(shard)?) {
-                first.entry(shard).and_modify(|first| *first = object.epoch.min(*first)).or_insert(object.epoch);
+                let others = others.get(&(shard, object.epoch)).map_or(0, |count| *count as usize);
+                for worker in (shard..=shard.saturating_add(others)).take(manifest.workers as usize) {
+                    first.entry(worker).and_modify(|first| *first = object.epoch.min(*first)).or_insert(object.epoch);
+                }
             }
         }
     }

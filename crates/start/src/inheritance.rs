@@ -41,6 +41,11 @@ impl Inheritance {
             waiting: waiting.cloned().collect(),
         }
     }
+
+    /// True if some records of sink `step` are in a shard that several workers have shared.
+    pub fn has_shared_shards(&self, step: &str) -> bool {
+        self.waiting.iter().any(|rows| rows.other_workers > 0 && rows.step == step)
+    }
 }
 
 /// True if some records of `manifest` may have been staged by another number of `workers`.

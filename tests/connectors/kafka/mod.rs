@@ -11,6 +11,7 @@ mod records;
 mod resume;
 mod routing;
 mod security;
+mod shared_shards;
 mod sink_changes;
 mod topics;
 

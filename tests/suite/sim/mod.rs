@@ -132,9 +132,11 @@ impl Definition {
     /// The plan, with the sinks through which `life` writes `target`.
     fn with_sinks(&self, target: &Arc<dyn Target>, life: &Arc<Life>) -> Plan {
         let mut plan = self.plan.clone();
+        // It changes from one life to the next, and takes no draw, which would change the meaning of known seeds.
+        let sharing = [1, 4, 2][(self.records_max + life.number as usize) % 3];
         for step in &mut plan.steps {
             if let Action::Sink(definition) = &mut step.action {
-                definition.sink = target::sink(Arc::clone(target).client(life, self.records_max), self.single);
+                definition.sink = target::sink(Arc::clone(target).client(life, self.records_max), self.single, sharing);
             }
         }
         plan
@@ -164,7 +166,7 @@ fn plan_for(text: &str, table: &Table, target: &Arc<dyn Target>, single: bool) -
     let connectors = Builtin::default()
         .with_source("t", table.source())
         .with_source("newest", table.newest())
-        .with_sink("out", target::sink(Arc::clone(target).client(&nobody, 1), single));
+        .with_sink("out", target::sink(Arc::clone(target).client(&nobody, 1), single, 1));
     let mut plan = plan(text, &connectors);
 
     let (first, _) = plan.sinks().next().expect("the query has a sink");

@@ -58,16 +58,17 @@ pub trait Client: Send + Sync {
     }
 }
 
-/// A sink that stages rows as they are.
-pub fn sink(client: Box<dyn Client>, single: bool) -> Arc<dyn Sink> {
+/// A sink that stages rows as they are. Up to `sharing` workers have one shard, unless the shards are published together.
+pub fn sink(client: Box<dyn Client>, single: bool, sharing: usize) -> Arc<dyn Sink> {
     // A lake table with a single shard would be published as a shard, which the broker covers.
     let single = single && client.shared_commits().is_none();
-    Arc::new(SimulatedSink { client, single })
+    Arc::new(SimulatedSink { client, single, sharing })
 }
 
 struct SimulatedSink {
     client: Box<dyn Client>,
     single: bool,
+    sharing: usize,
 }
 
 impl Sink for SimulatedSink {
@@ -95,6 +96,10 @@ impl Staging for SimulatedSink {
 
     fn records(&self) -> SchemaRef {
         Arc::new(Schema::empty())
+    }
+
+    fn workers_per_shard(&self, _: usize) -> usize {
+        self.sharing
     }
 
     fn stager(&self, _: usize, _: usize, _: &Context) -> Result<Box<dyn Stager>> {

@@ -24,14 +24,12 @@ use std::sync::{Arc, Mutex};
 pub(super) const MARKER: usize = 0;
 const ROW_BITS: u32 = 32;
 
-/// The most at-least-once shards of one table that share a producer. Each has a slot, which is its number there. A publisher has slot 0.
-pub(super) const SLOTS: usize = 4;
-
 /// A batch of which librdkafka has some records, all for one partition.
 pub(super) struct Loan {
     pub(super) records: Arc<Staged>,
     /// The number of the batch's first record among those of its publisher.
     pub(super) first_number: u64,
+    /// The lender's number among the at-least-once shards that share the producer. A publisher has slot 0.
     pub(super) slot: usize,
     /// Lets the lender see by the reference count that its loans have ended.
     pub(super) _token: Arc<()>,

@@ -96,10 +96,18 @@ impl Tuning {
 pub(super) struct Producers {
     pub(super) connection: Connection,
     pub(super) compression: &'static str,
+    /// The most workers that share one, if the table sets that.
+    pub(super) workers: Option<usize>,
     pub(super) delays: Arc<Delays>,
 }
 
 impl Producers {
+    /// The most workers that share a producer. It is `usual` unless the table's options call for another number.
+    pub(super) fn workers_each(&self, usual: usize) -> usize {
+        // a producer compresses on one thread for each broker, which would hold several workers back
+        self.workers.unwrap_or(if self.compression == "none" { usual } else { 1 })
+    }
+
     /// A producer with the table's properties and `more`, and its configuration. Its batches have at most `batch_bytes`, or fewer
     /// if the properties set a lower limit.
     pub(super) fn create(

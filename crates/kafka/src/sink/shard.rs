@@ -5,11 +5,11 @@
 
 use super::destinations::{Destinations, place_of};
 use super::encode::Encoder;
-use super::loans::SLOTS;
 use super::producer::{Deliveries, Failure, Tuning, poll_events};
 use super::queue::SendQueue;
 use super::window::Window;
 use crate::limits::{limit_lowered, refusal};
+use crate::shared::WORKERS_MAX;
 use crate::staged::Staged;
 use highwater_connector::{Context, Shard, Stager};
 use highwater_core::batch::Batch;
@@ -52,8 +52,7 @@ impl SharedProducer {
         context: &Context,
     ) -> Result<(Arc<BaseProducer<Deliveries>>, usize)> {
         let producers = &destinations.producers;
-        // a producer compresses on one thread for each broker, which would hold several workers back
-        let slots = if producers.compression == "none" { SLOTS } else { 1 };
+        let slots = producers.workers_each(WORKERS_MAX);
         let (newest, taken) = &mut *lock(&self.newest);
         let has_slot = self.is_of_group || *taken < slots;
         let is_usable = |deliveries: &Deliveries| deliveries.failed().is_none() && fits(deliveries, destinations);

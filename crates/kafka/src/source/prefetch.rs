@@ -16,6 +16,7 @@ use super::buffer::{Buffer, Chunk, State, assign};
 use super::consumers::{self, Role, find_leaders, handle_events};
 use crate::config::Connection;
 use crate::consume::{Messages, Queue, SharedConsumer};
+use crate::shared::{WORKERS_MAX, workers_per_client};
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::memory::{self, Account, Purpose};
@@ -30,9 +31,6 @@ use std::task::Waker;
 use std::thread::ThreadId;
 use std::time::Duration;
 use tracing::debug;
-
-/// The number of workers that share a live consumer. More would contend for its lock.
-const WORKERS_MAX: usize = 4;
 
 /// The budget if the process has memory to spare.
 const BUDGET_BYTES_MAX: usize = 192 << 20;
@@ -65,8 +63,8 @@ static INSTANCES: AtomicUsize = AtomicUsize::new(0);
 
 /// The partitions that one worker has opened together, of one table.
 struct Group {
-    /// Identifies its backlog consumer. Each worker has its own, so that decompression uses as many threads.
-    consumer: (ThreadId, Role),
+    /// Identifies its backlog consumer. There are several of a role, so that decompression uses as many threads.
+    consumer: (usize, Role),
     partitions: usize,
     /// The buffers that wait for a turn, oldest first.
     queued: Vec<usize>,
@@ -97,10 +95,12 @@ pub(super) struct Prefetch {
     pub(super) buffers: Vec<Buffer>,
     indexes: HashMap<(String, i32), usize>,
     groups: Vec<Group>,
+    /// The workers that have opened them.
+    workers: Vec<ThreadId>,
     live: Queue,
     /// See [`Role::Live`].
     delay: Duration,
-    backlog_consumers: HashMap<(ThreadId, Role), BacklogConsumer>,
+    backlog_consumers: HashMap<(usize, Role), BacklogConsumer>,
     account: Account,
     budget_bytes: usize,
     live_bytes: usize,
@@ -124,6 +124,7 @@ impl Prefetch {
             buffers: Vec::new(),
             indexes: HashMap::new(),
             groups: Vec::new(),
+            workers: Vec::new(),
             live,
             delay,
             backlog_consumers: HashMap::new(),
@@ -150,19 +151,23 @@ impl Prefetch {
         delay: Duration,
         context: &Context,
     ) -> bool {
-        let workers = self.groups.iter().map(|group| group.consumer.0).chain([std::thread::current().id()]);
         self.connection.identity == connection.identity
             && self.delay == delay
             && self.connection.address(&self.context) == connection.address(context)
-            && workers.collect::<HashSet<_>>().len() <= WORKERS_MAX
+            && (self.workers.len() < WORKERS_MAX || self.workers.contains(&std::thread::current().id()))
             && ranges.iter().all(|range| !self.indexes.contains_key(&(range.topic.clone(), range.partition)))
     }
 
     /// Starts to fetch `ranges`, and returns the indexes of their buffers. The first response shows which of them have a backlog.
     pub(super) fn add(&mut self, ranges: &[PartitionRange]) -> Result<Range<usize>> {
         let (first, group) = (self.buffers.len(), self.groups.len());
+        let thread = std::thread::current().id();
+        let worker = self.workers.iter().position(|known| *known == thread).unwrap_or_else(|| {
+            self.workers.push(thread);
+            self.workers.len() - 1
+        });
         self.groups.push(Group {
-            consumer: (std::thread::current().id(), Role::WideBacklog),
+            consumer: (worker / workers_per_client(self.context.workers), Role::WideBacklog),
             partitions: ranges.len(),
             queued: Vec::new(),
             backlog_bytes: 0,

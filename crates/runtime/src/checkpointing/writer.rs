@@ -275,8 +275,13 @@ impl Writer {
 
         if self.watermarks.checkpoint() {
             self.gathered.recorded = self.local.recorder.take_until(epoch);
-            self.io_thread.submit((epoch, std::mem::take(&mut self.gathered)));
-            self.pending.push_back(Pending { epoch, marks: Vec::from_iter(self.marks.clone()), written: None });
+            // A worker that never has anything to store needs no thread for it.
+            let Gathered { sections, spilled, recorded } = &self.gathered;
+            let written = (sections.is_empty() && spilled.is_empty() && recorded.is_none()).then(Written::default);
+            if written.is_none() {
+                self.io_thread.submit((epoch, std::mem::take(&mut self.gathered)));
+            }
+            self.pending.push_back(Pending { epoch, marks: Vec::from_iter(self.marks.clone()), written });
         }
     }
 

@@ -7,22 +7,18 @@ use crate::coordinator::committer::committer;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Router;
 use crate::materialized::serve::{ViewInput, serve};
-use crate::operators::StepOperator;
 use crate::sink::exactly_once::ExactlyOnceSinks;
 use crate::sink::refused_rows::RefusedRows;
 use crate::sink::sink;
 use crate::sink::tap::tap;
-use crate::state::operator_state::OperatorState;
 use crate::state::step_checkpoint::StepDelta;
 use crate::steps::failing_rows::screen_by;
 use crate::steps::{Pact, Rows, Site, routed, router};
 use highwater_checkpoint::object::ObjectRef;
 use highwater_connector::Delivery;
-use highwater_connector::replacement::replacement_record;
 use highwater_core::error::Result;
-use highwater_core::time::{Epoch, Watermark};
+use highwater_core::time::Epoch;
 use highwater_plan::{Route, SinkStep, StepId};
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -38,7 +34,7 @@ pub(super) struct Ends<'scope, 'a> {
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
     written: Vec<Rows<'scope>>,
     pub staged: Vec<Rows<'scope>>,
-    exactly_once: ExactlyOnceSinks<'a>,
+    pub exactly_once: ExactlyOnceSinks<'a>,
     /// In a replay: the inputs of the sinks, which are shown instead of written.
     tapped: Vec<(Rows<'scope>, Router, Site)>,
     views: Vec<ViewInput<'scope>>,
@@ -90,16 +86,7 @@ impl<'scope> Dataflow<'scope, '_> {
         if self.local.mode.recorded().is_some() {
             self.ends.tapped.push((self.input(id, 0), router(&Route::Single, &site.input, &site), site));
         } else if definition.delivery == Delivery::ExactlyOnce {
-            let (mut staging, outbox) = self.ends.exactly_once.stage(id, definition)?;
-            if let Some(epoch) = self.past.replacements.get(&id).filter(|_| self.local.worker == 0)
-                && let Some(target) = definition.sink.staging()
-            {
-                staging = staging.replacing(replacement_record(&target.records())?, Arc::clone(epoch));
-            }
-            let operator = StepOperator { operator: Box::new(staging), inputs: vec![site.input] };
-            let state = Rc::new(RefCell::new(OperatorState::new(id, operator, false, self.local)));
-            let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox));
-            self.ends.staged.push(staged);
+            self.staged_sink(id, definition)?;
         } else {
             self.ends.written.push(routed(
                 self.coalesced_input(id),

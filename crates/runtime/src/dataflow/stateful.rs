@@ -74,6 +74,17 @@ impl<'scope> Dataflow<'scope, '_> {
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
     ) -> Rows<'scope> {
+        // a sink has nothing to replay, and its corrections come before those rounds
+        let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
+        let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };
+        let feed = self.feed(id, mark);
+        let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(rounds));
+        self.ends.step_deltas.push(built.step_deltas);
+        built.rows
+    }
+
+    /// The inputs of step `id`, from the watermark `mark` on.
+    pub(super) fn feed(&mut self, id: StepId, mark: Watermark) -> Feed<'scope> {
         let rows =
             self.plan.operator_inputs(id).into_iter().map(|(reader, n)| self.filtered_input(reader, n)).collect();
 
@@ -95,13 +106,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let past = (self.local.backfill().takers.contains(&id) && !is_sink).then(|| self.past_reports_of(&sources));
         let mut streams = Vec::from_iter(live.chain(past));
         let reports = if streams.len() == 1 { streams.remove(0) } else { self.scope.concatenate(streams) };
-        let feed = Feed { rows, reports, watermarks: self.watermarks(id, &followed).from(mark) };
-
-        // a sink has nothing to replay, and its corrections come before those rounds
-        let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };
-        let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(rounds));
-        self.ends.step_deltas.push(built.step_deltas);
-        built.rows
+        Feed { rows, reports, watermarks: self.watermarks(id, &followed).from(mark) }
     }
 
     /// The watermarks of step `id`, which follows the reports of `sources`.

@@ -5,7 +5,8 @@ use super::groups::operator::publish_group;
 use super::publisher::setup::Setup;
 use super::shard::publish_shards;
 use super::shared_commits::{publish_together, shared_commits_of};
-use super::staging::Staging;
+use super::shared_shards::workers_of_shard;
+use super::staging::Encoder;
 use super::takes_insertions_only;
 use crate::checkpointing::writer::part_writer;
 use crate::checkpointing::{Commits, CommittedOutputs};
@@ -37,9 +38,9 @@ impl<'a> ExactlyOnceSinks<'a> {
         ExactlyOnceSinks { local, groups, outboxes: BTreeMap::new() }
     }
 
-    /// The operator that stages the records of the `sink` of step `id`, and the outbox in which they wait. A worker without a shard has
-    /// no outbox.
-    pub fn stage(&mut self, id: StepId, sink: &SinkStep) -> Result<(Staging, Option<SharedOutbox>)> {
+    /// The encoder of this worker's rows for the `sink` of step `id`, unless it gets none, and the outbox in which records wait, if the
+    /// worker has a shard.
+    pub fn stage(&mut self, id: StepId, sink: &SinkStep) -> Result<(Option<Encoder>, Option<SharedOutbox>)> {
         let local = self.local;
         let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
         let checkpoints = local.mode.checkpoints_to().ok_or_else(|| {
@@ -47,17 +48,22 @@ impl<'a> ExactlyOnceSinks<'a> {
             place(error).help("SET 'checkpoint_store' to a directory")
         })?;
 
-        let mut stager = None;
-        if !sink.sink.single() || local.worker == 0 {
-            stager = Some(self.open_stager(id, sink).map_err(place)?);
-            self.outboxes.insert(id, Rc::new(RefCell::new(self.outbox(id, sink, checkpoints))));
+        if sink.sink.single() && local.worker != 0 {
+            return Ok((None, None));
+        }
+        let stager = self.open_stager(id, sink).map_err(place)?;
+        let workers = workers_of_shard(sink.sink.as_ref(), local);
+        if workers.start == local.worker {
+            let mut outbox = self.outbox(id, sink, checkpoints);
+            outbox.other_workers = workers.len() as u32 - 1;
+            self.outboxes.insert(id, Rc::new(RefCell::new(outbox)));
         }
 
         let from = local.plan.steps[id].inputs[0].from;
         let only_insertions =
             takes_insertions_only(&local.plan, from, sink) && !local.backfill().corrected.contains_key(&id);
         let only_insertions = only_insertions.then(|| Arc::clone(&local.plan.steps[from].schema));
-        Ok((Staging::new(stager, only_insertions, id, local), self.outboxes.get(&id).cloned()))
+        Ok((Some(Encoder::new(stager, only_insertions, id, local)), self.outboxes.get(&id).cloned()))
     }
 
     fn open_stager(&self, id: StepId, sink: &SinkStep) -> Result<Box<dyn Stager>> {

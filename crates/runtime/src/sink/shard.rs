@@ -8,6 +8,7 @@ use super::publisher::machine::{End, MARKER_CHECK_INTERVAL, Progress, Remainder,
 use super::publisher::operator::{operator, watch};
 use super::publisher::setup::Setup;
 use super::publisher::target::{Outcome, Target};
+use super::shared_shards::workers_of_shard;
 use crate::checkpointing::Commits;
 use crate::context::deliveries::DeliveryQueue;
 use crate::context::local::Local;
@@ -26,21 +27,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use timely::dataflow::Stream;
 
-/// Builds the operators that publish this worker's shard of the `sink` of step `id`. If an earlier run had more workers, it also finishes
-/// its share of their shards.
+/// Builds the operators that publish this worker's shard of the `sink` of step `id`. If an earlier run had more shards, it also finishes
+/// its share of them.
 pub(super) fn publish_shards(commits: Stream<'_, Epoch, Commits>, id: StepId, sink: Arc<dyn Sink>, setup: &Rc<Setup>) {
     let queue = setup.local.deliveries.add(vec![id]);
     let of_all_shards = Rc::clone(&queue);
     let open = move |setup: &Setup, inheritance: &Inheritance| {
         let Local { worker, context, plan, .. } = &setup.local;
-        let shards = shards_of(plan, id, inheritance.shards).into_iter().skip(*worker).step_by(context.workers);
+        let workers = workers_of_shard(sink.as_ref(), &setup.local);
+        if workers.start != *worker {
+            return Vec::new();
+        }
+        let step = &plan.steps[id].name;
+        let is_resharded = inheritance.is_resharded || workers.len() > 1 || inheritance.has_shared_shards(step);
+
+        // Opening a shard fences its earlier publishers. One that has never had records has none that could still write.
+        let is_unused =
+            |shard: usize| shard != *worker && workers.contains(&shard) && !has_had_records(inheritance, step, shard);
+        let is_own = |(_, shard): &ShardId| workers.contains(&(shard % context.workers)) && !is_unused(*shard);
+        let shards = shards_of(plan, id, inheritance.shards).into_iter().filter(is_own);
         let driver = |(id, shard): ShardId| {
             let outbox = OutboxReader::new((id, shard), setup, inheritance);
             let target = ShardTarget::new(&outbox.inherited);
             let adapter = ShardAdapter {
                 outbox,
                 in_progress: None,
-                lockstep: inheritance.is_resharded.then(|| (Rc::clone(&of_all_shards), inheritance.first)),
+                lockstep: is_resharded.then(|| (Rc::clone(&of_all_shards), inheritance.first)),
                 sink: Arc::clone(&sink),
                 acknowledgements: 0,
             };
@@ -50,6 +62,13 @@ pub(super) fn publish_shards(commits: Stream<'_, Epoch, Commits>, id: StepId, si
     };
     let published = operator(commits.clone(), &[id], setup, open);
     watch(commits, published.receipts, published.waker, queue, setup);
+}
+
+/// True if `shard` of sink `step` has published records, or has some in the `inheritance`.
+fn has_had_records(inheritance: &Inheritance, step: &str, shard: usize) -> bool {
+    let progress = inheritance.sinks.iter().find(|sink| sink.step == step);
+    progress.and_then(|progress| *progress.shards.get(shard)?).is_some()
+        || !Staged::of_shard(&inheritance.outputs, &inheritance.sinks, step, shard).is_empty()
 }
 
 /// Takes the committed records of a shard: first the inherited ones, then those in its outbox. These count against its memory until the

@@ -122,6 +122,8 @@ pub type SharedOutbox = Rc<RefCell<Outbox>>;
 pub struct Outbox {
     /// The shard.
     pub shard: u32,
+    /// See [`WaitingRows::other_workers`].
+    pub other_workers: u32,
     waiting: VecDeque<Staged>,
     /// Memory of records whose checkpoint is committed, in bytes.
     committed_bytes: usize,
@@ -180,6 +182,7 @@ impl Outbox {
     pub fn new(shard: u32, counters: Arc<StepCounters>, parts: Parts, part_bytes: usize, memory: Reservation) -> Self {
         Outbox {
             shard,
+            other_workers: 0,
             waiting: VecDeque::new(),
             committed_bytes: 0,
             evicted_bytes: 0,
@@ -296,7 +299,8 @@ impl Outbox {
     /// The rows that the sink called `step` has staged for checkpoint `epoch`, if there are any.
     pub fn rows_of(&self, step: &str, epoch: Epoch) -> Option<WaitingRows> {
         let Arrivals { rows, since } = self.waiting.iter().rfind(|staged| staged.epoch == epoch)?.arrivals?;
-        Some(WaitingRows { step: step.to_owned(), shard: self.shard, epoch, rows, since })
+        let Outbox { shard, other_workers, .. } = *self;
+        Some(WaitingRows { step: step.to_owned(), shard, epoch, rows, since, other_workers })
     }
 
     /// Records that the records of a checkpoint that were in memory are now stored in `object`.

@@ -92,6 +92,8 @@ pub struct StatefulStep {
     first: Epoch,
     /// Those of them whose rows this shard of a sink has published.
     published_times: Range<Epoch>,
+    /// False if an earlier operator of the same step has counted the input.
+    counts_input: bool,
     /// The processing time of those earlier epochs.
     began: Micros,
     /// The input of unfinished epochs. Each batch has the index of its input.
@@ -150,10 +152,7 @@ impl StatefulStep {
         state.borrow_mut().measure_if_due();
 
         let is_staging = checkpointer.as_ref().is_some_and(|own| own.outbox.is_some());
-        let backfill = site.local.backfill();
-        let is_appended = is_staging && !backfill.catch_up.keyed_sinks.contains(&site.id);
-        let published_times =
-            if is_appended { backfill.skipped_times(site.id, Some(site.local.worker), first) } else { 0..0 };
+        let published_times = if is_staging { published_times(&site) } else { 0..0 };
 
         let mut stash = EpochBuffer::new();
         let mut replay_round = None;
@@ -169,6 +168,7 @@ impl StatefulStep {
             replay_round,
             first,
             published_times,
+            counts_input: true,
             began: site.local.context.clock.wall(),
             stash,
             phase: Phase::Open,
@@ -181,6 +181,11 @@ impl StatefulStep {
             input_ends: InputEnds::of(&site),
             site: Rc::new(site),
         }
+    }
+
+    /// For a sink whose input are the records of several workers. Each of these has filtered and counted its own rows.
+    pub fn of_records(self) -> Self {
+        StatefulStep { published_times: 0..0, counts_input: false, ..self }
     }
 
     fn on_batch(&mut self, epoch: Epoch, port: usize, packet: Packet) {
@@ -281,7 +286,9 @@ impl StatefulStep {
         }
         for (port, mut packet) in input.items.drain(..) {
             let rows = packet.take_selected(&state.inputs[port])?;
-            self.site.counters.count_input(rows.num_rows());
+            if self.counts_input {
+                self.site.counters.count_input(rows.num_rows());
+            }
             self.merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
             self.input_ends.iter_mut().for_each(|ends| ends.observe(port, rows.whole_batch()));
 
@@ -373,6 +380,15 @@ impl StatefulStep {
         let checkpointer = self.checkpointer.as_ref().filter(|_| self.watermarks.checkpoint())?;
         (checkpointer.outbox.is_none() || !self.site.local.mode.is_before_takeover(epoch)).then_some(checkpointer)
     }
+}
+
+/// The times before the first epoch at which the exactly-once sink at `site` gets rows of this worker that its target has already.
+pub fn published_times(Site { id, local, .. }: &Site) -> Range<Epoch> {
+    let backfill = local.backfill();
+    if backfill.catch_up.keyed_sinks.contains(id) {
+        return 0..0;
+    }
+    backfill.skipped_times(*id, Some(local.worker), local.first_epoch())
 }
 
 #[cfg(test)]

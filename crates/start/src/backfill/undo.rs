@@ -50,7 +50,7 @@ pub(crate) struct Undo {
 
 /// How far the target of a sink is behind the newest checkpoint.
 pub(super) struct UnpublishedRows {
-    /// For each shard with unpublished records, the checkpoint before the first of them. None if one of these is no longer kept.
+    /// For each worker with unpublished records, the checkpoint before the first of them. None if one of these is no longer kept.
     pub since: Option<BTreeMap<usize, Epoch>>,
     /// The input from which an append-only sink can get these rows again, and the checkpoint at which it begins.
     pub input: Option<(Epoch, Rereads)>,

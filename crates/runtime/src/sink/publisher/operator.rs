@@ -135,7 +135,10 @@ impl<A: Adapter> Publishers<A> {
         let visible = self.drivers.iter().map(Driver::visible).min().flatten();
         if let Some(epoch) = visible.filter(|_| visible > self.visible && A::OWNS_MARKERS) {
             self.visible = visible;
-            let receivers = if A::IS_SHARED { 0..local.context.workers } else { local.worker..local.worker + 1 };
+            // The other workers of a shard have the accounts of their former shards.
+            let others = self.outboxes().next().map_or(0, |outbox| outbox.borrow().other_workers as usize);
+            let receivers =
+                if A::IS_SHARED { 0..local.context.workers } else { local.worker..local.worker + others + 1 };
             outputs.receipts.extend(receivers.map(|worker| (worker as u64, Receipt::Visible(epoch))));
         }
         self.drivers.retain(|driver| !driver.has_retired());
@@ -183,7 +186,7 @@ pub fn watch<'scope>(
             });
 
             let frontier = least(&frontiers[1..]).unwrap_or(Epoch::MAX);
-            if inheritance.is_resharded && queue.frontier() < frontier.min(inheritance.first) {
+            if queue.frontier() < frontier.min(inheritance.first) {
                 waker.wake_by_ref();
             }
             let has_advanced = frontier > queue.frontier();
