@@ -12,6 +12,7 @@ pub mod forgetting;
 pub mod join;
 pub mod migration;
 pub mod ordered;
+pub mod phases;
 pub mod processing_time;
 pub mod range_filter;
 pub mod rows;

@@ -2,9 +2,11 @@
 //!
 //! Unlike [properties](crate::properties), a choice may depend on a step's readers and on other queries, so it needs the finished plan.
 
+mod first_phase;
 mod join_chain;
 mod net_input;
 
+pub use first_phase::FirstPhase;
 pub use join_chain::{ChainColumn, ChainInput, InputRole, JoinChain};
 
 use crate::copies::readers;

@@ -1,10 +1,11 @@
 //! EXPLAIN: a plan as a tree from each sink down to its sources, as JSON, and as a Mermaid diagram.
 
+use crate::expr::AggregateCall;
 use crate::{
-    Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, Grouping, Input, JoinAlgorithm,
-    JoinScope, JoinStep, KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan, Position,
-    PresentEpochs, Ranking, ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage, Step,
-    StepId, Tick, TimeBounds, Transform, Ttl, describe_sessions, describe_windows,
+    Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Expiry, FirstPhase, Grouping, Input,
+    JoinAlgorithm, JoinScope, JoinStep, KeptRows, Lateness, LookupStep, NetChangesStep, OverTimeStep, Past, Plan,
+    Position, PresentEpochs, Ranking, ReduceStep, Reduction, RetractionMatching, Route, SinkStep, SortColumn, Stage,
+    Step, StepId, Tick, TimeBounds, Transform, Ttl, describe_sessions, describe_windows,
 };
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
@@ -34,8 +35,46 @@ impl Plan {
             if self.emits_at_checkpoints(id) {
                 shown.notes.push(format!("step \"{}\" emits its changes once for each checkpoint", step.name));
             }
+            if let Some(phase) = self.first_phase_text(id) {
+                shown.notes.push(format!("step \"{}\" {phase}", step.name));
+            }
+            if self.is_serial(id) {
+                shown.notes.push(format!("step \"{}\" has no key, so one worker processes all its rows", step.name));
+            }
         }
         shown.draw_tree()
+    }
+
+    /// The work that all workers do in the first phase of step `id`, if it has one.
+    fn first_phase_text(&self, id: StepId) -> Option<String> {
+        let step = &self.steps[id];
+        let has_key = self.runs_on(id) != RunsOn::OneWorker;
+        let condition = if has_key { " while it has few keys" } else { "" };
+        Some(match self.first_phase(id)? {
+            FirstPhase::Leaders(_) => format!("has two phases{condition}: each worker first ranks a share of the rows"),
+            FirstPhase::DistinctValues => {
+                format!("has two phases{condition}: each worker first counts a share of the distinct values")
+            }
+            FirstPhase::Broadcast if step.has_broadcast_hint => "broadcasts its versions to all workers".into(),
+            FirstPhase::Broadcast => "broadcasts its versions to all workers while there are few".into(),
+        })
+    }
+
+    /// True if the rows of all workers meet in step `id`, and nothing before it has reduced them to a few for each worker.
+    fn is_serial(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        let gathers = |input: &Input| {
+            let from = &self.steps[input.from];
+            let is_kept = input.route == Route::Forward && matches!(from.action, Action::CollectionInput(_));
+            let input = if is_kept { &from.inputs[0] } else { input };
+            input.route == Route::Single && self.runs_on(input.from) != RunsOn::OneWorker
+        };
+        let works_on_rows = match &step.action {
+            Action::Aggregate(spec) => !spec.calls.iter().all(AggregateCall::has_small_state),
+            Action::CollectionInput(_) | Action::EmitAtEnd | Action::Sort(_) => false,
+            action => step.has_state() || action.over_collections(),
+        };
+        works_on_rows && step.inputs.iter().any(gathers) && self.first_phase(id).is_none()
     }
 
     /// The calls of reduction `id` for which a change does not read its whole group, if there are any.
@@ -584,6 +623,9 @@ impl Plan {
         }
         if self.is_many_to_many(id) {
             description["many_to_many"] = json!(true);
+        }
+        if let Some(phase) = self.first_phase_text(id) {
+            description["phases"] = json!(phase);
         }
         if let Some(join) = self.fused_into(id) {
             description["fused_into"] = json!(join);

@@ -559,6 +559,16 @@ impl AggregateCall {
             && self.arguments.iter().all(literal)
     }
 
+    /// True for `count(DISTINCT x)` of a scalar, whose state is the list of its values.
+    pub fn counts_distinct_values(&self) -> bool {
+        let is_scalar = |item: &FieldRef| !item.data_type().is_nested() && !item.data_type().is_null();
+        let is_list = |state: &FieldRef| matches!(state.data_type(), DataType::List(item) if is_scalar(item));
+        self.function.fun().name() == "count"
+            && self.function.is_distinct()
+            && self.arguments.len() == 1
+            && self.state_fields().is_ok_and(|fields| matches!(&fields[..], [state] if is_list(state)))
+    }
+
     /// True if the accumulator has a fast conversion of single rows to states.
     pub fn has_states_of_rows(&self) -> bool {
         matches!(self.function.fun().name(), "avg" | "count" | "max" | "min" | "sum")

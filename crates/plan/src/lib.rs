@@ -51,8 +51,8 @@ mod within_ttl;
 mod zone;
 
 pub use algorithms::{
-    AggregateAlgorithm, ChainColumn, ChainInput, InputRole, JoinAlgorithm, JoinChain, Ranks, ReduceAlgorithm,
-    WindowCall,
+    AggregateAlgorithm, ChainColumn, ChainInput, FirstPhase, InputRole, JoinAlgorithm, JoinChain, Ranks,
+    ReduceAlgorithm, WindowCall,
 };
 pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
@@ -294,6 +294,8 @@ pub struct Step {
     pub zone: Option<Zone>,
     /// For a global updating aggregate: true if it emits its result for empty input in the first epoch.
     pub begins_with_result: bool,
+    /// For a temporal join: true if the hint BROADCAST names its versioned table. The fingerprint does not depend on it.
+    pub has_broadcast_hint: bool,
     /// The rules of the query, table or view that the step was planned for.
     pub rules: Rules,
     /// The innermost view or named subquery that the step is part of, for its [`Caption`].
@@ -314,6 +316,7 @@ impl Step {
             expiry: None,
             zone: None,
             begins_with_result: false,
+            has_broadcast_hint: false,
             rules: Rules::default(),
             view: None,
         }

@@ -11,6 +11,7 @@ pub(crate) mod coalesce;
 mod ends;
 pub(crate) mod join_filter;
 mod key_logs;
+mod phases;
 mod staged_sinks;
 mod stateful;
 mod tombstones;

@@ -311,7 +311,11 @@ impl StepCounters {
     /// Records the watermark of a complete epoch, and counts its late rows.
     pub(crate) fn complete(&self, mark: Watermark, late_rows: u64) {
         self.set_watermark(mark);
-        self.late_rows.fetch_add(late_rows, Relaxed);
+        self.count_late_rows(late_rows);
+    }
+
+    pub(crate) fn count_late_rows(&self, rows: u64) {
+        self.late_rows.fetch_add(rows, Relaxed);
     }
 
     /// Records the current watermark.

@@ -11,6 +11,8 @@ pub(crate) mod async_calls;
 pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;
+pub(crate) mod first_phase;
+pub(crate) mod gate;
 mod input_ends;
 pub(crate) mod kept_rows;
 mod merged_epochs;

@@ -13,6 +13,7 @@ mod lazy_restore;
 mod migration;
 mod old_rules;
 mod ordered_deltas;
+mod phases;
 pub mod recovery;
 mod repairs;
 mod replay;

@@ -25,7 +25,7 @@ use highwater_plan::{Aggregation, Windows};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-pub(super) const TABLE: &str = "panes";
+pub(crate) const TABLE: &str = "panes";
 
 /// The half after the exchange. It reads partial results by pane, or rows.
 pub struct CumulateAggregate {

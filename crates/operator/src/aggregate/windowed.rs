@@ -23,7 +23,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-pub(super) const TABLE: &str = "partials";
+pub(crate) const TABLE: &str = "partials";
 
 /// From this many keys on a window has a table of a delta to itself: copying so many is not worth having fewer tables.
 const LARGE: usize = 1 << 15;

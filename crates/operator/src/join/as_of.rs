@@ -23,6 +23,7 @@ mod changing_rows;
 mod deltas;
 mod versions;
 
+pub(crate) use deltas::with_deleted_at;
 pub use deltas::{DELETED_AT, VERSIONS, WAITING};
 pub use versions::NEVER;
 
@@ -36,7 +37,7 @@ use arrow::buffer::NullBuffer;
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use changing_rows::ChangingRows;
-use deltas::{Unsaved, with_deleted_at};
+use deltas::Unsaved;
 use highwater_core::batch::changes::{self, consolidated};
 use highwater_core::batch::coder::{Coder, EncodedRows};
 use highwater_core::batch::keys::nulls_in;

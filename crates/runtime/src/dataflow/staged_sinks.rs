@@ -27,7 +27,7 @@ impl Dataflow<'_, '_> {
         let workers = workers_of_shard(definition.sink.as_ref(), self.local);
         let Some(encoder) = encoder.take_if(|_| workers.len() > 1) else {
             let state = self.staging(id, definition, encoder.map_or(Input::Nothing, Input::Rows))?;
-            let staged = self.add_operator(id, state, Watermark::NONE, checkpointer);
+            let staged = self.add_operator(id, state, Watermark::NONE, checkpointer)?;
             self.ends.staged.push(staged);
             return Ok(());
         };

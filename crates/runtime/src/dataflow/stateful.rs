@@ -41,13 +41,13 @@ impl<'scope> Dataflow<'scope, '_> {
         let state = Rc::new(RefCell::new(state));
         let from = step.inputs[0].from;
         let (Action::Upsert { every, .. }, Some(held)) = (&step.action, self.held_epochs.remove(&from)) else {
-            return Ok(self.add_operator(id, state, mark, checkpointer));
+            return self.add_operator(id, state, mark, checkpointer);
         };
         let (feedback, emitted) = self.scope.feedback(0);
         let (completed, dead_letters) = held.complete(Rc::clone(&state), emitted, *every, &self.site(id))?;
         self.outputs[from] = Some(self.scope.concatenate([self.output(from), completed]));
         self.dead_letters.entry(from).or_default().push(dead_letters);
-        let rows = self.add_operator(id, state, mark, checkpointer);
+        let rows = self.add_operator(id, state, mark, checkpointer)?;
         rows.clone().connect_loop(feedback);
         Ok(rows)
     }
@@ -73,14 +73,18 @@ impl<'scope> Dataflow<'scope, '_> {
         state: Rc<RefCell<OperatorState>>,
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
-    ) -> Rows<'scope> {
+    ) -> Result<Rows<'scope>> {
         // a sink has nothing to replay, and its corrections come before those rounds
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
         let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };
-        let feed = self.feed(id, mark);
+        let mut feed = self.feed(id, mark);
+        let of_first_phase = self.add_first_phase(id, &mut feed, &mut state.borrow_mut())?;
         let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(rounds));
         self.ends.step_deltas.push(built.step_deltas);
-        built.rows
+        Ok(match of_first_phase {
+            Some(results) => self.scope.concatenate([results, built.rows]),
+            None => built.rows,
+        })
     }
 
     /// The inputs of step `id`, from the watermark `mark` on.
@@ -138,12 +142,13 @@ impl<'scope> Dataflow<'scope, '_> {
             Some(restored) => vec![self.scope.concatenate([restored].into_iter().chain(rows))],
             None => rows,
         };
+        let of_first_phase = std::iter::repeat_n(&Route::Forward, schemas.len() - state.borrow().planned_inputs);
         let inputs = rows.into_iter().zip(schemas);
         let routes = self.plan.operator_inputs(id).into_iter().map(|(reader, n)| route_of(self.plan, reader, n));
 
         // projected rows are not partitioned like the step's input
         let planned_route = restored_projection(self.local, id).map(|_| &step.inputs[0].route);
-        let routes = routes.map(|route| planned_route.unwrap_or(route));
+        let routes = routes.map(|route| planned_route.unwrap_or(route)).chain(of_first_phase);
         let stateful_step = StatefulStep::new(site.clone(), state, watermarks, checkpointer, prelude);
         if self.scope.peers() == 1 || !routes.clone().any(|route| is_exchanged(self.plan, id, route)) {
             stateful(inputs.map(|(rows, _)| (rows, Pipeline)).collect(), reports, stateful_step)

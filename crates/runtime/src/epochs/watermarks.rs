@@ -9,7 +9,7 @@ use highwater_core::time::{Micros, Report, Watermark};
 use std::collections::BTreeMap;
 
 /// Computes the watermark from the reports of some sources.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Watermarks {
     /// The last report of each source from each worker, by source and worker; `None` before the first.
     shares: BTreeMap<(u32, u32), Option<Report>>,

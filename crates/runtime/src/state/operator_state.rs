@@ -1,6 +1,9 @@
 //! The state of a stateful step on one worker: it is measured, moved to disk when the budget is exceeded, and back when it has shrunk.
 
 mod index;
+mod phases;
+
+pub use phases::Recall;
 
 use super::indexes::StoredIndex;
 use crate::context::checkpoints::Checkpoints;
@@ -21,11 +24,13 @@ use highwater_core::state::records::TokenRange;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
+use highwater_operator::phases::Load;
 use highwater_operator::spilling::Scheme;
 use highwater_plan::StepId;
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::state::Access;
 use highwater_start::custom_state::check_first_delta;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -47,12 +52,18 @@ const PIECES_MAX: u64 = 16;
 pub struct OperatorState {
     /// The columns of each input, weights included.
     pub inputs: Vec<SchemaRef>,
+    /// The number of those that the plan has. The others come from a first phase.
+    pub planned_inputs: usize,
     place: Place,
     /// `None` if the state has to stay in memory.
     spillable: Option<(Arc<Scheme>, Reservation)>,
     tracked: bool,
     /// Set for a step over collections whose state checkpoints may have.
     index: Option<StoredIndex>,
+    /// The keys or versions that it has restored, if the step may have a first phase.
+    load: Option<Load>,
+    /// Set while a first phase holds a part of the state.
+    recall: Option<Rc<Recall>>,
     /// See [`OperatorState::skip_replay`].
     skips_replay: bool,
     /// True once the sources that the step follows have ended.
@@ -105,12 +116,17 @@ impl OperatorState {
             operator.track();
         }
         let scheme = Scheme::of(&local.plan, id, &inputs, local.worker, local.context.workers);
+        let workers = local.context.workers;
+        let phase = (workers > 1).then(|| local.plan.first_phase(id)).flatten();
         OperatorState {
+            planned_inputs: inputs.len(),
             inputs,
             place: Place::Memory(operator),
             spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
             tracked,
             index: None,
+            load: phase.map(|phase| Load::new(&local.plan.steps[id], &phase, workers)),
+            recall: None,
             skips_replay: false,
             has_ended: false,
             has_deltas: false,
@@ -183,6 +199,9 @@ impl OperatorState {
             self.spillable = None;
         }
         self.has_deltas |= has_rows(&delta);
+        if let Some(load) = &mut self.load {
+            delta.iter().try_for_each(|table| load.count_restored(&self.local.plan.steps[self.id], table))?;
+        }
         // the delta may have been written under a larger budget
         let footprint = |table: &Table| bytes_of([&table.rows]) as u64 + table.rows.num_rows() as u64 * ROW_OVERHEAD;
         let pieces = delta.iter().map(footprint).sum::<u64>().div_ceil(self.local.budget.epoch_bytes()).min(PIECES_MAX);
@@ -435,7 +454,8 @@ impl OperatorState {
         let (Place::Memory(_) | Place::Recorded(_), Some((_, reservation))) = (&self.place, &self.spillable) else {
             return false;
         };
-        reservation.must_shrink() || self.logged.unsigned_abs() > self.local.budget.of_worker()
+        (reservation.must_shrink() || self.logged.unsigned_abs() > self.local.budget.of_worker())
+            && !self.waits_for_recall()
     }
 
     fn spill(&mut self, mark: Watermark, since: Option<Epoch>) -> Result<()> {

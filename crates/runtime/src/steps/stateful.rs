@@ -286,7 +286,7 @@ impl StatefulStep {
         }
         for (port, mut packet) in input.items.drain(..) {
             let rows = packet.take_selected(&state.inputs[port])?;
-            if self.counts_input {
+            if self.counts_input && port < state.planned_inputs {
                 self.site.counters.count_input(rows.num_rows());
             }
             self.merged_epochs.iter_mut().for_each(|merged| merged.count_input(&rows));
@@ -336,6 +336,7 @@ impl StatefulStep {
     /// Derives the watermark of the complete `epoch` from its reports, and passes it to the operator unless the epoch is merged.
     fn close(&mut self, epoch: Epoch) -> Result<Phase> {
         let mut state = self.state.borrow_mut();
+        state.note_complete(epoch);
         let reports = &mut self.stash.of(epoch).reports;
         if let Some(stale_keys) = &mut self.stale_keys {
             if epoch == self.first {

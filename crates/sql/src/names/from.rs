@@ -2,6 +2,7 @@
 //!
 //! Each has a node of the logical plan, which the planner lowers.
 
+mod broadcast_hint;
 pub(crate) mod custom;
 pub(crate) mod emit_changes;
 pub(crate) mod hints;

@@ -39,7 +39,7 @@ pub(super) struct Unsaved {
 }
 
 /// The columns of `versions`, and [`DELETED_AT`].
-pub(super) fn with_deleted_at(versions: &Schema) -> SchemaRef {
+pub(crate) fn with_deleted_at(versions: &Schema) -> SchemaRef {
     let deleted_at = Arc::new(Field::new(DELETED_AT, event_time_type(), false));
     Arc::new(Schema::new(versions.fields().iter().cloned().chain([deleted_at]).collect::<Fields>()))
 }

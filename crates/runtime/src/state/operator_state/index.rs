@@ -49,7 +49,8 @@ impl OperatorState {
     fn index_tables(&mut self) -> Result<Vec<SpilledTable<Arc<SsTable>>>> {
         // a snapshot takes as much memory again, which is not there if state that cannot spill has outgrown the budget
         let is_wanted = self.index.as_ref().is_some_and(|index| index.has_group_spilled(&self.local))
-            && self.operator().state_bytes() as u64 <= self.local.budget.state.limit().max(SMALL_BYTES);
+            && self.operator().state_bytes() as u64 <= self.local.budget.state.limit().max(SMALL_BYTES)
+            && !self.waits_for_recall();
         match &mut self.place {
             Place::Disk(disk) => {
                 let (_, tables) = disk.operator.runs();

@@ -4,8 +4,8 @@
 //! Each relation that is named becomes the argument of a hidden table function, whose name no text can contain. That becomes a
 //! [`StateTtl`] node around its plan.
 
-use super::lookup_hint;
 use super::windows::relation;
+use super::{broadcast_hint, lookup_hint};
 use crate::names::errors::{at, to_datafusion};
 use crate::text::calls::function_call;
 use crate::text::configuration;
@@ -148,8 +148,11 @@ pub(crate) const LOOKUP: &str = "LOOKUP";
 /// The name of the hint that keeps the joins of a statement in the order of its text, as in MySQL.
 pub(crate) const JOIN_FIXED_ORDER: &str = "JOIN_FIXED_ORDER";
 
-/// Flink's hints for join strategies, which do not change the result.
-const OF_JOINS: [&str; 5] = ["BROADCAST", "SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN"];
+/// The name of the [hint for temporal joins](broadcast_hint).
+const BROADCAST: &str = "BROADCAST";
+
+/// Flink's other hints for join strategies, which do not change the result.
+const OF_JOINS: [&str; 4] = ["SHUFFLE_HASH", "SHUFFLE_MERGE", "NEST_LOOP", "MULTI_JOIN"];
 
 struct Hints<'a> {
     text: Text<'a>,
@@ -202,7 +205,7 @@ impl VisitorMut for Hints<'_> {
 }
 
 impl Hints<'_> {
-    /// Parses a hint: names of relations, each with its retention. A LOOKUP in it is applied to `select`.
+    /// Parses a hint: names of relations, each with its retention. A LOOKUP or BROADCAST in it is applied to `select`.
     fn read(&mut self, hint: &str, start: Location, select: &mut Select) -> ControlFlow<Error, Vec<(String, String)>> {
         let wrong = |error: Error| ControlFlow::Break(self.text.error_at(error, start));
         let malformed = || {
@@ -227,6 +230,10 @@ impl Hints<'_> {
                 if let Err(reason) = lookup_hint::apply(&Vec::from_iter(list.args.iter().filter_map(pair)), select) {
                     self.warnings.push(format!("the hint {LOOKUP} in line {} retries nothing: {reason}", start.line));
                 }
+                continue;
+            }
+            if name.eq_ignore_ascii_case(BROADCAST) {
+                broadcast_hint::apply(&list.args, select);
                 continue;
             }
             if OF_JOINS.iter().chain(&[JOIN_FIXED_ORDER]).any(|known| name.eq_ignore_ascii_case(known)) {

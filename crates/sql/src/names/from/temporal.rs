@@ -37,6 +37,7 @@ use std::time::Duration;
 /// The names of the other marker functions.
 const MATCH: &str = "MATCH_CONDITION";
 const NOW: &str = "FOR SYSTEM_TIME AS OF PROCTIME()";
+const BROADCAST: &str = "FOR SYSTEM_TIME BROADCAST";
 
 /// Joins each row of `left` with the newest row of `right` at its time.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -50,6 +51,8 @@ pub(crate) struct TemporalJoin {
     pub condition: Option<Expr>,
     /// From the hint LOOKUP.
     pub retry: Option<LookupRetry>,
+    /// True if the hint BROADCAST names the right side.
+    pub is_broadcast: bool,
     schema: DFSchemaRef,
 }
 
@@ -75,12 +78,15 @@ impl TemporalJoin {
     ) -> Result<Self> {
         let kind = if outer { JoinType::Left } else { JoinType::Inner };
         let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &kind)?);
-        Ok(TemporalJoin { left: Arc::new(left), right: Arc::new(right), outer, newest, condition, retry, schema })
+        let (left, right) = (Arc::new(left), Arc::new(right));
+        Ok(TemporalJoin { left, right, outer, newest, condition, retry, is_broadcast: false, schema })
     }
 
     /// The join with another left side and condition.
     pub fn with_left(&self, left: LogicalPlan, condition: Option<Expr>) -> Result<Self> {
-        TemporalJoin::new(left, self.right.as_ref().clone(), self.outer, self.newest.clone(), condition, self.retry)
+        let right = self.right.as_ref().clone();
+        let join = TemporalJoin::new(left, right, self.outer, self.newest.clone(), condition, self.retry)?;
+        Ok(TemporalJoin { is_broadcast: self.is_broadcast, ..join })
     }
 }
 
@@ -128,7 +134,8 @@ impl UserDefinedLogicalNodeCore for TemporalJoin {
             Newest::Match(_) => exprs.next().map(Newest::Match),
         };
         let Some(newest) = newest else { return internal_err!("a join without its time") };
-        TemporalJoin::new(left, right, self.outer, newest, exprs.next(), self.retry)
+        let join = TemporalJoin::new(left, right, self.outer, newest, exprs.next(), self.retry)?;
+        Ok(TemporalJoin { is_broadcast: self.is_broadcast, ..join })
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
@@ -171,6 +178,7 @@ pub(crate) fn build_temporal_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
 
 fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
     let (mut newest, mut retry) = (None, None);
+    let mut is_broadcast = false;
     let mut rest: Vec<Expr> = join.on.iter().map(|(left, right)| left.clone().eq(right.clone())).collect();
     for part in join.filter.iter().flat_map(split_conjunction) {
         match part {
@@ -184,6 +192,7 @@ fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
                 newest = Some(Newest::Lookup);
                 retry = call.args.first().and_then(retry_of);
             }
+            Expr::ScalarFunction(call) if call.name() == BROADCAST => is_broadcast = true,
             other => rest.push(other.clone()),
         }
     }
@@ -195,7 +204,21 @@ fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
         Newest::Match(_) => right,
     };
     let outer = join.join_type == JoinType::Left;
-    TemporalJoin::new(left, right, outer, newest, conjunction(rest), retry).map(Some)
+    let join = TemporalJoin::new(left, right, outer, newest, conjunction(rest), retry)?;
+    Ok(Some(TemporalJoin { is_broadcast, ..join }))
+}
+
+/// Adds the marker of the hint BROADCAST to `join`, if that is a join by event time.
+pub(super) fn set_broadcast(join: &mut ast::Join) {
+    use JoinOperator::{Inner, Join, Left, LeftOuter};
+    let (Join(on) | Inner(on) | Left(on) | LeftOuter(on)) = &mut join.join_operator else { return };
+    let JoinConstraint::On(on) = on else { return };
+    let marker = if let ast::Expr::BinaryOp { right, .. } = &*on { right.as_ref() } else { &*on };
+    let ast::Expr::Function(call) = marker else { return };
+    let name = call.name.0.last().and_then(|part| part.as_ident());
+    if name.is_some_and(|name| [SYSTEM_TIME, MATCH].contains(&name.value.as_str())) {
+        *on = also(on.clone(), marker_call(BROADCAST, true_at(marker)));
+    }
 }
 
 /// Makes `retry` the argument of the marker in `join`. False if that is no lookup join.
@@ -223,14 +246,14 @@ pub(crate) fn mark(name: &str) -> Option<Arc<ScalarUDF>> {
     if let Some(clock) = clock::function(name) {
         return Some(clock);
     }
-    let name = [SYSTEM_TIME, MATCH, NOW].into_iter().find(|mark| *mark == name)?;
+    let name = [SYSTEM_TIME, MATCH, NOW, BROADCAST].into_iter().find(|mark| *mark == name)?;
     Some(Arc::new(ScalarUDF::new_from_impl(Mark { name, signature: Signature::any(1, Volatility::Volatile) })))
 }
 
 /// True for the name of a marker function, which only [`mark_temporal_joins`] can have written.
 pub(crate) fn is_mark(name: &ObjectName) -> bool {
     let [part] = name.0.as_slice() else { return false };
-    part.as_ident().is_some_and(|ident| [SYSTEM_TIME, MATCH, NOW].contains(&ident.value.as_str()))
+    part.as_ident().is_some_and(|ident| [SYSTEM_TIME, MATCH, NOW, BROADCAST].contains(&ident.value.as_str()))
 }
 
 /// A marker function. It is never called, as [`build_temporal_joins`] removes it.

@@ -180,6 +180,7 @@ impl Planner<'_> {
         let mut stream =
             self.join_step(&streams, join_spec, None, |side, role| if side == 0 { role } else { Role::None });
         self.set_expiry(stream.base, &streams[1]);
+        self.steps[stream.base].has_broadcast_hint = join.is_broadcast;
         stream.late = std::mem::take(&mut streams[0].late);
         stream.place = place;
         stream.hide(place);
