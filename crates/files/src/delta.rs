@@ -59,9 +59,9 @@ use sink::sink_of_rows;
 #[cfg(feature = "delta")]
 pub use source::{columns, source};
 
-use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
 use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
-use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
+use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, upsert_option};
 use crate::{file, storage};
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::{

@@ -92,7 +92,7 @@ pub trait TableFormat: Send + Sync + 'static {
 }
 
 /// A data file with its deletes, as of one version of the table.
-pub trait DataFile: Clone + Send + Serialize + DeserializeOwned + 'static {
+pub trait DataFile: Clone + Send + Sync + Serialize + DeserializeOwned + 'static {
     /// Identifies the file within its table.
     fn path(&self) -> &str;
     /// Equal for the files of one partition.
@@ -126,7 +126,7 @@ pub trait TableLayout<F>: Layout {
 }
 
 /// The log of a table, as of the version that was last read or written.
-pub trait TableLog<F>: Send {
+pub trait TableLog<F>: Send + Sync {
     /// Adds the table's place to `error`.
     fn locate(&self, error: Error) -> Error;
     /// The layout for new files.

@@ -8,5 +8,6 @@ pub mod file;
 pub mod iceberg;
 mod lake;
 mod storage;
+mod threads;
 
 pub use storage::aws::aws_credentials;

@@ -1,8 +1,8 @@
 //! The options of the connector, under the names that they have in Flink and in Iceberg's own libraries.
 
-use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
 use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
-use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
+use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, upsert_option};
 use crate::storage;
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::{OptionSpec, Preset, Takes};

@@ -6,6 +6,7 @@ use super::retention::DeclaredRetention;
 use crate::lake::Signature;
 use crate::storage::stores::Stores;
 use crate::storage::{Object, Storage, canonical_url, retry_pause};
+use crate::threads::map_on_threads;
 use bytes::Bytes;
 use highwater_connector::Options;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -198,19 +199,5 @@ impl Table {
 
 /// The results of `request` for each of `items`, in their order. Several wait for the store at once.
 pub(super) fn concurrently<I: Sync, T: Send>(items: &[I], request: impl Fn(&I) -> Result<T> + Sync) -> Result<Vec<T>> {
-    let all = |items: &[I]| items.iter().map(&request).collect::<Result<Vec<T>>>();
-    if items.len() <= 2 {
-        return all(items);
-    }
-    std::thread::scope(|scope| {
-        let start =
-            |share| std::thread::Builder::new().name("read metadata".into()).spawn_scoped(scope, move || all(share));
-        let threads: Vec<_> = items.chunks(items.len().div_ceil(CONCURRENT_READS)).map(start).collect();
-        let mut results = Vec::new();
-        for thread in threads {
-            let thread = thread.map_err(|error| Error::unavailable(format!("cannot start a thread: {error}")))?;
-            results.extend(thread.join().map_err(|_| Error::internal("a thread that reads metadata panicked"))??);
-        }
-        Ok(results)
-    })
+    map_on_threads("read metadata", if items.len() <= 2 { 1 } else { CONCURRENT_READS }, items, request)
 }

@@ -5,14 +5,16 @@
 //! it is fenced, and a commit of its that is still in flight loses.
 
 use super::columns::outdated_files;
+use super::compaction::{Activity, Urgency};
 use super::current_layout::CurrentLayout;
 use super::upserts::Upserts;
 use super::writer::{Prepared, check_writable, deleted_before_commit};
 use super::{Commit, DataFile, HOUR, MARKER_PREFIX, OWNER_SUFFIX, TableFormat, TableLayout, TableLog, compaction};
 use crate::storage::unique_token;
+use crate::threads::map_on_threads;
 use arrow::datatypes::DataType;
-use highwater_connector::ShardName;
 use highwater_connector::commits::{Committable, Committer};
+use highwater_connector::{Context, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch, Micros};
@@ -29,6 +31,8 @@ const CHECKED_AGE: Micros = HOUR;
 const SETTLED_AFTER: Duration = Duration::from_secs(30 * 60);
 /// The time after which a compaction begins no further file. Commits wait for it.
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
+/// A committer has as many threads as the pipeline has workers, up to this number.
+const THREADS_MAX: usize = 16;
 /// The time between reports of failed cleanups. Without the right to list or delete, every one fails.
 const CLEANUP_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -46,8 +50,10 @@ pub struct TableCommitter<F> {
     /// The size of files that compaction aims at.
     target_bytes: u64,
     opened: Duration,
-    /// When each partition that is not settled last got a file.
-    written: HashMap<String, Duration>,
+    /// The number of threads that rewrite files and index keys.
+    threads: usize,
+    /// The partitions that are not settled.
+    written: HashMap<String, Activity>,
     next_compaction: Duration,
     next_cleanup_warning: Duration,
 }
@@ -89,8 +95,10 @@ impl<F: DataFile> TableCommitter<F> {
         shards: &[ShardName],
         key: &[usize],
         target_bytes: impl FnOnce(&dyn TableLayout<F>) -> u64,
-        clock: &Arc<dyn Clock>,
+        context: &Context,
     ) -> Result<Self> {
+        let clock = &context.clock;
+        let threads = context.workers.clamp(1, THREADS_MAX);
         let names: Vec<String> = shards.iter().map(marker_name).collect();
         let markers: Vec<String> = names.iter().flat_map(|name| [name.clone(), owner_marker(name)]).collect();
         let log = table.open(&markers, clock)?;
@@ -103,9 +111,10 @@ impl<F: DataFile> TableCommitter<F> {
             log,
             clock: Arc::clone(clock),
             shards: Vec::new(),
-            upserts: key_columns.map(|columns| Upserts::new(columns.table)),
+            upserts: key_columns.map(|columns| Upserts::new(columns.table, threads)),
             target_bytes,
             opened: clock.monotonic(),
+            threads,
             written: HashMap::new(),
             next_compaction: Duration::ZERO,
             next_cleanup_warning: Duration::ZERO,
@@ -150,8 +159,13 @@ impl<F: DataFile> TableCommitter<F> {
         Ok(())
     }
 
-    /// Commits the `prepared` files, and moves the markers of shards to the `epochs`.
-    pub fn commit_files(&mut self, prepared: &[Prepared<F>], epochs: &[(usize, Epoch)]) -> Result<()> {
+    /// Commits the `prepared` files, which are those of the shards in `writers`, and moves the markers of shards to the `epochs`.
+    pub fn commit_files(
+        &mut self,
+        prepared: &[Prepared<F>],
+        writers: &[usize],
+        epochs: &[(usize, Epoch)],
+    ) -> Result<()> {
         let Some(first) = prepared.first() else { return Ok(()) };
         let rounds: Vec<_> = prepared.iter().flat_map(|prepared| prepared.rounds.clone()).collect();
         let files = || rounds.iter().flat_map(|round| &round.files);
@@ -195,12 +209,22 @@ impl<F: DataFile> TableCommitter<F> {
             warn!(%error, "the table does not name the columns of its new key");
         }
         epochs.iter().for_each(|(shard, epoch)| self.shards[*shard].published = Some(*epoch));
-        let now = self.clock.monotonic();
-        self.written.extend(files().map(|file| (file.partition(), now)));
+        prepared.iter().zip(writers).for_each(|(prepared, shard)| self.note_activity(prepared, *shard));
         if let Err(error) = rounds.iter().try_for_each(|round| round.delete_temporary_file(self.layout().as_ref())) {
             debug!(%error, "a temporary file stays until it is deleted as an orphan");
         }
         Ok(())
+    }
+
+    fn note_activity(&mut self, prepared: &Prepared<F>, shard: usize) {
+        let mut bytes: HashMap<String, u64> = HashMap::new();
+        for file in prepared.rounds.iter().flat_map(|round| &round.files) {
+            *bytes.entry(file.partition()).or_default() += file.size();
+        }
+        let now = self.clock.monotonic();
+        for (partition, bytes) in bytes {
+            self.written.entry(partition).or_default().on_commit(shard, bytes, now);
+        }
     }
 
     fn check_exists(&self, file: &F) -> Result<()> {
@@ -243,15 +267,21 @@ impl<F: DataFile> TableCommitter<F> {
     /// Rewrites files, in a commit of its own that readers of appended rows skip. It takes at most half of the time.
     fn compact(&mut self) -> Result<()> {
         let start = self.clock.monotonic();
-        self.written.retain(|_, time| start - *time < SETTLED_AFTER);
+        self.written.retain(|_, activity| start - activity.written_at < SETTLED_AFTER);
         if !self.log.compacts() || start < self.next_compaction {
             return Ok(());
         }
         let files = self.log.files()?;
         let (own, others): (Vec<F>, Vec<F>) = files.into_iter().partition(|file| self.log.may_compact(file));
-        let is_settled =
-            |partition: &str| start - self.opened >= SETTLED_AFTER && !self.written.contains_key(partition);
-        let mut groups = compaction::choose(own, self.target_bytes, is_settled);
+        let urgency = |partition: &str| match self.written.get(partition) {
+            Some(activity) => activity.urgency(),
+            None if start - self.opened >= SETTLED_AFTER => Urgency::Settled,
+            None => Urgency::Normal,
+        };
+        let mut groups = compaction::choose(own, self.target_bytes, urgency);
+        for group in groups.iter().filter(|group| group.len() > 1) {
+            self.written.entry(group[0].partition()).and_modify(Activity::on_merge);
+        }
         // Another engine cannot rewrite these while upserts arrive, because its commit conflicts with their deletes.
         let sparse = others.into_iter().filter(|file| compaction::is_sparse(file) && self.log.may_rewrite(file));
         groups.extend(sparse.map(|file| vec![file]));
@@ -263,15 +293,18 @@ impl<F: DataFile> TableCommitter<F> {
     }
 
     fn rewrite(&mut self, groups: Vec<Vec<F>>, deadline: Duration) -> Result<()> {
-        let mut rewritten = Vec::new();
-        for group in groups {
-            let with_deletes = |file: &F| Ok((file.clone(), self.log.deleted_rows(file)?));
-            let inputs: Vec<_> = group.iter().map(with_deletes).collect::<Result<_>>()?;
-            rewritten.push((self.log.rewrite(&inputs)?, group));
-            if self.clock.monotonic() >= deadline {
-                break;
+        let (log, clock) = (self.log.as_ref(), self.clock.as_ref());
+        let outputs = map_on_threads("rewrite files", self.threads, &groups, |group| {
+            // The first group is rewritten in any case, so that every compaction makes progress.
+            if clock.monotonic() >= deadline && !std::ptr::eq(group, &groups[0]) {
+                return Ok(None);
             }
-        }
+            let with_deletes = |file: &F| Ok((file.clone(), log.deleted_rows(file)?));
+            let inputs: Vec<_> = group.iter().map(with_deletes).collect::<Result<_>>()?;
+            log.rewrite(&inputs).map(Some)
+        })?;
+        let with_inputs = |(output, inputs): (Option<F>, Vec<F>)| Some((output?, inputs));
+        let rewritten = Vec::from_iter(outputs.into_iter().zip(groups).filter_map(with_inputs));
         if rewritten.is_empty() {
             return Ok(());
         }
@@ -301,7 +334,7 @@ impl<F: DataFile> Committer for TableCommitter<F> {
         let prepared: Result<Vec<Prepared<F>>, _> = committables.iter().map(parse).collect();
         let prepared = prepared.map_err(|error| Error::internal(format!("a committable cannot be read: {error}")))?;
         let epochs: Vec<_> = committables.iter().map(|committable| (committable.shard, committable.epoch)).collect();
-        self.commit_files(&prepared, &epochs)
+        self.commit_files(&prepared, &Vec::from_iter(epochs.iter().map(|(shard, _)| *shard)), &epochs)
     }
 
     /// Sends no request, since each commit reads the commits of others.

@@ -10,7 +10,7 @@ use super::current_layout::CurrentLayout;
 use super::writer::Uploads;
 use super::{DataFile, TableFormat, TableLayout};
 use crate::file::is_at_least_once;
-use crate::file::sink::{ROLLING_BYTES, Rolling, SHUFFLE, UPLOAD_BYTES_MAX};
+use crate::file::sink::{ROLLING_BYTES, Rolling, UPLOAD_BYTES_MAX};
 use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard, UpsertBuffer};
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -35,6 +35,13 @@ pub const ROLLING_INTERVAL: OptionSpec = OptionSpec::writing(
     Takes::DurationOrOff,
     Preset::Is("1 min"),
     "the time between commits; a file that reaches `sink.rolling.bytes` causes one sooner",
+);
+
+pub const SHUFFLE: OptionSpec = OptionSpec::writing(
+    crate::file::sink::SHUFFLE.name,
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether appended rows go to the workers by partition, which makes fewer files; a busy partition gets several writers unless you set `true` yourself",
 );
 
 /// The option `write.upsert.enabled`, with its default.
@@ -64,6 +71,8 @@ pub struct LakeSink<T: TableFormat> {
     /// True if the definition sets the size of files, which then overrides the table's.
     sets_file_size: bool,
     shuffles: bool,
+    /// True unless the definition asks for one writer for each partition.
+    spreads_busy_partitions: bool,
     is_at_least_once: bool,
     layout: Arc<CurrentLayout<T::File>>,
     committer: Mutex<Weak<SharedCommitter<T::File>>>,
@@ -74,6 +83,7 @@ impl<T: TableFormat> LakeSink<T> {
         Ok(LakeSink {
             table: Arc::new(format),
             columns: Arc::clone(&table.schema),
+            spreads_busy_partitions: key.is_empty() && !table.options.is_given(&SHUFFLE),
             key,
             rolling: Rolling::of_uploads(&table.options, true)?,
             sets_file_size: table.options.is_given(&ROLLING_BYTES),
@@ -91,7 +101,7 @@ impl<T: TableFormat> LakeSink<T> {
             shards,
             &self.key,
             |layout| self.rolling_for(layout).bytes,
-            &context.clock,
+            context,
         )
     }
 
@@ -111,16 +121,17 @@ impl<T: TableFormat> LakeSink<T> {
             .with_upserts(upserts))
     }
 
-    /// The parts of a shard that commits by itself, and their destination.
+    /// The parts of a `shard` that commits by itself, and their destination.
     fn own_commits(
         &self,
+        shard: usize,
         committer: Arc<SharedCommitter<T::File>>,
         context: &Context,
     ) -> Result<(Parts, Box<dyn Destination>)> {
         let layout = committer.lock().unwrap_or_else(PoisonError::into_inner).layout();
         let uploads = Uploads::new(&layout, &context.clock);
         let destination =
-            OwnCommits { uploads, committer, maintenance_interval: maintenance_interval(self.rolling.interval) };
+            OwnCommits { shard, uploads, committer, maintenance_interval: maintenance_interval(self.rolling.interval) };
         Ok((self.parts(&layout, context)?, Box::new(destination)))
     }
 }
@@ -130,14 +141,14 @@ impl<T: TableFormat> Sink for LakeSink<T> {
         false
     }
 
-    fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
+    fn open(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
         let mut shared = self.committer.lock().unwrap_or_else(PoisonError::into_inner);
         let committer = match shared.upgrade() {
             Some(committer) => committer,
             None => Arc::new(Mutex::new(self.open_committer(&[], context)?)),
         };
         *shared = Arc::downgrade(&committer);
-        let (parts, destination) = self.own_commits(committer, context)?;
+        let (parts, destination) = self.own_commits(shard, committer, context)?;
         Ok(Box::new(UploadShard::new(parts, destination, self.is_at_least_once)))
     }
 
@@ -198,6 +209,10 @@ impl<T: TableFormat> Partitioner for LakeSink<T> {
         // the error of a row that does not fit is reported where the row is written
         self.layout.get().and_then(|layout| layout.partition_keys(rows).ok()).unwrap_or_default()
     }
+
+    fn spreads_busy_partitions(&self) -> bool {
+        self.spreads_busy_partitions
+    }
 }
 
 impl<T: TableFormat> Staging for LakeSink<T> {
@@ -230,7 +245,7 @@ impl<T: TableFormat> Staging for LakeSink<T> {
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
         let committer = self.open_committer(std::slice::from_ref(shard), context)?;
         let published = committer.published(0);
-        let (parts, destination) = self.own_commits(Arc::new(Mutex::new(committer)), context)?;
+        let (parts, destination) = self.own_commits(shard.shard, Arc::new(Mutex::new(committer)), context)?;
         Ok(Box::new(UploadPublisher::new(parts, destination, published)))
     }
 
@@ -375,6 +390,7 @@ impl<T: TableFormat> ShardWriter for LakeWriter<T> {
 
 /// The destination of a shard that commits by itself.
 struct OwnCommits<F> {
+    shard: usize,
     uploads: Uploads<F>,
     committer: Arc<SharedCommitter<F>>,
     maintenance_interval: Duration,
@@ -388,7 +404,7 @@ impl<F: DataFile> Destination for OwnCommits<F> {
     fn commit(&mut self, epoch: Option<Epoch>) -> Result<()> {
         let mut committer = self.committer.lock().unwrap_or_else(PoisonError::into_inner);
         let epochs = epoch.map(|epoch| (0, epoch));
-        committer.commit_files(std::slice::from_ref(&self.uploads.prepared), epochs.as_slice())?;
+        committer.commit_files(std::slice::from_ref(&self.uploads.prepared), &[self.shard], epochs.as_slice())?;
         self.uploads.take();
         drop(committer);
         self.maintain();

@@ -2,25 +2,30 @@
 //!
 //! The index is a function of the table's files: before each commit it reads the keys of files that it does not know, and forgets those that
 //! are gone. So it needs no checkpoint, and rows that another writer has added or moved are found like our own.
+//!
+//! The files of all shards are read side by side, and the index divides their keys among its threads.
 
 use super::columns::keys_of;
-use super::key_index::{Entry, KeyIndex};
+use super::key_index::{ByRange, DELETION, Entry, KeyIndex};
 use super::parquet_file::PositionCursor;
 use super::writer::Round;
 use super::{Commit, DataFile, Deleted, Positions, RowChange, TableLog, compaction};
-use crate::file::upload::Key;
+use crate::threads::map_on_threads;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Mutex, OnceLock};
 
-/// Number of a file's keys that are sorted in memory.
+/// Number of keys that are sorted in memory at a time, unless one round has more.
 const SORTED_MAX: usize = 2 << 20;
 
 /// The keys of a table's rows.
 pub struct Upserts<F> {
     /// The key's columns, as the table has them.
     key: SchemaRef,
+    threads: usize,
     index: KeyIndex,
     /// The files whose entries count, by their number in the index.
     files: BTreeMap<u32, IndexedFile<F>>,
@@ -34,11 +39,14 @@ struct IndexedFile<F> {
 }
 
 /// The state of the files that a commit deletes rows of, for when it has succeeded.
-pub struct Resolved<F>(Vec<(u32, IndexedFile<F>)>);
+pub struct Resolved<F>(NumberedFiles<F>);
+
+type NumberedFiles<F> = Vec<(u32, IndexedFile<F>)>;
 
 impl<F: DataFile> Upserts<F> {
-    pub fn new(key: SchemaRef) -> Self {
-        Upserts { key, index: KeyIndex::default(), files: BTreeMap::new(), next_number: 0 }
+    /// Large commits are resolved by so many `threads`.
+    pub fn new(key: SchemaRef, threads: usize) -> Self {
+        Upserts { key, threads, index: KeyIndex::new(threads), files: BTreeMap::new(), next_number: 0 }
     }
 
     /// Adds the files of `rounds` to `commit`, with the deletes of all rows that have their keys. If it `merges`, tiny files may be
@@ -62,7 +70,7 @@ impl<F: DataFile> Upserts<F> {
         commit: &mut Commit<F>,
     ) -> Result<Resolved<F>> {
         let old = log.files()?;
-        *self = Upserts::new(self.key.clone());
+        *self = Upserts::new(self.key.clone(), self.threads);
         let resolved = self.add_rounds(log, rounds, false, commit)?;
         for file in old {
             let mut rows = Positions::new();
@@ -84,12 +92,18 @@ impl<F: DataFile> Upserts<F> {
     ) -> Result<Resolved<F>> {
         let first_new = self.next_number;
         let mut replaced = BTreeMap::new();
-        for round in rounds {
-            self.apply(log, round, &mut replaced)?;
+        // Each shard's last round is usually empty.
+        let rounds = Vec::from_iter(rounds.iter().filter(|round| !round.is_empty()));
+        let mut rest = rounds.as_slice();
+        while !rest.is_empty() {
+            let rows_of = |round: &&Round<F>| round.files.iter().map(F::rows).sum();
+            let together = rest.split_off(..self.count_together(rest.iter().map(rows_of))).expect("it counts no more");
+            self.apply(log, together, &mut replaced)?;
         }
         commit.row_changes = self.row_changes(first_new, &replaced);
         let merged = if merges { self.merge_tiny_files(log, first_new, &replaced, commit)? } else { HashSet::new() };
         let (mut numbers, mut deletes) = (Vec::new(), Vec::new());
+        let mut rewritten = Vec::new();
         for (number, IndexedFile { file, rows, deleted }) in &self.files {
             if merged.contains(number) {
                 continue;
@@ -108,9 +122,10 @@ impl<F: DataFile> Upserts<F> {
             }
             commit.removed.extend((!is_new).then(|| file.clone()));
             if positions.len() < *rows {
-                commit.added.push(log.rewrite(&[(file.clone(), positions)])?);
+                rewritten.push(vec![(file.clone(), positions)]);
             }
         }
+        commit.added.extend(self.rewrite(log, &rewritten)?);
         let updated = if deletes.is_empty() { Vec::new() } else { log.write_deletes(&deletes)? };
         let mut resolved = Vec::new();
         for ((number, before), file) in numbers.into_iter().zip(deletes).zip(updated) {
@@ -137,6 +152,7 @@ impl<F: DataFile> Upserts<F> {
             (**number >= first_new || loses_rows) && log.may_compact(&known.file)
         });
         let groups = compaction::choose_in_commit(touched.map(|(number, known)| (*number, &known.file)));
+        let mut rewritten = Vec::new();
         for group in &groups {
             let mut inputs = Vec::new();
             for number in group {
@@ -147,11 +163,15 @@ impl<F: DataFile> Upserts<F> {
                     inputs.push((file.clone(), positions));
                 }
             }
-            if !inputs.is_empty() {
-                commit.added.push(log.rewrite(&inputs)?);
-            }
+            rewritten.extend((!inputs.is_empty()).then_some(inputs));
         }
+        commit.added.extend(self.rewrite(log, &rewritten)?);
         Ok(groups.into_iter().flatten().collect())
+    }
+
+    /// Writes the remaining rows of each of `groups` into a new file.
+    fn rewrite(&self, log: &dyn TableLog<F>, groups: &[Vec<(F, Positions)>]) -> Result<Vec<F>> {
+        map_on_threads("rewrite files", self.threads, groups, |files| log.rewrite(files))
     }
 
     /// The `replaced` rows of the old files, and the other rows of the files from number `first_new` on.
@@ -199,8 +219,11 @@ impl<F: DataFile> Upserts<F> {
             known.file = file;
         }
         gone.iter().for_each(|number| drop(self.files.remove(number)));
-        for file in unknown.into_values() {
-            self.add_file(log, file)?;
+        let unknown = Vec::from_iter(unknown.into_values());
+        let mut rest = unknown.as_slice();
+        while !rest.is_empty() {
+            let together = rest.split_off(..self.count_together(rest.iter().map(F::rows))).expect("it counts no more");
+            self.add_files(log, together)?;
             if self.index.has_many_runs() {
                 self.merge_index()?;
             }
@@ -208,60 +231,92 @@ impl<F: DataFile> Upserts<F> {
         self.merge_index()
     }
 
-    fn add_file(&mut self, log: &dyn TableLog<F>, file: F) -> Result<()> {
-        let deleted = log.deleted_rows(&file)?;
-        let number = self.new_number();
-        let mut entries = Vec::new();
-        let Upserts { key, index, .. } = self;
-        let mut flush = |entries: &mut Vec<Entry>| {
-            sort_by_key(entries);
-            index.insert(&std::mem::take(entries))
-        };
-        let rows = read_entries(log, &file, key, number, |more| {
-            entries.extend(more.into_iter().filter(|entry| !deleted.contains(entry.row.into())));
-            if entries.len() >= SORTED_MAX { flush(&mut entries) } else { Ok(()) }
+    /// The number of files or rounds, at least one, to index at once, from the start of those with these numbers of `rows`.
+    fn count_together(&self, rows: impl Iterator<Item = u64>) -> usize {
+        let mut total = 0_u64;
+        let fitting = rows.take(self.threads).take_while(|rows| {
+            total = total.saturating_add(*rows);
+            total <= (SORTED_MAX * self.threads.div_ceil(4)) as u64
+        });
+        fitting.count().max(1)
+    }
+
+    /// Adds `files` of the table to the index.
+    fn add_files(&mut self, log: &dyn TableLog<F>, files: &[F]) -> Result<()> {
+        let numbered = Vec::from_iter(files.iter().map(|file| (self.new_number(), file)));
+        let threads = self.index.threads_for(files.iter().map(F::rows).sum::<u64>() as usize);
+        let empty = self.index.new_list();
+        let index = Mutex::new(&mut self.index);
+        let read = map_on_threads("read keys", threads, &numbered, |&(number, file)| {
+            let deleted = log.deleted_rows(file)?;
+            let mut list = empty.clone();
+            let rows = read_entries(log, file, &self.key, number, |more| {
+                more.into_iter().filter(|entry| !deleted.contains(entry.row.into())).for_each(|entry| list.push(entry));
+                if list.count() < SORTED_MAX {
+                    return Ok(());
+                }
+                lock(&index).insert(&[std::mem::replace(&mut list, empty.clone())])
+            })?;
+            Ok((list, (number, IndexedFile { file: file.clone(), rows, deleted })))
         })?;
-        flush(&mut entries)?;
-        self.files.insert(number, IndexedFile { file, rows, deleted });
+        let (lists, files): (Vec<_>, Vec<_>) = read.into_iter().unzip();
+        self.index.insert(&lists)?;
+        self.files.extend(files);
         Ok(())
     }
 
-    /// Adds the rows that have keys of `round` to `replaced`, and then its files to the index.
+    /// Adds the rows that the `rounds` replace to `replaced`, and their files to the index.
     fn apply(
         &mut self,
         log: &dyn TableLog<F>,
-        round: &Round<F>,
+        rounds: &[&Round<F>],
         replaced: &mut BTreeMap<u32, Positions>,
     ) -> Result<()> {
-        let (mut entries, mut files) = (Vec::new(), Vec::new());
-        for file in &round.files {
-            let number = self.new_number();
-            let rows = read_entries(log, file, &self.key, number, |more| {
-                entries.extend(more);
+        let mut numbered = Vec::new();
+        for round in rounds {
+            numbered.push((*round, Vec::from_iter(round.files.iter().map(|_| self.new_number()))));
+        }
+        let rows: u64 = rounds.iter().flat_map(|round| &round.files).map(F::rows).sum();
+        let read = |(round, numbers): &(&Round<F>, Vec<u32>)| self.read_round(log, round, numbers);
+        let read = map_on_threads("read keys", self.index.threads_for(rows as usize), &numbered, read)?;
+        let (lists, files): (Vec<_>, Vec<_>) = read.into_iter().unzip();
+
+        for (file, rows) in self.index.replace(&lists)? {
+            *replaced.entry(file).or_default() |= rows;
+        }
+        self.files.extend(files.into_iter().flatten());
+        self.merge_index()
+    }
+
+    /// The entries of `round`, and its files with their `numbers`.
+    fn read_round(
+        &self,
+        log: &dyn TableLog<F>,
+        round: &Round<F>,
+        numbers: &[u32],
+    ) -> Result<(ByRange, NumberedFiles<F>)> {
+        let mut list = self.index.new_list();
+        let mut files = Vec::new();
+        for (file, number) in round.files.iter().zip(numbers) {
+            let rows = read_entries(log, file, &self.key, *number, |more| {
+                more.into_iter().for_each(|entry| list.push(entry));
                 Ok(())
             })?;
-            files.push((number, IndexedFile { file: file.clone(), rows, deleted: Positions::new() }));
+            files.push((*number, IndexedFile { file: file.clone(), rows, deleted: Positions::new() }));
         }
-        sort_by_key(&mut entries);
-        let mut keys: Vec<Key> = entries.iter().map(|entry| entry.key).collect();
-        keys.extend(round.read_deleted_keys(log.layout().as_ref())?);
-        // two sorted runs, which this sort merges
-        keys.sort();
-        self.index.find(&keys, |entry| {
-            replaced.entry(entry.file).or_default().insert(entry.row.into());
-        })?;
-        self.index.insert(&entries)?;
-        self.files.extend(files);
-        self.merge_index()
+        for key in round.read_deleted_keys(log.layout().as_ref())? {
+            list.push(Entry { key, file: DELETION, row: 0 });
+        }
+        Ok((list, files))
     }
 
     fn merge_index(&mut self) -> Result<()> {
         // a hash map of plain bitmaps, since the merge looks up every entry; most merges meet only the newest files
-        let mut deleted: foldhash::HashMap<u32, Option<BooleanBuffer>> = Default::default();
-        let bitmap = |file: &IndexedFile<F>| PositionCursor::new(&file.deleted).advance(file.rows as usize);
-        self.index.merge(|entry| {
-            let rows = deleted.entry(entry.file).or_insert_with(|| self.files.get(&entry.file).map(bitmap));
-            rows.as_ref().is_some_and(|rows| !rows.value(entry.row as usize))
+        let bitmaps: foldhash::HashMap<u32, (&IndexedFile<F>, OnceLock<BooleanBuffer>)> =
+            self.files.iter().map(|(number, file)| (*number, (file, OnceLock::new()))).collect();
+        self.index.merge(|number| {
+            let (file, bitmap) = bitmaps.get(&number)?;
+            Some(bitmap.get_or_init(|| PositionCursor::new(&file.deleted).advance(file.rows as usize)))
         })
     }
 
@@ -270,11 +325,6 @@ impl<F: DataFile> Upserts<F> {
         self.next_number += 1;
         self.next_number - 1
     }
-}
-
-/// The stable sort merges runs that are in order already, as those of a compacted file often are.
-fn sort_by_key(entries: &mut [Entry]) {
-    entries.sort_by_key(|entry| entry.key);
 }
 
 /// Gives `take` the entries of all rows of `file`, which has `number`. Returns how many there are.

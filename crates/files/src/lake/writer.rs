@@ -40,6 +40,10 @@ impl<F> Round<F> {
         Round { files: Vec::new(), deleted_keys: None }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.deleted_keys.is_none()
+    }
+
     /// The keys that the round deletes, in order.
     pub fn read_deleted_keys(&self, layout: &dyn TableLayout<F>) -> Result<Vec<Key>> {
         let Some(token) = &self.deleted_keys else { return Ok(Vec::new()) };
