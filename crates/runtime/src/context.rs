@@ -6,6 +6,7 @@ pub(crate) mod file_scans;
 pub(crate) mod left_out;
 pub(crate) mod local;
 pub(crate) mod mode;
+pub(crate) mod partition_traffic;
 pub(crate) mod recorder;
 pub(crate) mod replay;
 pub(crate) mod replayed_inputs;

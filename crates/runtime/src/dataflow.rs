@@ -26,6 +26,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::metronome::metronome;
 use crate::dataflow::coalesce::coalesce;
 use crate::epochs::reports::{Reports, broadcast, first_receivers};
+use crate::materialized::shard_updates::ShardUpdates;
 use crate::materialized::view_store::ViewStore;
 use crate::metrics::StepCounters;
 use crate::operators::{edge_schema, merges_rows_directly};
@@ -68,6 +69,8 @@ pub(crate) struct Shared {
     pub coordinator: Option<Rc<Coordinator>>,
     /// The rows of materialized views, for queries.
     pub view_store: Arc<ViewStore>,
+    /// The shards of those views, on their way into the store.
+    pub shard_updates: Arc<ShardUpdates>,
 }
 
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins. Returns the times at

@@ -6,6 +6,7 @@
 
 pub(crate) mod routes;
 
+use crate::context::partition_traffic::PartitionTraffic;
 use crate::metrics::StepCounters;
 use crate::process::control::RunControl;
 use arrow::array::AsArray;
@@ -13,12 +14,12 @@ use arrow::buffer::Buffer;
 use arrow::datatypes::{SchemaRef, UInt32Type};
 use bytes::Bytes;
 use highwater_connector::Sink;
-use highwater_core::batch::keys::{select_by_key, select_by_values};
+use highwater_core::batch::keys::{KEY_GROUPS, hash_keys, hash_rows, select_by_key, select_by_values};
 use highwater_core::batch::selected::Selected;
 use highwater_core::batch::{Batch, wire, with_schema};
 use highwater_core::error::{Error, Result};
 use highwater_operator::ordered::top::local::LocalTop;
-use highwater_plan::Route;
+use highwater_plan::{Route, StepId};
 use std::io::Write;
 use std::sync::Arc;
 use timely::Accountable;
@@ -122,6 +123,10 @@ pub struct Router {
     by_last_column: bool,
     /// The sink by whose partitions rows are routed that could stay on their worker.
     partitioned_sink: Option<Arc<dyn Sink>>,
+    /// Chooses the writers of that sink, which has this step, if it lets several write a partition.
+    traffic: Option<(Arc<PartitionTraffic>, StepId)>,
+    /// The worker of each key group, if that is not its usual owner.
+    owners: Option<Vec<u16>>,
     control: Arc<RunControl>,
     counters: Arc<StepCounters>,
     step: String,
@@ -147,6 +152,8 @@ impl Router {
             local_top: None,
             by_last_column: false,
             partitioned_sink: None,
+            traffic: None,
+            owners: None,
             control,
             counters,
             step,
@@ -168,23 +175,45 @@ impl Router {
         Router { partitioned_sink: sink, ..self }
     }
 
+    /// Counts the rows for a sink's partitions in `traffic`, as those of `step`, so that busy partitions get more writers.
+    pub(crate) fn with_traffic(self, traffic: Arc<PartitionTraffic>, step: StepId) -> Self {
+        Router { traffic: Some((traffic, step)), ..self }
+    }
+
+    /// Lets a route by key send the rows of each key group to its worker in `owners`.
+    pub(crate) fn with_owners(self, owners: Vec<u16>) -> Self {
+        Router { owners: Some(owners), ..self }
+    }
+
+    /// Routes `rows` by the partitions or the equivalent keys of the sink. Without either, they stay on this worker.
+    fn select_by_partition(&self, rows: Batch, workers: usize) -> Result<Vec<(usize, Selected)>> {
+        let partitioner = self.partitioned_sink.as_ref().and_then(|sink| sink.equivalent_keys().or(sink.partitioner()));
+        let keys = partitioner.map(|partitioner| partitioner.partition_keys(&rows)).unwrap_or_default();
+        if keys.is_empty() {
+            return Ok(vec![(self.worker, Selected::all(rows))]);
+        }
+        let spreads = partitioner.is_some_and(|partitioner| partitioner.spreads_busy_partitions());
+        let Some((traffic, step)) = self.traffic.as_ref().filter(|_| spreads) else {
+            return select_by_values(&rows, &keys, workers);
+        };
+        let mut hashes = Vec::new();
+        hash_keys(&keys, rows.num_rows(), &mut hashes)?;
+        Ok(select_by_group(&rows, &hashes, &traffic.choose_writers(*step, &rows, &hashes), workers))
+    }
+
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
-            Route::Key(columns) if self.partitioned_sink.is_none() => select_by_key(&rows, columns, workers)?,
+            Route::Key(columns) if self.partitioned_sink.is_none() => match &self.owners {
+                Some(owners) => select_by_group(&rows, &hash_rows(&rows, columns)?, owners, workers),
+                None => select_by_key(&rows, columns, workers)?,
+            },
             Route::Single if self.by_last_column => {
                 let worker = rows.column(rows.num_columns() - 1).as_primitive::<UInt32Type>().value(0);
                 vec![(worker as usize, Selected::all(rows))]
             }
             Route::Single => vec![(0, Selected::all(rows))],
-            Route::Key(_) | Route::Forward => {
-                let partitioner =
-                    self.partitioned_sink.as_ref().and_then(|sink| sink.equivalent_keys().or(sink.partitioner()));
-                match partitioner.map(|partitioner| partitioner.partition_keys(&rows)).filter(|keys| !keys.is_empty()) {
-                    Some(keys) => select_by_values(&rows, &keys, workers)?,
-                    None => vec![(self.worker, Selected::all(rows))],
-                }
-            }
+            Route::Key(_) | Route::Forward => self.select_by_partition(rows, workers)?,
         };
         shares.into_iter().map(|(worker, rows)| Ok((worker, self.packet_for(worker, rows)?))).collect()
     }
@@ -205,6 +234,16 @@ impl Router {
         self.counters.count_exchanged(packet.length_in_bytes());
         Ok(packet)
     }
+}
+
+/// Splits `rows` by the `owners` of the key groups of their `hashes`. No share is empty.
+fn select_by_group(rows: &Batch, hashes: &[u64], owners: &[u16], workers: usize) -> Vec<(usize, Selected)> {
+    let mut shares = vec![Vec::new(); workers];
+    for (row, hash) in (0..).zip(hashes) {
+        shares[usize::from(owners[*hash as usize % KEY_GROUPS])].push(row);
+    }
+    let shares = shares.into_iter().enumerate().filter(|(_, share)| !share.is_empty());
+    shares.map(|(worker, share)| (worker, Selected::new(rows.clone(), share))).collect()
 }
 
 impl Distributor<Packet> for Router {

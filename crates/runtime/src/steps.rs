@@ -138,6 +138,7 @@ pub(crate) fn router(route: &Route, schema: &SchemaRef, site: &Site) -> Router {
     let (control, counters) = (Arc::clone(&local.control), Arc::clone(&site.counters));
     Router::new(route.clone(), Arc::clone(schema), local.worker, local.workers.clone(), control, counters, name)
         .by_partitions_of(partitioned_sink(&site.local.plan, site.id).cloned())
+        .with_traffic(Arc::clone(&local.partition_traffic), site.id)
 }
 
 /// Calls `build` with the pact that `route` needs: with a single worker nothing is exchanged.

@@ -1,7 +1,7 @@
 //! Materialized views that can be queried while the pipeline runs. A query sees all views as of the end of the same epoch.
 //!
 //! ```text
-//! rows of each view ─▶ serve, on worker 0 ─ an epoch's changes, once it is complete ─▶ ViewStore ◀─ Views: query, subscribe
+//! rows of each view ─▶ serve, in process 0 ─ the shards of a complete epoch ─▶ publish ─▶ ViewStore ◀─ Views: query, subscribe
 //! ```
 //! One operator takes the rows of all views, so an epoch is complete for all of them at once, and the store always has
 //! the state of a single epoch. That state is never modified: a newer epoch replaces it, and a query that has begun

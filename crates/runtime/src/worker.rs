@@ -4,10 +4,12 @@ use crate::context::checkpoints::{Checkpoints, Maintenance};
 use crate::context::file_scans::FileScans;
 use crate::context::local::{Local, Origins};
 use crate::context::mode::Mode;
+use crate::context::partition_traffic::PartitionTraffic;
 use crate::context::replay::Replay;
 use crate::coordinator::Coordinator;
 use crate::dataflow::{Shared, build};
 use crate::handover::start::begin;
+use crate::materialized::shard_updates::ShardUpdates;
 use crate::materialized::view_store::ViewStore;
 use crate::metrics::Metrics;
 use crate::metrics::startup::Startup;
@@ -82,7 +84,9 @@ pub struct ProcessContext {
     metrics: Arc<Metrics>,
     budget: Arc<Budget>,
     pub view_store: Arc<ViewStore>,
+    shard_updates: Arc<ShardUpdates>,
     file_scans: Arc<FileScans>,
+    partition_traffic: Arc<PartitionTraffic>,
     recovery: Recovery,
 }
 
@@ -99,7 +103,9 @@ impl ProcessContext {
     ) -> Self {
         ProcessContext {
             view_store: Arc::new(ViewStore::of(&plan, workers.start == 0)),
+            shard_updates: Arc::new(ShardUpdates::of(&plan)),
             file_scans: Arc::new(FileScans::new(&plan)),
+            partition_traffic: Arc::new(PartitionTraffic::new(&context, workers.len())),
             plan: Arc::new(plan),
             context,
             workers,
@@ -124,6 +130,7 @@ impl ProcessContext {
             metrics: Arc::clone(&self.metrics),
             budget: Arc::clone(&self.budget),
             file_scans: Arc::clone(&self.file_scans),
+            partition_traffic: Arc::clone(&self.partition_traffic),
             probe: Default::default(),
             deliveries: Rc::default(),
             origins: Rc::new(Origins { repairs: self.repairs.clone(), ..Origins::default() }),
@@ -190,8 +197,12 @@ fn run(
     }
 
     let mut backlog_channel = BacklogChannel::new(worker);
-    let mut shared =
-        Shared { sources: Rc::clone(sources), coordinator: None, view_store: Arc::clone(&process.view_store) };
+    let mut shared = Shared {
+        sources: Rc::clone(sources),
+        coordinator: None,
+        view_store: Arc::clone(&process.view_store),
+        shard_updates: Arc::clone(&process.shard_updates),
+    };
     if local.worker == 0 {
         // A follower prepares its sources when it takes over.
         let prepared = match &local.mode {

@@ -7,6 +7,7 @@ mod changelogs;
 mod evolution;
 mod following;
 mod maintenance;
+mod many_writers;
 mod markers;
 mod ownership;
 mod pipelines;
@@ -192,7 +193,7 @@ impl Run {
         let declared = table.lake_table();
         let updating = table.0.get("write.upsert.enabled").is_none_or(|enabled| enabled == "true");
         let sink = Builtin::default().sink(&declared, &SinkInput::new(Arc::clone(&declared.schema), updating))?;
-        let context = Context { clock, ..context() };
+        let context = Context { clock, workers: shards, ..context() };
         let name =
             |shard| ShardName { pipeline: pipeline.into(), incarnation: incarnation.into(), table: "t".into(), shard };
         let committer = sink

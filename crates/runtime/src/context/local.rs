@@ -7,6 +7,7 @@ use super::deliveries::Deliveries;
 use super::file_scans::FileScans;
 use super::left_out::LeftOutChanges;
 use super::mode::Mode;
+use super::partition_traffic::PartitionTraffic;
 use super::recorder::{Recorder, compared_states};
 use crate::epochs::orders::Order;
 use crate::metrics::{Metrics, StepCounters};
@@ -49,6 +50,8 @@ pub struct Local {
     pub budget: Arc<Budget>,
     /// The order in which bounded files are read, and the rows that joins let them skip.
     pub file_scans: Arc<FileScans>,
+    /// Chooses the writers of the partitions of sinks.
+    pub partition_traffic: Arc<PartitionTraffic>,
     /// Passes an epoch when every sink on every worker has finished it.
     pub probe: Handle<Epoch>,
     /// How far the targets of exactly-once sinks are behind.

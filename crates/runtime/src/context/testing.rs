@@ -4,6 +4,7 @@ use super::checkpoints::Checkpoints;
 use super::file_scans::FileScans;
 use super::local::Local;
 use super::mode::Mode;
+use super::partition_traffic::PartitionTraffic;
 use crate::metrics::Metrics;
 use crate::process::budget::Budget;
 use crate::process::io_thread::Offload;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 /// A clock that moves only when somebody sleeps on it.
 #[derive(Debug, Default)]
-struct StillClock(Mutex<Duration>);
+pub struct StillClock(Mutex<Duration>);
 
 impl Clock for StillClock {
     fn monotonic(&self) -> Duration {
@@ -46,8 +47,10 @@ impl Local {
     /// The only worker of a run without checkpoints. `context.clock.sleep` moves its clock.
     pub fn for_tests(plan: Plan) -> Local {
         let clock: Arc<dyn Clock> = Arc::new(StillClock::default());
+        let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
         Local {
-            context: Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 },
+            partition_traffic: Arc::new(PartitionTraffic::new(&context, 1)),
+            context,
             mode: Mode::Transient,
             worker: 0,
             workers: 0..1,

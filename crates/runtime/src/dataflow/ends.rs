@@ -6,7 +6,9 @@ use crate::context::local::Local;
 use crate::coordinator::committer::committer;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::Router;
+use crate::materialized::publish::{ViewPublisher, publish};
 use crate::materialized::serve::{ViewInput, serve};
+use crate::materialized::shards::{Shards, hashed_columns};
 use crate::sink::exactly_once::ExactlyOnceSinks;
 use crate::sink::refused_rows::RefusedRows;
 use crate::sink::sink;
@@ -51,9 +53,9 @@ impl<'a> Ends<'_, 'a> {
 impl<'scope> Dataflow<'scope, '_> {
     pub(super) fn view(&mut self, id: StepId) {
         let site = self.site(id);
-        let router = router(&Route::Single, &site.input, &site);
+        let to_worker_0 = router(&Route::Single, &site.input, &site);
         if let Some(replay) = self.local.mode.recorded() {
-            let tapped = replay.extras.views.then(|| (self.input(id, 0), router, site));
+            let tapped = replay.extras.views.then(|| (self.input(id, 0), to_worker_0, site));
             return self.ends.tapped.extend(tapped);
         }
 
@@ -63,7 +65,14 @@ impl<'scope> Dataflow<'scope, '_> {
         let mark = self.local.beginning().mark_of_tables(tables);
         let watermarks = Watermarks::new(&followed, self.scope.peers(), 0).from(mark);
         let index = self.indexes.stored.remove(&id);
-        self.ends.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks, index });
+
+        // The plan's route leads to worker 0, which stands for its process here.
+        let shards = Shards::new(self.local.workers.len(), index.as_ref());
+        let by_hash = Route::Key(hashed_columns(&self.plan.steps[id].schema));
+        let router =
+            shards.owners().map_or(to_worker_0, |owners| router(&by_hash, &site.input, &site).with_owners(owners));
+        let groups = shards.groups(self.local.worker);
+        self.ends.views.push(ViewInput { rows: self.input(id, 0), router, groups, site, watermarks, index });
     }
 
     /// Removes the rows that sink `id` would refuse from its input, if they are not to end the run.
@@ -112,11 +121,16 @@ impl<'scope> Dataflow<'scope, '_> {
             done.push(tap(scope, tapped, replay.results.clone(), local));
         }
         if !self.ends.views.is_empty() {
-            let partial_epochs =
-                shared.coordinator.as_ref().map(|own| Rc::clone(&own.partial_epochs)).unwrap_or_default();
-            let (store, absent) = (Arc::clone(&shared.view_store), Rc::clone(&shared.sources.absent));
-            let served = serve(scope, self.ends.views, reports(), store, partial_epochs, absent, local)?;
-            done.push(served.rows);
+            self.ends.views.sort_by_key(|view| view.site.id);
+            let updates = Arc::clone(&shared.shard_updates);
+            let publisher = shared.coordinator.as_ref().map(|coordinator| {
+                let sites = self.ends.views.iter().map(|view| view.site.clone()).collect();
+                let partial_epochs = Rc::clone(&coordinator.partial_epochs);
+                let (store, absent) = (Arc::clone(&shared.view_store), Rc::clone(&shared.sources.absent));
+                ViewPublisher::new(sites, Arc::clone(&updates), store, partial_epochs, absent, local)
+            });
+            let served = serve(scope, self.ends.views, reports(), updates, local)?;
+            done.push(publish(served.rows, publisher));
             self.ends.step_deltas.push(served.step_deltas);
         }
         let written = scope.concatenate(self.ends.written);

@@ -3,13 +3,14 @@
 //! Equal rows of a chunk are stored once. Only a chunk that has such rows has a further column, with the number of copies of each row.
 
 use super::usage::{Charge, Sizes, Usage};
+use crate::process::budget::bytes_with_strings;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::{Buffer, ScalarBuffer};
 use arrow::datatypes::{Int64Type, Schema, SchemaRef};
 use highwater_checkpoint::sstable::{SsTable, SsTableWriter};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::coder::Coder;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, take_rows, wire};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, take_rows, wire};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::records::{Records, Token};
 use serde::{Deserialize, Serialize};
@@ -27,9 +28,7 @@ const ROW_BYTES_MIN: usize = 32;
 
 /// The size of `rows` by which chunks and layers are cut, in bytes.
 pub fn size_of_rows(rows: &Batch) -> usize {
-    let strings = rows.columns().iter().filter_map(|column| column.as_string_view_opt());
-    let string_bytes: usize = strings.map(|column| column.total_buffer_bytes_used()).sum();
-    (bytes_of([rows]) + string_bytes).max(rows.num_rows() * ROW_BYTES_MIN)
+    bytes_with_strings(rows).max(rows.num_rows() * ROW_BYTES_MIN)
 }
 
 /// True if `rows` rows with a total of `size` bytes fill at least half of a chunk.

@@ -4,7 +4,7 @@ use highwater_core::time::Epoch;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// Passes those epochs from the metronome to the operator of the views. Both are on worker 0.
+/// Passes those epochs from the metronome to the operator that publishes views. Both are on worker 0.
 #[derive(Default)]
 pub struct PartialEpochs {
     /// None if no view reads such a source, so that views need not wait for one.

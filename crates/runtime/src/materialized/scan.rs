@@ -11,9 +11,12 @@ use std::sync::Arc;
 /// Limit for the size of a batch of repeated rows, in bytes.
 const REPEATED_BYTES_MAX: usize = 1 << 20;
 
+/// The number of rows after whose layers a step stops searching. It may have had to index them.
+const SEARCHED_ROWS_MAX: usize = 1 << 18;
+
 /// Some columns of a view's rows, without weights, in batches of at most [`BATCH_ROWS`] rows.
 ///
-/// A step reads one chunk or searches one layer, so that the reader can stop soon. Its batch may be empty.
+/// A step reads one chunk or searches a few layers, so that the reader can stop soon. Its batch may be empty.
 pub struct Scan {
     columns: Vec<usize>,
     schema: SchemaRef,
@@ -67,16 +70,32 @@ impl Scan {
         self.select(layer, chunk, live.map(|row| (row as u32, copies[row] as usize)).collect())
     }
 
-    fn read_next_matches(&mut self, layer: &Layer) -> Result<Batch> {
-        if let Some(keys) = self.keys.as_ref().filter(|_| self.matches.is_empty()) {
+    /// Drops the first layers as long as they have none of the keys. Most layers have none, and each worker adds its own.
+    fn search_layers(&mut self) -> Result<()> {
+        let mut searched = 0;
+        while let Some((layer, keys)) = self.layers.front().zip(self.keys.as_ref())
+            && self.matches.is_empty()
+            && searched < SEARCHED_ROWS_MAX
+        {
             self.matches = layer.look_up(keys)?.into();
+            searched += layer.live_rows();
+            if self.matches.is_empty() {
+                self.layers.pop_front();
+            }
         }
-        let chunk = self.matches.front().map(|found| found.chunk());
-        let count = self.matches.partition_point(|found| Some(found.chunk()) == chunk);
+        Ok(())
+    }
+
+    fn read_next_matches(&mut self) -> Result<Batch> {
+        self.search_layers()?;
+        let Some(chunk) = self.matches.front().map(|found| found.chunk()) else {
+            return Ok(Batch::new_empty(Arc::clone(&self.schema)));
+        };
+        let layer = &self.layers[0].clone();
+        let count = self.matches.partition_point(|found| found.chunk() == chunk);
         if count == self.matches.len() {
             self.layers.pop_front();
         }
-        let Some(chunk) = chunk else { return Ok(Batch::new_empty(Arc::clone(&self.schema))) };
         let copies = layer.chunks().read_copies(chunk)?;
         let with_copies = |row: usize| (row as u32, copies.as_ref().map_or(1, |copies| copies[row] as usize));
         let rows = self.matches.drain(..count).map(|found| with_copies(found.row())).collect();
@@ -106,7 +125,7 @@ impl Iterator for Scan {
             return Some(selection.take_batch());
         }
         let layer = self.layers.front()?.clone();
-        let rows = if self.keys.is_some() { self.read_next_matches(&layer) } else { self.read_next_chunk(&layer) };
+        let rows = if self.keys.is_some() { self.read_next_matches() } else { self.read_next_chunk(&layer) };
         Some(rows.inspect_err(|_| self.layers.clear()))
     }
 }

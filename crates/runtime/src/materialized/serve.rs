@@ -1,18 +1,16 @@
-//! The operator that puts the rows of materialized views into the view store, where queries read them.
+//! The operator that applies the changes of all materialized views to one worker's [shards](super::shards) of them.
 //!
-//! All rows go to worker 0. An epoch counts as written when it is in the store. So views that cannot keep up hold the sources
-//! back. After a restart a view is opened from its stored layers, or else collections send their rows again; these belong to the epoch before the first one, which is that of
-//! the checkpoint. The changes of [partial epochs](super::partial_epochs) are published with the next whole one.
+//! After each epoch it hands the shards to the operator that [publishes](super::publish) them. After a restart a view is opened from its
+//! stored layers, or else collections send their rows again; these belong to the epoch before the first one, which is that of the checkpoint.
 
-use super::partial_epochs::PartialEpochs;
-use super::view_store::ViewStore;
+use super::shard_updates::{ShardUpdates, WorkerUpdate};
+use super::stored_view::StoredView;
 use super::view_writer::ViewWriter;
 use crate::context::local::Local;
 use crate::epochs::output_port::OutputPort;
 use crate::epochs::reports::Reports;
 use crate::epochs::watermarks::Watermarks;
 use crate::exchange::{Packet, Router};
-use crate::source::absent::AbsentTables;
 use crate::source::commits::has_whole_commits;
 use crate::state::indexes::StoredIndex;
 use crate::state::step_checkpoint::StepDelta;
@@ -24,10 +22,9 @@ use highwater_core::batch::changes::added;
 use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Report};
-use highwater_plan::StepId;
 use std::collections::BTreeSet;
 use std::mem::take;
-use std::rc::Rc;
+use std::ops::Range;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -37,8 +34,10 @@ use timely::dataflow::{Scope, Stream};
 pub struct ViewInput<'scope> {
     /// The rows of the view.
     pub rows: Rows<'scope>,
-    /// Sends the rows to worker 0.
+    /// Sends the rows to their shards.
     pub router: Router,
+    /// The key groups of this worker's shard.
+    pub groups: Range<usize>,
     /// The view's step.
     pub site: Site,
     /// Computes the watermark from the sources that the view depends on.
@@ -48,22 +47,24 @@ pub struct ViewInput<'scope> {
 }
 
 /// Builds one operator for all views of the plan, in their order. `reports` are those of all sources, sent to each worker. The output
-/// has no rows, and tells how far the views are.
+/// has no rows, and tells how far the shards are.
 pub fn serve<'scope>(
     scope: Scope<'scope, Epoch>,
     mut views: Vec<ViewInput<'scope>>,
     reports: Stream<'scope, Epoch, Reports>,
-    view_store: Arc<ViewStore>,
-    partial_epochs: Rc<PartialEpochs>,
-    absent: Rc<AbsentTables>,
+    updates: Arc<ShardUpdates>,
     local: &Local,
 ) -> Result<StepOutputs<'scope>> {
-    // Only worker 0 has the rows of views. Restoring them may fail, which it must not while an operator is half built.
+    // Only process 0 has the rows of views. Restoring them may fail, which it must not while an operator is half built.
     let mut server = None;
-    if scope.index() == 0 {
-        let open = |view: &mut ViewInput| View::open(view.site.clone(), take(&mut view.watermarks), view.index.take());
-        let opened = views.iter_mut().map(open).collect::<Result<_>>()?;
-        server = Some(ViewServer::new(opened, view_store, partial_epochs, absent, local));
+    if local.workers.contains(&0) {
+        let mut opened = Vec::new();
+        for (view, is_stored) in views.iter_mut().zip(&updates.is_stored) {
+            let index = view.index.take().filter(|_| !view.groups.is_empty());
+            let stored = index.map(|index| StoredView::new(index, view.groups.clone(), Arc::clone(is_stored)));
+            opened.push(View::open(view.site.clone(), view.groups.len(), take(&mut view.watermarks), stored)?);
+        }
+        server = Some(ViewServer::new(opened, updates, local));
     }
     let mut builder = OperatorBuilder::new("serve".into(), scope);
     let connect = |view: ViewInput<'scope>| (builder.new_input(view.rows, DistributorPact(|_| view.router)), view.site);
@@ -91,12 +92,10 @@ pub fn serve<'scope>(
     Ok(StepOutputs { rows, step_deltas })
 }
 
-/// Applies the changes of all views, and publishes them together, so that a query sees all views at the same epoch.
+/// Applies the changes of this worker's shards.
 struct ViewServer {
     local: Local,
-    store: Arc<ViewStore>,
-    partial_epochs: Rc<PartialEpochs>,
-    absent: Rc<AbsentTables>,
+    updates: Arc<ShardUpdates>,
     views: Vec<View>,
     /// The changes of incomplete epochs, each with the index of its view.
     stash: EpochBuffer<(usize, Batch)>,
@@ -108,9 +107,6 @@ struct ViewServer {
     lakes: Vec<u32>,
     /// The one epoch that all restored rows count for, in whichever round they are replayed.
     restored: Epoch,
-    /// The last epoch that was given to the writers, if it is not published.
-    withheld: Option<Epoch>,
-    has_published: bool,
 }
 
 struct View {
@@ -119,60 +115,38 @@ struct View {
     schema: SchemaRef,
     writer: ViewWriter,
     watermarks: Watermarks,
-    /// The tables that the view reads and that are absent at the start.
-    awaited: Vec<StepId>,
 }
 
 impl View {
-    /// The view of the step at `site`, with the rows of its stored `index`.
-    fn open(site: Site, watermarks: Watermarks, index: Option<StoredIndex>) -> Result<Self> {
-        let writer = ViewWriter::open(site.clone(), index, watermarks.current())
+    /// The shard with so many key `groups` of the view at `site`, with the rows that are `stored`.
+    fn open(site: Site, groups: usize, watermarks: Watermarks, stored: Option<StoredView>) -> Result<Self> {
+        let writer = ViewWriter::open(site.clone(), groups, stored, watermarks.current())
             .map_err(|error| error.within(format!("step \"{}\": restore", site.name())))?;
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
-        let mut awaited = site.local.plan.sources_of(site.id);
-        awaited.retain(|source| site.local.host_of(*source).is_some());
-        Ok(View { site, schema, writer, watermarks, awaited })
+        Ok(View { site, schema, writer, watermarks })
     }
 }
 
 impl ViewServer {
-    fn new(
-        views: Vec<View>,
-        store: Arc<ViewStore>,
-        partial_epochs: Rc<PartialEpochs>,
-        absent: Rc<AbsentTables>,
-        local: &Local,
-    ) -> Self {
+    fn new(views: Vec<View>, updates: Arc<ShardUpdates>, local: &Local) -> Self {
         views.iter().for_each(|view| view.site.finished_until(local.first_epoch()));
-
-        // Partial epochs are recorded only if they concern a view, so that views do not wait for sources that they do not read.
         let plan = &local.plan;
         let viewed =
-            || plan.sources().filter(|(id, _)| views.iter().any(|view| plan.sources_of(view.site.id).contains(id)));
-        let lakes = Vec::from_iter(viewed().filter(|(_, step)| has_whole_commits(plan, step)).map(|(id, _)| id as u32));
-        let awaits_columns = local.backfill().has_incomplete_rows();
-        if awaits_columns || !lakes.is_empty() || viewed().any(|(_, step)| step.source.log().is_some()) {
-            partial_epochs.watch();
-        }
-        if awaits_columns || local.may_begin_in_transaction() {
-            partial_epochs.insert(local.first_epoch() - 1);
-        }
-
+            plan.sources().filter(|(id, _)| views.iter().any(|view| plan.sources_of(view.site.id).contains(id)));
+        let lakes = Vec::from_iter(viewed.filter(|(_, step)| has_whole_commits(plan, step)).map(|(id, _)| id as u32));
         let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
-        ViewServer {
+        let mut server = ViewServer {
             local: local.clone(),
-            store,
-            partial_epochs,
-            absent,
+            updates,
             views,
             stash: EpochBuffer::new(),
             checkpoints: BTreeSet::new(),
             of_all_sources: Watermarks::new(&sources, local.context.workers, 0),
             lakes,
             restored: local.backfill().state_times(local.first_epoch()).end.saturating_sub(1),
-            withheld: None,
-            has_published: false,
-        }
+        };
+        server.hand_in(None, false);
+        server
     }
 
     fn on_batch(&mut self, epoch: Epoch, view: usize, packet: &mut Packet) {
@@ -193,7 +167,7 @@ impl ViewServer {
         self.stash.add_reports(epoch, reports);
     }
 
-    /// Publishes the epochs before `frontier`, and emits the views' parts of checkpoints. Like the methods below, it returns `None` if
+    /// Ends the epochs before `frontier`, and emits the shards' parts of checkpoints. Like the methods below, it returns `None` if
     /// the run has failed.
     fn on_frontier(&mut self, frontier: Option<Epoch>, emit: &mut dyn FnMut(Epoch, StepDelta)) -> Option<()> {
         if self.local.control.failed() {
@@ -202,7 +176,7 @@ impl ViewServer {
             return None;
         }
         while let Some((epoch, EpochInput { reports, items })) = self.stash.pop_complete(frontier) {
-            self.apply(items)?;
+            self.apply(epoch, items)?;
             self.end_epoch(epoch, &reports)?;
             self.of_all_sources.complete(reports);
             if self.checkpoints.remove(&epoch) && self.of_all_sources.checkpoint() {
@@ -213,148 +187,153 @@ impl ViewServer {
             }
         }
 
-        let Some(frontier) = frontier else {
-            // No whole epoch will follow a withheld one.
-            self.withheld.into_iter().for_each(|epoch| self.publish(epoch));
-            self.store.end();
-            return Some(());
-        };
-
-        // An epoch without input is not in the stash, but queries may wait for it. Restored rows can arrive until the frontier reaches
-        // the run's first epoch, so no epoch is complete before that.
-        let complete = frontier.checked_sub(1).filter(|_| frontier >= self.local.first_epoch());
-        if let Some(epoch) = complete.filter(|epoch| !self.partial_epochs.advance_to(*epoch)) {
-            // The writers keep changes for subscribers only after their first update.
-            if self.withheld.is_some() || !self.has_published {
-                self.publish(epoch);
-            } else {
-                self.store.reach(epoch);
-            }
-        }
-
         // The rows of a restore or of a large epoch may not fit into memory, so they are applied on arrival. No earlier epoch is left
-        // to publish.
-        let arrived = self.stash.take_items(frontier.max(self.restored));
-        self.apply(arrived)
+        // to end.
+        let Some(open) = frontier.map(|frontier| frontier.max(self.restored)) else { return Some(()) };
+        let arrived = self.stash.take_items(open);
+        self.apply(open, arrived)
     }
 
-    /// Gives `changes` to the writers of their views. Queries do not see them yet.
-    fn apply(&mut self, changes: Vec<(usize, Batch)>) -> Option<()> {
+    /// Gives the `changes` of `epoch` to the writers of their views. Queries do not see them yet.
+    fn apply(&mut self, epoch: Epoch, changes: Vec<(usize, Batch)>) -> Option<()> {
+        // A subscription begins with an epoch that has all restored rows, or with a later one.
+        let precedes_subscriptions = epoch < self.local.first_epoch().max(1);
         changes.into_iter().try_for_each(|(view, changes)| {
             let View { site, writer, .. } = &mut self.views[view];
             let _busy = site.busy();
+            if precedes_subscriptions {
+                writer.discard_changes();
+            }
             site.attempt(|| writer.add(&changes))
         })
     }
 
-    /// Ends the complete `epoch` in all views, and publishes it unless it is partial or more of the past is to come.
+    /// Ends the complete `epoch` in all shards.
     fn end_epoch(&mut self, epoch: Epoch, reports: &[Report]) -> Option<()> {
-        let first = self.local.first_epoch();
-        if reports.iter().any(|report| report.loading && self.lakes.contains(&report.source)) {
-            self.partial_epochs.insert(epoch);
-        }
-        let is_withheld = epoch + 1 < first || self.partial_epochs.advance_to(epoch);
-
         for View { site, writer, watermarks, .. } in &mut self.views {
             let _busy = site.busy();
             let mark = watermarks.complete(reports.iter().cloned());
-            site.attempt(|| {
-                writer.end_epoch(mark)?;
-                if is_withheld { writer.withhold() } else { Ok(()) }
-            })?;
+            site.attempt(|| writer.end_epoch(mark))?;
             site.counters.complete(mark, 0);
-            site.finished_until(first.max(epoch + 1));
+            site.finished_until(self.local.first_epoch().max(epoch + 1));
         }
-
-        if is_withheld {
-            self.withheld = Some(epoch);
-        } else {
-            self.publish(epoch);
-        }
+        self.hand_in(Some(epoch), reports.iter().any(|report| report.loading && self.lakes.contains(&report.source)));
         Some(())
     }
 
-    /// Shows the rows that the writers have as those of `epoch`.
-    fn publish(&mut self, epoch: Epoch) {
-        let updates = self.views.iter_mut().map(|View { writer, awaited, .. }| {
-            writer.take_update(awaited.iter().any(|source| !self.absent.has_joined(*source, epoch)))
-        });
-        self.store.publish(epoch, updates.collect());
-        self.withheld = None;
-        self.has_published = true;
+    fn hand_in(&mut self, epoch: Option<Epoch>, is_inside_commit: bool) {
+        let shards = self.views.iter_mut().map(|view| view.writer.take_update()).collect();
+        self.updates.push(epoch, WorkerUpdate { worker: self.local.worker, shards, is_inside_commit });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::materialized::partial_epochs::PartialEpochs;
+    use crate::materialized::publish::ViewPublisher;
+    use crate::materialized::view_store::ViewStore;
     use crate::steps::tests::{reports, rows, site, watermarks};
+    use highwater_core::batch::keys::KEY_GROUPS;
+    use std::rc::Rc;
     use std::time::Duration;
 
-    /// The server of one view, in a run from epoch `first` on.
-    fn server(first: Epoch) -> ViewServer {
-        let site = site(first);
-        let store = Arc::new(ViewStore::of(&site.local.plan, true));
-        let view = View::open(site.clone(), watermarks(), None).unwrap();
-        ViewServer::new(vec![view], store, Rc::default(), Rc::default(), &site.local)
+    /// One view on two workers.
+    struct Process {
+        servers: [ViewServer; 2],
+        publisher: ViewPublisher,
+        partial_epochs: Rc<PartialEpochs>,
+        store: Arc<ViewStore>,
     }
 
-    fn insert(server: &mut ViewServer, epoch: Epoch, count: usize) {
-        server.on_batch(epoch, 0, &mut Packet::Rows(rows(&server.views[0].site, count)));
+    impl Process {
+        /// For a run from epoch `first` on.
+        fn new(first: Epoch) -> Self {
+            let mut site = site(first);
+            site.local.workers = 0..2;
+            let local = &site.local;
+            let updates = Arc::new(ShardUpdates::of(&local.plan));
+            let servers = [0, 1].map(|worker| {
+                let view = View::open(site.clone(), KEY_GROUPS / 2, watermarks(), None).unwrap();
+                ViewServer::new(vec![view], Arc::clone(&updates), &Local { worker, ..local.clone() })
+            });
+            let store = Arc::new(ViewStore::of(&local.plan, true));
+            let partial_epochs: Rc<PartialEpochs> = Rc::default();
+            let sites = vec![site.clone()];
+            let publisher =
+                ViewPublisher::new(sites, updates, store.clone(), partial_epochs.clone(), Rc::default(), local);
+            Process { servers, publisher, partial_epochs, store }
+        }
+
+        /// Gives `count` rows to the workers in turn, by `epoch`.
+        fn insert(&mut self, epoch: Epoch, count: usize) {
+            let server = &mut self.servers[epoch as usize % 2];
+            server.on_batch(epoch, 0, &mut Packet::Rows(rows(&server.views[0].site, count)));
+        }
+
+        /// The epoch and the number of rows that a query sees after a turn of all operators at `frontier`.
+        fn shown_at(&mut self, frontier: Option<Epoch>) -> Option<(Epoch, usize)> {
+            self.servers.iter_mut().for_each(|server| server.on_frontier(frontier, &mut |_, _| {}).unwrap());
+            self.publisher.on_frontier(frontier).unwrap();
+            self.store.snapshot(Duration::ZERO).0.map(|snapshot| (snapshot.epoch, snapshot.views[0].0.count()))
+        }
     }
 
-    /// The epoch and the number of rows that a query sees after a turn at `frontier`.
-    fn shown_at(server: &mut ViewServer, frontier: Option<Epoch>) -> Option<(Epoch, usize)> {
-        server.on_frontier(frontier, &mut |_, _| {}).unwrap();
-        server.store.snapshot(Duration::ZERO).0.map(|snapshot| (snapshot.epoch, snapshot.views[0].0.count()))
+    #[test]
+    fn a_shard_that_is_ahead_is_shown_as_of_the_epoch_of_the_others() {
+        let mut process = Process::new(0);
+        [1, 10, 100, 1000].into_iter().zip(0..).for_each(|(count, epoch)| process.insert(epoch, count));
+        process.servers[0].on_frontier(Some(4), &mut |_, _| {}).unwrap();
+        assert_eq!(process.shown_at(Some(2)), Some((1, 11)));
+        assert_eq!(process.shown_at(Some(4)), Some((3, 1111)));
     }
 
     #[test]
     fn rows_are_shown_when_their_epoch_is_complete() {
-        let mut server = server(0);
-        insert(&mut server, 0, 1);
-        insert(&mut server, 1, 10);
-        insert(&mut server, 2, 100);
-        assert_eq!(shown_at(&mut server, Some(0)), None);
-        assert_eq!(shown_at(&mut server, Some(1)), Some((0, 1)));
-        assert_eq!(shown_at(&mut server, Some(1)), Some((0, 1)));
-        assert_eq!(shown_at(&mut server, Some(2)), Some((1, 11)));
-        assert_eq!(shown_at(&mut server, Some(9)), Some((8, 111)));
+        let mut process = Process::new(0);
+        process.insert(0, 1);
+        process.insert(1, 10);
+        process.insert(2, 100);
+        assert_eq!(process.shown_at(Some(0)), None);
+        assert_eq!(process.shown_at(Some(1)), Some((0, 1)));
+        assert_eq!(process.shown_at(Some(1)), Some((0, 1)));
+        assert_eq!(process.shown_at(Some(2)), Some((1, 11)));
+        assert_eq!(process.shown_at(Some(9)), Some((8, 111)));
     }
 
     #[test]
     fn a_partial_epoch_is_shown_with_the_next_whole_one_or_at_the_end() {
-        let mut server = server(0);
-        server.partial_epochs.watch();
-        insert(&mut server, 0, 1);
-        server.partial_epochs.insert(1);
-        insert(&mut server, 1, 10);
-        assert_eq!(shown_at(&mut server, Some(2)), Some((0, 1)));
+        let mut process = Process::new(0);
+        process.partial_epochs.watch();
+        process.insert(0, 1);
+        process.partial_epochs.insert(1);
+        process.insert(1, 10);
+        assert_eq!(process.shown_at(Some(2)), Some((0, 1)));
         // The whole epoch has no input.
-        assert_eq!(shown_at(&mut server, Some(3)), Some((2, 11)));
+        assert_eq!(process.shown_at(Some(3)), Some((2, 11)));
 
-        server.partial_epochs.insert(3);
-        insert(&mut server, 3, 100);
-        assert_eq!(shown_at(&mut server, Some(4)), Some((2, 11)));
-        assert_eq!(shown_at(&mut server, None), Some((3, 111)));
-        assert!(server.store.ended());
+        process.partial_epochs.insert(3);
+        process.insert(3, 100);
+        assert_eq!(process.shown_at(Some(4)), Some((2, 11)));
+        assert_eq!(process.shown_at(None), Some((3, 111)));
+        assert!(process.store.ended());
     }
 
     #[test]
     fn restored_rows_are_shown_together_as_the_epoch_before_the_first_one() {
-        let mut server = server(5);
-        insert(&mut server, 0, 1);
-        assert_eq!(shown_at(&mut server, Some(1)), None);
+        let mut process = Process::new(5);
+        process.insert(0, 1);
+        assert_eq!(process.shown_at(Some(1)), None);
         // The rows do not hold the epoch of their round open, for whose end the next round waits.
-        assert_eq!(server.stash.first_epoch(), Some(4));
-        insert(&mut server, 1, 10);
-        assert_eq!(shown_at(&mut server, Some(4)), None);
-        assert_eq!(shown_at(&mut server, Some(5)), Some((4, 11)));
+        assert_eq!(process.servers[0].stash.first_epoch(), Some(4));
+        process.insert(1, 10);
+        assert_eq!(process.shown_at(Some(4)), None);
+        assert_eq!(process.shown_at(Some(5)), Some((4, 11)));
     }
 
     #[test]
     fn a_view_hands_in_its_watermark_at_checkpoints_only() {
-        let mut server = server(0);
+        let [mut server, _] = Process::new(0).servers;
         (0..4).for_each(|epoch| server.on_reports(epoch, &mut reports(epoch as i64 * 10, epoch % 2 == 1)));
         let mut deltas = Vec::new();
         server.on_frontier(Some(3), &mut |epoch, delta| deltas.push((epoch, delta.mark.micros()))).unwrap();

@@ -1,4 +1,4 @@
-//! A view as a [stored index](crate::state::indexes): a list of SSTables.
+//! A shard of a view as a part of a [stored index](crate::state::indexes): a list of SSTables.
 //!
 //! The first one is the *directory*, which has all that changes: the list of layers and their masks. Each layer follows with its rows and then
 //! its indexes. These are immutable, so a checkpoint stores only the new ones.
@@ -22,7 +22,10 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::Table;
 use highwater_core::state::records::{Records, TokenRange};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The name of the list among the tables of a checkpoint.
 const TABLE: &str = "(layers)";
@@ -30,7 +33,7 @@ const TABLE: &str = "(layers)";
 /// A restored view returns to memory as a whole if this many times its size are free.
 const RETURN_FACTOR: usize = 8;
 
-/// The part of a view that is in no layer.
+/// The part of a shard that is in no layer.
 #[derive(Serialize, Deserialize)]
 pub struct Totals {
     /// The seed of its fingerprints.
@@ -59,38 +62,47 @@ struct LayerEntry {
     indexes: Vec<Vec<usize>>,
 }
 
-/// Opens a view from a checkpoint, and lists it for the next ones.
+/// Opens a shard from a checkpoint, and lists it for the next ones.
 pub struct StoredView {
     index: StoredIndex,
+    /// The key groups of the shard.
+    groups: Range<usize>,
     /// The restored files that are still in a bucket.
     pub downloads: Downloads,
-    /// True once a layer has a file that is in the store. From then on every checkpoint has to name it, or the sweep would delete it.
-    has_stored_files: bool,
+    /// True once a layer of any shard has a file that is in the store. From then on every checkpoint has to name it, or the sweep would delete it.
+    has_stored_files: Arc<AtomicBool>,
     /// The JSON and the SSTables of the last checkpoint. An unchanged view keeps its directory, so that an idle pipeline writes nothing.
     last_json: Vec<u8>,
     last_files: Vec<Arc<SsTable>>,
 }
 
 impl StoredView {
-    /// The view that checkpoints have as `index`.
-    pub fn new(index: StoredIndex) -> Self {
+    /// The shard with the key `groups` of the view that checkpoints have as `index`. All its shards share `has_stored_files`.
+    pub fn new(index: StoredIndex, groups: Range<usize>, has_stored_files: Arc<AtomicBool>) -> Self {
         StoredView {
             index,
+            groups,
             downloads: Downloads::default(),
-            has_stored_files: false,
+            has_stored_files,
             last_json: Vec::new(),
             last_files: Vec::new(),
         }
     }
 
-    /// Opens the layers of the restored checkpoint; `None` if the view is rebuilt. `schema` includes the weight.
-    pub fn open(
+    /// Opens the stored shards that make up this one; none if the view is rebuilt. `schema` includes the weight.
+    pub fn open(&mut self, store: &Store, schema: &SchemaRef, usage: &Arc<Usage>) -> Result<Vec<(Totals, Vec<Layer>)>> {
+        let mut restored = std::mem::take(&mut self.index.restored);
+        restored.retain(|stored| self.groups.contains(&stored.groups.start));
+        restored.iter().map(|stored| self.open_part(stored, store, schema, usage)).collect()
+    }
+
+    fn open_part(
         &mut self,
+        stored: &SpilledState,
         store: &Store,
         schema: &SchemaRef,
         usage: &Arc<Usage>,
-    ) -> Result<Option<(Totals, Vec<Layer>)>> {
-        let Some(stored) = self.index.restored.pop() else { return Ok(None) };
+    ) -> Result<(Totals, Vec<Layer>)> {
         let fragments = Vec::from_iter(stored.tables[0].runs.iter().flatten());
         let files = store.concurrently(&fragments, |fragment| SsTable::open(store, &fragment.sstable, true))?;
         let mut files = files.into_iter().map(Arc::new);
@@ -98,9 +110,10 @@ impl StoredView {
         let (directory, mut bits) = read_directory(next_file()?.as_ref())?;
         let size_of = |entry: &LayerEntry| entry.chunks.iter().map(|chunk| chunk.size).sum::<usize>();
         let has_spilled = directory.layers.iter().any(|entry| entry.is_spilled);
-        let returns =
-            has_spilled && usage.excess(RETURN_FACTOR * directory.layers.iter().map(size_of).sum::<usize>()) == 0;
-        self.has_stored_files = !returns;
+        // The other shards are opened at the same time, and are about as large.
+        let size_of_view = directory.layers.iter().map(size_of).sum::<usize>() * KEY_GROUPS / stored.groups.len();
+        let returns = has_spilled && usage.excess(RETURN_FACTOR * size_of_view) == 0;
+        self.has_stored_files.fetch_or(!returns, Relaxed);
         let mut layers = Vec::new();
         for entry in &directory.layers {
             let file = next_file()?;
@@ -121,17 +134,17 @@ impl StoredView {
             layer.restore(take_masks(entry, &mut bits)?, indexes);
             layers.push(layer);
         }
-        Ok(Some((directory.totals, layers)))
+        Ok((directory.totals, layers))
     }
 
     /// True if the next checkpoint is to have the view.
     pub fn is_wanted(&self, local: &Local) -> bool {
-        self.has_stored_files || self.index.has_group_spilled(local)
+        self.has_stored_files.load(Relaxed) || self.index.has_group_spilled(local)
     }
 
-    /// The entry of the view with these `layers` in a checkpoint.
+    /// The entry of the shard with these `layers` in a checkpoint.
     pub fn checkpoint(&mut self, totals: Totals, layers: &[Layer]) -> Result<Option<SpilledState<Arc<SsTable>>>> {
-        self.has_stored_files = true;
+        self.has_stored_files.store(true, Relaxed);
         let mut directory = Directory { totals, layers: Vec::new() };
         let mut files = Vec::new();
         for layer in layers {
@@ -155,7 +168,7 @@ impl StoredView {
             self.last_json = json;
         }
         let runs = self.last_files.iter().map(|file| vec![Fragment::whole(Arc::clone(file))]).collect();
-        Ok(self.index.entry(0..KEY_GROUPS, vec![SpilledTable::opaque(TABLE, runs)]))
+        Ok(self.index.entry(self.groups.clone(), vec![SpilledTable::opaque(TABLE, runs)]))
     }
 }
 

@@ -118,7 +118,7 @@ impl ViewStore {
     /// An empty store for `views`. `is_local` is true in the process with worker 0, which alone can answer queries.
     pub fn new(views: Vec<ViewInfo>, is_local: bool) -> Self {
         let held = |view: &ViewInfo| Held {
-            rows: ViewRows::new(&view.schema, &[], 0),
+            rows: ViewRows::new(&view.schema, &[]),
             mark: Watermark::NONE,
             recent: VecDeque::new(),
             recent_bytes: 0,
@@ -302,7 +302,7 @@ mod tests {
     }
 
     fn publish(store: &ViewStore, epoch: Epoch, changes: Option<Vec<Batch>>) {
-        let rows = ViewRows::new(&schema(), &[], 0);
+        let rows = ViewRows::new(&schema(), &[]);
         store.publish(epoch, vec![ViewUpdate { rows, changes, mark: Watermark::at(epoch as i64), lacks_table: false }]);
     }
 

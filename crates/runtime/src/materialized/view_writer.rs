@@ -1,23 +1,22 @@
-//! Applies the changes of a view to its layers, and merges and spills these.
+//! Applies the changes of one shard of a view to its layers, and merges and spills these.
 //!
 //! A retraction is resolved at once: its row is found by an index and masked, so readers never have to sum up changes. Insertions become
 //! a new layer. Layers of similar size are merged until they are full, and a layer is rewritten when most of its rows are masked.
 //! The size of a full layer therefore bounds the time and the memory of each merge and each index, however large the view is.
 
-use super::chunks::{Chunk, Chunks, size_of_rows};
+use super::chunks::{Chunk, Chunks};
 use super::index::{Entry, SEED};
 use super::layer::Layer;
+use super::shard_updates::{Changes, ShardUpdate};
 use super::stored_view::{StoredView, Totals};
 use super::usage::Usage;
-use super::view_rows::ViewRows;
-use super::view_store::ViewUpdate;
-use crate::state::indexes::StoredIndex;
 use crate::state::step_checkpoint::StepDelta;
 use crate::steps::Site;
 use arrow::array::Int64Array;
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::sstable::SCRATCH_DIRECTORY;
-use highwater_core::batch::changes::{consolidated, weights};
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::keys::KEY_GROUPS;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, select_rows, with_weight};
 use highwater_core::error::Result;
 use highwater_core::time::Watermark;
@@ -31,18 +30,20 @@ const LAYERS_IN_BUDGET: u64 = 32;
 const LAYER_BYTES_MIN: u64 = 1 << 20;
 const LAYER_BYTES_MAX: u64 = 32 << 20;
 
+/// All shards may merge at once, so one full layer of each must fit into this part of the budget.
+const MERGES_IN_BUDGET: u64 = 8;
+
 /// A layer is merged with the smaller ones when they are this many times as large together: three of one size become one.
 const GROWTH: usize = 2;
 
-/// The changes of one update are kept for subscribers up to this part of the memory budget.
-const UPDATES_IN_BUDGET: u64 = 8;
-
-/// The rows of one view, on the worker that changes them.
+/// One shard of a view, on the worker that changes it.
 pub struct ViewWriter {
     site: Site,
     /// The view's columns and the weight.
     schema: SchemaRef,
     usage: Arc<Usage>,
+    /// The number of shards of this size that would make up the view.
+    shards: u64,
     /// Sorted by size, with the largest first. None is empty.
     layers: Vec<Layer>,
     /// The number of rows in the layers.
@@ -51,10 +52,8 @@ pub struct ViewWriter {
     deficits: BTreeMap<u128, i64>,
     /// The changes that are not applied yet.
     pending: Changes,
-    /// The applied changes since the last update. `None` before the first one, when nobody can have subscribed, and if they are too large.
+    /// The applied changes since the last update. `None` if they are discarded or too large.
     unpublished: Option<Changes>,
-    /// Their size after they were last consolidated.
-    consolidated_size: usize,
     mark: Watermark,
     expects_retractions: bool,
     has_spilled: bool,
@@ -64,43 +63,25 @@ pub struct ViewWriter {
     stored: Option<StoredView>,
 }
 
-#[derive(Default)]
-struct Changes {
-    batches: Vec<Batch>,
-    size: usize,
-}
-
-impl Changes {
-    fn push(&mut self, changes: Batch) {
-        if changes.num_rows() > 0 {
-            self.size += size_of_rows(&changes);
-            self.batches.push(changes);
-        }
-    }
-
-    fn take_consolidated(&mut self, schema: &SchemaRef) -> Result<Batch> {
-        consolidated(&std::mem::take(self).batches, schema)
-    }
-}
-
 impl ViewWriter {
-    /// The view of the step at `site`. It is empty unless its `index` is restored, which has the watermark `mark`.
-    pub fn open(site: Site, index: Option<StoredIndex>, mark: Watermark) -> Result<Self> {
-        let mut writer = ViewWriter::new(site);
-        writer.stored = index.map(StoredView::new);
-        if let Some((stored, checkpoints)) = writer.stored.as_mut().zip(writer.site.local.mode.restores_from())
-            && let Some((totals, layers)) = stored.open(&checkpoints.store, &writer.schema, &writer.usage)?
-        {
-            writer.layers = layers;
-            writer.seed = totals.seed;
-            writer.count = totals.count;
-            writer.deficits = totals.deficits.into_iter().collect();
-            writer.mark = mark;
+    /// The shard with so many key `groups` of the view at `site`. It is empty unless it is restored from `stored`, which has the
+    /// watermark `mark`.
+    pub fn open(site: Site, groups: usize, stored: Option<StoredView>, mark: Watermark) -> Result<Self> {
+        let mut writer = ViewWriter::new(site, groups, stored);
+        if let Some((stored, checkpoints)) = writer.stored.as_mut().zip(writer.site.local.mode.restores_from()) {
+            for (totals, layers) in stored.open(&checkpoints.store, &writer.schema, &writer.usage)? {
+                writer.layers.extend(layers);
+                // One process has written all shards, so they have the same seed.
+                writer.seed = totals.seed;
+                writer.count += totals.count;
+                writer.deficits.extend(totals.deficits);
+                writer.mark = mark;
+            }
         }
         Ok(writer)
     }
 
-    /// The view's part of a checkpoint, after the end of its epoch.
+    /// The shard's part of a checkpoint, after the end of its epoch.
     pub fn checkpoint(&mut self) -> Result<StepDelta> {
         let mut spilled = None;
         if let Some(stored) = self.stored.as_mut().filter(|stored| stored.is_wanted(&self.site.local)) {
@@ -114,7 +95,7 @@ impl ViewWriter {
         Ok(StepDelta { step: self.site.id, mark: self.mark, sections: Vec::new(), spilled })
     }
 
-    fn new(site: Site) -> Self {
+    fn new(site: Site, groups: usize, stored: Option<StoredView>) -> Self {
         let steps = &site.local.plan.steps;
         let changelog = &steps.properties(steps[site.id].inputs[0].from).changelog;
         let only_appends =
@@ -122,17 +103,17 @@ impl ViewWriter {
         ViewWriter {
             schema: with_weight(&steps[site.id].schema),
             usage: Usage::new(&site.local.budget, &site.counters),
+            shards: (KEY_GROUPS / groups.max(1)) as u64,
             layers: Vec::new(),
             count: 0,
             deficits: BTreeMap::new(),
             pending: Changes::default(),
             unpublished: None,
-            consolidated_size: 0,
             mark: Watermark::NONE,
             expects_retractions: changelog.retracts && !only_appends,
             has_spilled: false,
             seed: *SEED,
-            stored: None,
+            stored,
             site,
         }
     }
@@ -157,23 +138,15 @@ impl ViewWriter {
         self.flush()
     }
 
-    /// Called after an epoch that is not published. Over many of them, changes must not pile up if they cancel out.
-    pub fn withhold(&mut self) -> Result<()> {
-        if let Some(changes) = self.unpublished.as_mut().filter(|changes| changes.size > 2 * self.consolidated_size) {
-            let net = changes.take_consolidated(&self.schema)?;
-            changes.push(net);
-            self.consolidated_size = changes.size;
-        }
-        Ok(())
+    /// Leaves the changes out of the next update, because nobody can have subscribed to them.
+    pub fn discard_changes(&mut self) {
+        self.unpublished = None;
     }
 
     /// The effect of the epochs that have ended since the last call.
-    pub fn take_update(&mut self, lacks_table: bool) -> ViewUpdate {
-        let rows = ViewRows::new(&self.site.local.plan.steps[self.site.id].schema, &self.layers, self.count as usize);
-        self.site.counters.set_view_rows(rows.count());
-        self.consolidated_size = 0;
-        let changes = self.unpublished.replace(Changes::default()).map(|changes| changes.batches);
-        ViewUpdate { rows, changes, mark: self.mark, lacks_table }
+    pub fn take_update(&mut self) -> ShardUpdate {
+        let changes = self.unpublished.replace(Changes::default());
+        ShardUpdate { layers: self.layers.clone(), count: self.count as usize, changes, mark: self.mark }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -183,8 +156,9 @@ impl ViewWriter {
             if let Some(unpublished) = &mut self.unpublished {
                 unpublished.push(changes);
             }
-            let size_max = self.usage.budget.bytes().unwrap_or(u64::MAX) / UPDATES_IN_BUDGET;
-            self.unpublished.take_if(|changes| changes.size as u64 > size_max);
+            // The hash does not divide the changes exactly, so a shard may have twice its part of the view's limit.
+            let size_max = Changes::size_max(&self.usage.budget) / self.shards.div_ceil(2) as usize;
+            self.unpublished.take_if(|changes| changes.size > size_max);
         }
         self.merge_layers()?;
         self.spill_layers()
@@ -236,7 +210,7 @@ impl ViewWriter {
 
     fn layer_size_max(&self) -> usize {
         let budget = self.usage.budget.bytes().unwrap_or(u64::MAX);
-        (budget / LAYERS_IN_BUDGET).clamp(LAYER_BYTES_MIN, LAYER_BYTES_MAX) as usize
+        (budget / LAYERS_IN_BUDGET.max(MERGES_IN_BUDGET * self.shards)).clamp(LAYER_BYTES_MIN, LAYER_BYTES_MAX) as usize
     }
 
     /// Does at most one merge and one rewrite. That keeps up with one portion of changes, and spreads the work over many epochs if all

@@ -5,7 +5,9 @@
 
 use super::io_thread::Offload;
 use super::throttle::Throttle;
+use arrow::array::AsArray;
 use highwater_connector::options::bytes;
+use highwater_core::batch::{Batch, bytes_of};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::Settings;
@@ -224,6 +226,12 @@ impl Budget {
     pub fn portion(&self, total: u64, most: u64) -> u64 {
         self.of_worker().max(total / 3).clamp(1, most)
     }
+}
+
+/// The size of `rows` in bytes, with the text that their string views point to.
+pub(crate) fn bytes_with_strings(rows: &Batch) -> usize {
+    let strings = rows.columns().iter().filter_map(|column| column.as_string_view_opt());
+    bytes_of([rows]) + strings.map(|column| column.total_buffer_bytes_used()).sum::<usize>()
 }
 
 /// A memory pool with a soft limit, shared by several consumers.

@@ -1,4 +1,4 @@
-//! Compares the stored rows of views with a model, through retractions, merges, spills and a restart.
+//! Compares the stored rows of views with a model, through retractions, merges, spills and restarts on other numbers of workers.
 
 use super::{Ends, Paced, numbers};
 use crate::support::pipeline::for_seeds;
@@ -112,6 +112,7 @@ fn gauge(running: &Running, metric: &str) -> f64 {
 
 fn check_views(state_memory: &str, spills: bool, rng: &mut StdRng) {
     let amounts = random_amounts(rng);
+    let workers = [[1, 2, 1], [3, 2, 4], [4, 3, 1], [2, 3, 3]][rng.random_range(0..4)];
     let keys: ArrayRef = Arc::new(Int64Array::from_iter_values((0..amounts.len()).map(|row| (row % KEYS) as i64)));
     let rows = RecordBatch::try_from_iter([("k", keys), ("amount", Arc::new(Int64Array::from(amounts.clone())) as _)])
         .unwrap();
@@ -140,13 +141,15 @@ fn check_views(state_memory: &str, spills: bool, rng: &mut StdRng) {
         check_queries(&views, &amounts, epoch, rng);
     };
 
-    let (running, crash) = start(1);
-    (0..4).for_each(|epoch| advance(&running, epoch));
-    drop(crash);
-    running.wait().1.unwrap_err();
+    for (workers, epochs) in [(workers[0], 0..4), (workers[1], 4..8)] {
+        let (running, crash) = start(workers);
+        epochs.for_each(|epoch| advance(&running, epoch));
+        drop(crash);
+        running.wait().1.unwrap_err();
+    }
 
-    let (running, _ends) = start(2);
-    (4..EPOCHS - 1).for_each(|epoch| advance(&running, epoch));
+    let (running, _ends) = start(workers[2]);
+    (8..EPOCHS - 1).for_each(|epoch| advance(&running, epoch));
     let [whole, in_batches] = [(); 2].map(|()| running.views().subscribe("SELECT k, total FROM totals").unwrap());
     advance(&running, EPOCHS - 1);
     // the view is empty, but the subscribers still hold their snapshots
@@ -166,6 +169,26 @@ fn views_in_memory_match_a_model() {
 #[test]
 fn spilled_views_match_a_model() {
     for_seeds(6, |rng| check_views(["0", "2 MiB"][rng.random_range(0..2)], true, rng));
+}
+
+#[test]
+fn each_worker_of_process_0_maintains_a_share_of_a_view() {
+    let text = "SET 'tick' = '500 rows';
+        CREATE TABLE g (id BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '9000', 'fields.id.kind' = 'sequence');
+        CREATE MATERIALIZED VIEW sums AS SELECT id % 3000 AS k, sum(id) AS total FROM g GROUP BY id % 3000;";
+    let plan = sql::plan(Text { name: "sums.sql", sql: text }, &[], &Builtin::default()).unwrap();
+    let running = runtime::start(plan, Workers::Threads(3), None, Arc::new(SystemClock::default())).unwrap();
+    wait_for(|| running.finished().then_some(()));
+    let exposition = running.metrics().exposition().unwrap();
+    let lines = exposition.lines().filter(|line| line.starts_with("highwater_view_held_bytes"));
+    let held = Vec::from_iter(lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()));
+    assert!(held.len() == 3 && held.iter().all(|bytes| *bytes > held.iter().sum::<f64>() / 6.0), "{held:?}");
+    let expected = Vec::from_iter((0..3000).map(|k| vec![k, 3 * k + 9000]));
+    assert!(numbers(&running.views().query("SELECT k, total FROM sums ORDER BY k").unwrap()) == expected);
+
+    let wrong = "\\wait\n\\format json\nSELECT count(*) AS n, sum(abs(total - 3 * k - 9000)) AS off FROM sums;\n";
+    let (code, answer, errors) = super::script(text, &["--processes", "2", "--workers", "2"], wrong);
+    assert_eq!((code, answer.trim()), (0, r#"{"n":3000,"off":0}"#), "{errors}");
 }
 
 #[test]
