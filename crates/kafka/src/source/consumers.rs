@@ -10,6 +10,7 @@ use crate::client::not_created;
 use crate::config::Connection;
 use crate::consume::{Queue, waiting_events};
 use crate::offsets::READER_SETTINGS;
+use crate::shared::workers_per_client;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use rdkafka::ClientConfig;
@@ -51,6 +52,8 @@ pub(super) fn open(role: Role, connection: &Connection, context: &Context) -> Re
     // librdkafka looks at a full queue again after the backoff, which must be shorter than it takes to read a buffer
     let (backoff_ms, queue_kib, queue_records, response_bytes) = match role {
         Role::Live { .. } => ("10", "1024", "5000", "524288"),
+        // with many workers, long queues together would be far larger than the caches, and each of their pages a fault
+        Role::NarrowBacklog if workers_per_client(context.workers) > 1 => ("2", "512", "2500", "4194304"),
         Role::NarrowBacklog => ("5", "4096", "25000", "4194304"),
         // librdkafka's own entries in a queue count as records
         Role::WideBacklog => ("2", "64", "16", "2097152"),
