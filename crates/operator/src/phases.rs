@@ -7,12 +7,13 @@
 mod distinct;
 mod leaders;
 mod load;
+mod log;
 mod protocol;
 mod replicas;
 mod second;
 
 pub use load::Load;
-pub use protocol::{Channel, Channels, Divided, Phases, Spread, StoredPhases};
+pub use protocol::{Channel, Channels, Divided, Phases, Restored, Shares, Spread, StoredPhases};
 
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, FirstPhase, Plan, StepId};
@@ -24,6 +25,7 @@ pub fn phases_of(plan: &Arc<Plan>, id: StepId, phase: FirstPhase, workers: usize
         (FirstPhase::Leaders(columns), Action::Reduce(spec)) => {
             Box::new(leaders::Leaders::new(plan, id, spec, columns))
         }
+        (FirstPhase::Consolidation, Action::CollectionInput(_)) => Box::new(log::LoggedChanges::new(&plan.steps[id])),
         (FirstPhase::DistinctValues, Action::Aggregate(spec)) => {
             Box::new(distinct::DistinctValues::new(&plan.steps[id], spec, workers)?)
         }

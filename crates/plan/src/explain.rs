@@ -52,6 +52,8 @@ impl Plan {
         let condition = if has_key { " while it has few keys" } else { "" };
         Some(match self.first_phase(id)? {
             FirstPhase::Leaders(_) => format!("has two phases{condition}: each worker first ranks a share of the rows"),
+            // The note on its ranking stands for both.
+            FirstPhase::Consolidation => return None,
             FirstPhase::DistinctValues => {
                 format!("has two phases{condition}: each worker first counts a share of the distinct values")
             }

@@ -24,6 +24,9 @@ fn rankings() -> Vec<String> {
     vec![
         format!("SELECT * FROM {TOTALS} ORDER BY c DESC, latest LIMIT 4 OFFSET 2"),
         format!("SELECT c FROM {TOTALS} ORDER BY c DESC LIMIT 5"),
+        // The input of these is no projection of the aggregate's state, so checkpoints store it.
+        format!("SELECT k, c * k AS score FROM {TOTALS} WHERE c % 3 > 0 ORDER BY score LIMIT 5"),
+        format!("SELECT k, c FROM {TOTALS} WHERE c % 3 > 0 QUALIFY row_number() OVER (PARTITION BY k ORDER BY c) = 1"),
         "SELECT id, n FROM newest ORDER BY n LIMIT 3".to_owned(),
         ranked("row_number()", "PARTITION BY k > 0 ORDER BY latest DESC"),
         ranked("row_number()", "PARTITION BY k ORDER BY c DESC"),

@@ -4,7 +4,7 @@
 //! every group and computes all other aggregates. The sets of a group are disjoint, so the second phase adds up their sizes when the
 //! window closes.
 
-use super::protocol::{Channel, Channels, Divided, Phases, Spread, StoredPhases};
+use super::protocol::{Channel, Channels, Divided, Phases, Restored, Shares, Spread, StoredPhases};
 use super::second::{Counts, ForeignState, SecondPhase};
 use crate::aggregate::cumulate::{self, CumulateAggregate};
 use crate::aggregate::grouped_accumulators::GroupedAccumulators;
@@ -98,6 +98,25 @@ impl DistinctValues {
         }
     }
 
+    fn second_operator(&self) -> Result<SecondPhase> {
+        // The query need not select the window or the keys, so the operator adds them to its results.
+        let output = self.spec.output.iter().copied().chain(self.group_outputs()).collect();
+        let group = &self.partials.fields()[..self.group_width()];
+        let fields: Fields = self.output.fields().iter().chain(group).cloned().collect();
+        let operator =
+            self.operator(Aggregation { output, ..Aggregation::clone(&self.spec) }, Arc::new(Schema::new(fields)));
+
+        let count_of = |column: &OutputColumn| self.calls.iter().position(|call| *column == OutputColumn::Call(*call));
+        let columns = self.spec.output.iter().map(count_of).collect();
+        let state = ForeignState::Sets {
+            table: self.table_name(),
+            keys: self.spec.partial_keys(),
+            cumulating: self.cumulating,
+            counts: Box::new(Counts::new(Arc::new(Schema::new(group.to_vec())), Arc::clone(&self.output), columns)?),
+        };
+        Ok(SecondPhase::new(operator, Arc::clone(&self.partials), state))
+    }
+
     /// The state in partial `column` of a group without rows, repeated.
     fn empty_state(&self, column: usize, rows: usize) -> Result<ArrayRef> {
         let state = &self.empty_states[column - self.group_width()];
@@ -125,7 +144,7 @@ impl DistinctValues {
     }
 
     /// The share of each worker in `partials`, and these with empty lists.
-    fn split(&self, partials: &Batch) -> Result<(Vec<(usize, Batch)>, Batch)> {
+    fn split(&self, partials: &Batch) -> Result<(Shares, Batch)> {
         let rows = partials.num_rows();
         let mut rest = partials.columns().to_vec();
         let mut lists = Vec::new();
@@ -226,33 +245,15 @@ impl Phases for DistinctValues {
 }
 
 impl StoredPhases for DistinctValues {
-    fn second_operator(&self) -> Result<Box<dyn MultiInputOperator>> {
-        // The query need not select the window or the keys, so the operator adds them to its results.
-        let output = self.spec.output.iter().copied().chain(self.group_outputs()).collect();
-        let group = &self.partials.fields()[..self.group_width()];
-        let fields: Fields = self.output.fields().iter().chain(group).cloned().collect();
-        let operator =
-            self.operator(Aggregation { output, ..Aggregation::clone(&self.spec) }, Arc::new(Schema::new(fields)));
-
-        let count_of = |column: &OutputColumn| self.calls.iter().position(|call| *column == OutputColumn::Call(*call));
-        let columns = self.spec.output.iter().map(count_of).collect();
-        let state = ForeignState::Sets {
-            table: self.table_name(),
-            keys: self.spec.partial_keys(),
-            cumulating: self.cumulating,
-            counts: Box::new(Counts::new(Arc::new(Schema::new(group.to_vec())), Arc::clone(&self.output), columns)?),
-        };
-        Ok(Box::new(SecondPhase::new(operator, Arc::clone(&self.partials), state)))
-    }
-
-    fn divide_restored(&self, mut snapshot: Delta) -> Result<(Delta, Vec<(usize, Batch)>)> {
+    fn second_phase(&self, mut restored: Restored) -> Result<(Box<dyn MultiInputOperator>, Shares)> {
+        let mut snapshot = restored.operator.snapshot()?;
         let mut all_shares = Vec::new();
         for table in &mut snapshot {
             let (shares, rest) = self.split(&table.rows)?;
             all_shares.extend(shares);
             table.rows = rest;
         }
-        Ok((snapshot, all_shares))
+        Ok((restored.replace(self.second_operator()?, snapshot)?, all_shares))
     }
 
     fn restore_first(&self, first: &mut dyn MultiInputOperator, shares: Vec<Batch>, mark: Watermark) -> Result<()> {

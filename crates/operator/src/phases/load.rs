@@ -48,6 +48,7 @@ impl Load {
         };
         Load(match (phase, &step.action) {
             (FirstPhase::Leaders(_), Action::Reduce(spec)) => of_keys(spec.keys.clone(), PARTITIONS_MAX),
+            (FirstPhase::Consolidation, _) => of_keys(step.inputs[0].route.key().to_vec(), PARTITIONS_MAX),
             (FirstPhase::DistinctValues, Action::Aggregate(spec)) => of_keys(spec.partial_keys(), KEYS_MAX),
             (FirstPhase::Broadcast, _) if !step.has_broadcast_hint => Measure::Versions(0),
             _ => Measure::Unlimited,

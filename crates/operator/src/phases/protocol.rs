@@ -8,7 +8,10 @@ use highwater_core::time::Watermark;
 use highwater_plan::Route;
 use highwater_plan::operator::{MultiInputOperator, Output};
 
-/// The division of a step's work. The first phase has an input for each input of the step, and a last one for restored state.
+/// Batches for the first phase, each with the worker that gets it.
+pub type Shares = Vec<(usize, Batch)>;
+
+/// The division of a step's work. The first phase has an input for each input of the step, and a further one if it takes restored state.
 pub trait Phases {
     /// The columns of each input of the first phase, and the way in which its rows get there.
     fn inputs(&self) -> Vec<(SchemaRef, Spread)>;
@@ -40,17 +43,43 @@ pub trait Phases {
 
 /// The further parts of a step whose state is in checkpoints.
 pub trait StoredPhases {
-    /// The operator of the second phase, without state. After the step's inputs it has one for each [`Channel`] from `Unsaved` to `Counts`.
-    fn second_operator(&self) -> Result<Box<dyn MultiInputOperator>>;
-
-    /// Divides the `snapshot` of a restored step into the state of the second phase, and the shares of each worker's first phase.
-    fn divide_restored(&self, snapshot: Delta) -> Result<(Delta, Vec<(usize, Batch)>)>;
+    /// Makes the second phase of the `restored` operator, and returns it with the shares of each worker's first phase. After the step's
+    /// inputs it has one for each [`Channel`] from `Unsaved` to `Counts`.
+    fn second_phase(&self, restored: Restored) -> Result<(Box<dyn MultiInputOperator>, Shares)>;
 
     /// Gives the first phase's operator its `shares` of the restored state, whose watermark is `mark`.
     fn restore_first(&self, first: &mut dyn MultiInputOperator, shares: Vec<Batch>, mark: Watermark) -> Result<()>;
 
     /// Sends the changes of the first phase's state since the last call.
     fn send_unsaved(&self, first: &mut dyn MultiInputOperator, out: &mut Channels) -> Result<()>;
+}
+
+/// A step's operator before its first epoch.
+pub struct Restored {
+    /// The operator, with its restored state.
+    pub operator: Box<dyn MultiInputOperator>,
+    /// True if checkpoints take its deltas.
+    pub is_tracked: bool,
+    /// Its watermark.
+    pub mark: Watermark,
+}
+
+impl Restored {
+    /// Frees the operator, and returns `successor` with this `state`.
+    pub(super) fn replace(
+        self,
+        successor: impl MultiInputOperator + 'static,
+        state: Delta,
+    ) -> Result<Box<dyn MultiInputOperator>> {
+        drop(self.operator);
+        let mut successor = Box::new(successor);
+        if self.is_tracked {
+            successor.track();
+        }
+        successor.restore(state)?;
+        successor.restored(self.mark)?;
+        Ok(successor)
+    }
 }
 
 /// The way in which rows reach the first phase.
@@ -64,7 +93,7 @@ pub enum Spread {
 /// A batch of a step's input, divided between the phases.
 pub struct Divided {
     /// The parts for the first phase, each with its worker if the input is [`Spread::Addressed`].
-    pub shares: Vec<(usize, Batch)>,
+    pub shares: Shares,
     /// The part that goes straight to the second phase.
     pub rest: Option<Batch>,
 }
@@ -76,7 +105,7 @@ pub enum Channel {
     Rows,
     /// State for the next delta of the second phase, which does not otherwise use it.
     Unsaved,
-    /// State with which the second phase continues. Deltas have it already, or get it as `Unsaved`.
+    /// State or rows with which the second phase continues. Deltas have them already, or get them as `Unsaved`.
     Recalled,
     /// The numbers of distinct values in the windows that close.
     Counts,

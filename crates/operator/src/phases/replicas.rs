@@ -3,7 +3,7 @@
 //! The second phase gets the versions of its own keys, too, and stores them. So a checkpoint has each version once, and takes only the
 //! waiting rows from the first phase. After a restore those wait in the second phase.
 
-use super::protocol::{Channel, Channels, Divided, Phases, Spread, StoredPhases};
+use super::protocol::{Channel, Channels, Divided, Phases, Restored, Shares, Spread, StoredPhases};
 use super::second::{ForeignState, SecondPhase};
 use crate::construction::{edge_schema, operator_of};
 use crate::join::as_of::{VERSIONS, WAITING, with_deleted_at};
@@ -32,7 +32,7 @@ impl Replicas {
         edge_schema(&self.plan, self.plan.steps[self.id].inputs[port].from)
     }
 
-    fn copies(&self, versions: &Batch) -> Vec<(usize, Batch)> {
+    fn copies(&self, versions: &Batch) -> Shares {
         (0..self.workers).map(|worker| (worker, versions.clone())).collect()
     }
 }
@@ -99,15 +99,13 @@ impl Phases for Replicas {
 }
 
 impl StoredPhases for Replicas {
-    fn second_operator(&self) -> Result<Box<dyn MultiInputOperator>> {
-        let state = ForeignState::WaitingRows(self.route().key().to_vec());
-        Ok(Box::new(SecondPhase::new(self.first_operator()?, self.input(0), state)))
-    }
-
-    fn divide_restored(&self, snapshot: Delta) -> Result<(Delta, Vec<(usize, Batch)>)> {
+    fn second_phase(&self, mut restored: Restored) -> Result<(Box<dyn MultiInputOperator>, Shares)> {
+        let snapshot = restored.operator.snapshot()?;
         let versions = snapshot.iter().filter(|table| table.name == VERSIONS);
         let shares = versions.flat_map(|table| self.copies(&table.rows)).collect();
-        Ok((snapshot, shares))
+        let state = ForeignState::WaitingRows(self.route().key().to_vec());
+        let second = SecondPhase::new(self.first_operator()?, self.input(0), state);
+        Ok((restored.replace(second, snapshot)?, shares))
     }
 
     fn restore_first(&self, first: &mut dyn MultiInputOperator, shares: Vec<Batch>, mark: Watermark) -> Result<()> {

@@ -1,6 +1,7 @@
 //! The second phase of a step with stored state: the step's own operator, with further inputs for what the first phase sends.
 
 use crate::aggregate::panes::event_times;
+use crate::changes::changelog;
 use crate::join::as_of::WAITING;
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
@@ -15,6 +16,8 @@ use std::sync::Arc;
 
 /// The kind of state that the first phase holds for the step.
 pub(super) enum ForeignState {
+    /// The changes that enter a collection, with these key columns.
+    Changes(Vec<usize>),
     /// The waiting rows of a temporal join, with these key columns.
     WaitingRows(Vec<usize>),
     /// The sets of an aggregate in windows, as partial results in `table`.
@@ -40,6 +43,7 @@ impl SecondPhase {
     /// The first phase's state in `batches`, as the step's operator would have stored it.
     fn table(&self, batches: &[Batch]) -> Result<Option<Table>> {
         match &self.state {
+            ForeignState::Changes(keys) => Table::of_batches(changelog::TABLE, &self.schema, batches, keys.clone()),
             ForeignState::WaitingRows(keys) => Table::of_batches(WAITING, &self.schema, batches, keys.clone()),
             ForeignState::Sets { table, keys, cumulating, .. } => {
                 let Some(table) = Table::of_batches(table, &self.schema, batches, keys.clone())? else {
@@ -55,19 +59,20 @@ impl SecondPhase {
         }
     }
 
-    fn take_back(&mut self, recalled: Batch) -> Result<()> {
-        self.inner.restore(self.table(&[recalled])?.into_iter().collect())?;
-        match self.state {
-            // Ending a restore would drop the rows of this epoch that are on time only by the join's grace.
-            ForeignState::WaitingRows(_) => Ok(()),
-            ForeignState::Sets { .. } => self.inner.restored(self.mark),
+    fn take_back(&mut self, recalled: Batch, out: &mut Output) -> Result<()> {
+        if matches!(self.state, ForeignState::Changes(_)) {
+            out.push(recalled);
+            return Ok(());
         }
+        self.inner.restore(self.table(&[recalled])?.into_iter().collect())?;
+        // In a join, the end of a restore would drop the rows of this epoch that are on time only by its grace.
+        if matches!(self.state, ForeignState::Sets { .. }) { self.inner.restored(self.mark) } else { Ok(()) }
     }
 
     fn emit(&mut self, mut results: Output, out: &mut Output) -> Result<()> {
         for rows in results.drain() {
             out.push(match &mut self.state {
-                ForeignState::WaitingRows(_) => rows,
+                ForeignState::Changes(_) | ForeignState::WaitingRows(_) => rows,
                 ForeignState::Sets { counts, .. } => counts.add_to(&rows)?,
             });
         }
@@ -79,15 +84,15 @@ impl MultiInputOperator for SecondPhase {
     fn on_batch(&mut self, port: usize, batch: Batch, out: &mut Output) -> Result<()> {
         let own_inputs = if matches!(self.state, ForeignState::WaitingRows(_)) { 2 } else { 1 };
         match (port.checked_sub(own_inputs), &mut self.state) {
-            // Neither operator has results before the end of an epoch.
+            // The aggregate, whose results are not complete, has none before the end of an epoch.
             (None, _) => self.inner.on_batch(port, batch, out),
             (Some(0), _) => {
                 self.unsaved.push(batch);
                 Ok(())
             }
-            (Some(1), _) => self.take_back(batch),
+            (Some(1), _) => self.take_back(batch, out),
             (Some(_), ForeignState::Sets { counts, .. }) => counts.collect(&batch),
-            (Some(_), ForeignState::WaitingRows(_)) => Err(Error::internal("a join has got counts")),
+            (Some(_), _) => Err(Error::internal("a step without sets has got counts")),
         }
     }
 
@@ -132,9 +137,18 @@ impl MultiInputOperator for SecondPhase {
         self.inner.restored(mark)
     }
 
+    fn replay_restored(&mut self, out: &mut Output) -> Result<()> {
+        self.inner.replay_restored(out)
+    }
+
     /// The state is complete only after the first phase has been recalled.
     fn snapshot(&mut self) -> Result<Delta> {
-        self.inner.snapshot()
+        let mut snapshot = self.inner.snapshot()?;
+        // The other operators have taken the recalled state in, whether a delta had it or not.
+        if matches!(self.state, ForeignState::Changes(_)) {
+            snapshot.extend(self.table(&self.unsaved)?);
+        }
+        Ok(snapshot)
     }
 
     fn state_bytes(&self) -> usize {

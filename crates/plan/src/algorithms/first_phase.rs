@@ -6,7 +6,10 @@
 use super::{AggregateAlgorithm, ReduceAlgorithm};
 use crate::copies::readers;
 use crate::expr::AggregateCall;
-use crate::{Action, Aggregation, Emit, JoinStep, Plan, ReduceStep, Route, StepId, stateless_inputs, upstream};
+use crate::{
+    Action, Aggregation, CollectionInputStep, Emit, JoinStep, Plan, ReduceStep, Route, StepId, stateless_inputs,
+    upstream,
+};
 
 /// Each worker compares so many rows of a partition in every epoch. With more, a first phase would repeat most of the step's work.
 const LEADERS_MAX: u64 = 1000;
@@ -16,6 +19,8 @@ const LEADERS_MAX: u64 = 1000;
 pub enum FirstPhase {
     /// Each worker ranks the rows that it owns by these columns, and the step ranks their first rows.
     Leaders(Vec<usize>),
+    /// Each worker consolidates its changes for the next checkpoint, and the step that keeps the input of a ranking stores them.
+    Consolidation,
     /// Each worker counts the distinct values that it owns, and the step adds the counts up.
     DistinctValues,
     /// Each worker has a copy of a temporal join's versions, and joins the rows that it has read.
@@ -29,6 +34,10 @@ impl Plan {
         match &step.action {
             _ if step.forgets() || self.is_in_recursion(id) => None,
             Action::Reduce(spec) => self.spread_of_ranking(id, spec).map(FirstPhase::Leaders),
+            Action::CollectionInput(spec) if *spec == CollectionInputStep::default() => {
+                let has_leaders = |(reader, _)| matches!(self.first_phase(reader), Some(FirstPhase::Leaders(_)));
+                readers(self, id).any(has_leaders).then_some(FirstPhase::Consolidation)
+            }
             Action::Aggregate(spec) => self.counts_distinct_in_windows(id, spec).then_some(FirstPhase::DistinctValues),
             Action::Join(spec) if step.is_temporal_join() && !step.joins_changes_with_versions() => {
                 (step.has_broadcast_hint || self.may_broadcast(id, spec)).then_some(FirstPhase::Broadcast)

@@ -139,7 +139,11 @@ impl<'scope> Dataflow<'scope, '_> {
         let site = Site { input: Arc::clone(&schemas[0]), ..self.site(id) };
         let replayed = (!self.indexes.unreplayed.contains(&id)).then(|| self.uncounted_site(id));
         let rows = match replayed.and_then(|site| read_projected_rows(self.scope, site)) {
-            Some(restored) => vec![self.scope.concatenate([restored].into_iter().chain(rows))],
+            Some(restored) => {
+                let mut rows = rows.into_iter();
+                let first = self.scope.concatenate([restored].into_iter().chain(rows.next()));
+                [first].into_iter().chain(rows).collect()
+            }
             None => rows,
         };
         let of_first_phase = std::iter::repeat_n(&Route::Forward, schemas.len() - state.borrow().planned_inputs);

@@ -26,9 +26,9 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_operator::phases::Load;
 use highwater_operator::spilling::Scheme;
-use highwater_plan::StepId;
 use highwater_plan::operator::{MultiInputOperator, Output};
 use highwater_plan::state::Access;
+use highwater_plan::{FirstPhase, StepId};
 use highwater_start::custom_state::check_first_delta;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -118,6 +118,7 @@ impl OperatorState {
         let scheme = Scheme::of(&local.plan, id, &inputs, local.worker, local.context.workers);
         let workers = local.context.workers;
         let phase = (workers > 1).then(|| local.plan.first_phase(id)).flatten();
+        let phase = phase.filter(|phase| tracked || *phase != FirstPhase::Consolidation);
         OperatorState {
             planned_inputs: inputs.len(),
             inputs,

@@ -157,8 +157,9 @@ impl FirstPhaseStep {
         let mut shares = self.take_shares(input.items)?;
 
         let mark = self.operator_mark(self.watermarks.current());
+        let restored = shares.split_off(self.site.local.plan.steps[self.site.id].inputs.len()).pop();
         if let Some(stored) = phases.stored()
-            && let Some(restored) = shares.pop().filter(|restored| !restored.is_empty())
+            && let Some(restored) = restored.filter(|restored| !restored.is_empty())
             && let Some(held) = &mut self.held
         {
             stored.restore_first(held.operator.as_mut(), restored, mark)?;

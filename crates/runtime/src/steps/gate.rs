@@ -13,7 +13,7 @@ use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use highwater_core::batch::{Batch, batch_of, with_types};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
-use highwater_operator::phases::{Divided, Load, Phases, Spread};
+use highwater_operator::phases::{Divided, Load, Phases, Shares, Spread};
 use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::Stream;
@@ -31,7 +31,7 @@ pub struct Gate {
     pub load: Load,
     pub recall: Rc<Recall>,
     /// The shares of the restored state, each with its worker.
-    pub restored: Vec<(usize, Batch)>,
+    pub restored: Shares,
 }
 
 /// The outputs of a gate.
@@ -50,7 +50,7 @@ pub fn with_address(schema: &Schema) -> SchemaRef {
 }
 
 /// The packets of `shares`, with the columns of `addressed` if their input has addresses.
-fn packets(shares: Vec<(usize, Batch)>, addressed: Option<&SchemaRef>) -> Result<Vec<Packet>> {
+fn packets(shares: Shares, addressed: Option<&SchemaRef>) -> Result<Vec<Packet>> {
     let packet = |(worker, rows): (usize, Batch)| {
         let Some(schema) = addressed else { return Ok(Packet::Rows(rows)) };
         let mut columns = with_types(rows.columns(), schema)?;

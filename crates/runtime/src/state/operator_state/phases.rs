@@ -5,10 +5,9 @@
 
 use super::{OperatorState, Place};
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Watermark};
-use highwater_operator::phases::{Load, StoredPhases};
+use highwater_operator::phases::{Load, Restored, Shares, StoredPhases};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -41,15 +40,13 @@ impl OperatorState {
     }
 
     /// Replaces the restored operator, whose watermark is `mark`, by a second phase. Returns the shares of each worker's first phase.
-    pub fn share_restored(&mut self, phases: &dyn StoredPhases, mark: Watermark) -> Result<Vec<(usize, Batch)>> {
-        let snapshot = self.operator().snapshot()?;
-        self.place = Place::Memory(phases.second_operator()?);
-        let (own, shares) = phases.divide_restored(snapshot)?;
-        if self.tracked {
-            self.operator().track();
-        }
-        self.operator().restore(own)?;
-        self.operator().restored(mark)?;
+    pub fn share_restored(&mut self, phases: &dyn StoredPhases, mark: Watermark) -> Result<Shares> {
+        let empty = Place::Memory(self.new_operator()?);
+        let Place::Memory(operator) = std::mem::replace(&mut self.place, empty) else {
+            return Err(Error::internal("a state that is not in memory cannot be shared"));
+        };
+        let (second, shares) = phases.second_phase(Restored { operator, is_tracked: self.tracked, mark })?;
+        self.place = Place::Memory(second);
         self.settle();
         Ok(shares)
     }
