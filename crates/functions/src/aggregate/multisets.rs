@@ -3,6 +3,10 @@
 //! The state of a group is a multiset: its distinct values in order, and how often each is there. So results do not depend on the order of
 //! rows, and a row can be taken out of a frame again.
 
+mod flat;
+mod runs;
+mod trees;
+
 use crate::nested::maps::map_of;
 use crate::rowwise::type_mismatch;
 use arrow::array::{
@@ -12,18 +16,18 @@ use arrow::array::{
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{cast, take};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, Schema};
-use arrow::row::{RowConverter, SortField};
-use datafusion_common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
+use datafusion_common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::utils::format_state_name;
 use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, DocSection, Documentation, EmitTo, GroupsAccumulator, Signature,
     Volatility,
 };
+use flat::Flat;
+use runs::Runs;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use trees::Trees;
 
 /// All functions of this module. They are the same in both dialects.
 pub(crate) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
@@ -76,9 +80,8 @@ impl OfMultiset {
         let element = call.expr_fields[0].data_type().clone();
         Ok(Multisets {
             kind: self.kind,
-            converter: RowConverter::new(vec![SortField::new(element)])?,
-            groups: Vec::new(),
-            bytes: 0,
+            storage: Storage::new(element)?,
+            groups: 0,
             distinct: call.is_distinct,
             shares,
             descending: self.kind == Kind::DiscretePercentile && call.exprs.len() > 2,
@@ -185,70 +188,70 @@ impl AggregateUDFImpl for OfMultiset {
 /// The multisets of all groups.
 struct Multisets {
     kind: Kind,
-    converter: RowConverter,
-    /// The multiplicity of each value, by the value in Arrow's row format, whose order is that of the values.
-    groups: Vec<BTreeMap<Box<[u8]>, i64>>,
-    /// The size of all values in `groups`, in bytes.
-    bytes: usize,
+    storage: Storage,
+    groups: usize,
     distinct: bool,
     shares: Vec<f64>,
     descending: bool,
     given: DataType,
 }
 
-/// Multisets of several groups, one after the other.
-struct Flat {
-    values: ArrayRef,
-    counts: Vec<i64>,
-    /// The end of each group in `values`, after a first 0.
-    ends: OffsetBuffer<i32>,
+/// The form of the multisets that suits the type of their values.
+enum Storage {
+    Runs(Runs),
+    Trees(Trees),
+}
+
+impl Storage {
+    fn new(element: DataType) -> Result<Self> {
+        Runs::new(&element).map_or_else(|| Trees::new(element).map(Storage::Trees), |runs| Ok(Storage::Runs(runs)))
+    }
 }
 
 impl Multisets {
-    /// Adds `count(row)` times the value of each row to its group.
-    fn add(&mut self, values: &ArrayRef, groups: &[usize], count: impl Fn(usize) -> i64) -> Result<()> {
-        let rows = self.converter.convert_columns(&[Arc::clone(values)])?;
-        for (row, group) in groups.iter().enumerate() {
-            let count = count(row);
-            if values.is_null(row) || count == 0 {
-                continue;
-            }
-            let value = rows.row(row);
-            let known = &mut self.groups[*group];
-            if let Some(present) = known.get_mut(value.as_ref()).filter(|present| **present + count != 0) {
-                *present += count;
-                continue;
-            }
-            match known.entry(value.as_ref().into()) {
-                Entry::Occupied(occupied) => {
-                    self.bytes -= occupied.key().len();
-                    occupied.remove();
-                }
-                Entry::Vacant(new) => {
-                    self.bytes += new.key().len();
-                    new.insert(count);
-                }
-            }
+    /// Applies `changes`, each of which has a group, the index of one of `values`, and the number of times that this is added.
+    fn add(&mut self, values: &ArrayRef, changes: impl Iterator<Item = (usize, usize, i64)>) -> Result<()> {
+        let nulls = values.nulls();
+        let changes =
+            changes.filter(|(_, index, count)| *count != 0 && nulls.is_none_or(|nulls| nulls.is_valid(*index)));
+        match &mut self.storage {
+            Storage::Runs(runs) => runs.add(values, changes),
+            Storage::Trees(trees) => trees.add(values, changes),
         }
-        Ok(())
+    }
+
+    fn resize(&mut self, groups: usize) {
+        self.groups = groups;
+        match &mut self.storage {
+            Storage::Runs(runs) => runs.resize(groups),
+            Storage::Trees(trees) => trees.resize(groups),
+        }
+    }
+
+    /// Reads the first `count` groups.
+    fn read(&mut self, count: usize) -> Result<Flat> {
+        let mut flat = match &mut self.storage {
+            Storage::Runs(runs) => runs.read(count)?,
+            Storage::Trees(trees) => trees.read(count)?,
+        };
+        if self.distinct {
+            flat.counts.fill(1);
+        }
+        Ok(flat)
     }
 
     fn take(&mut self, emit_to: EmitTo) -> Result<Flat> {
-        let groups = emit_to.take_needed(&mut self.groups);
-        self.bytes -= groups.iter().flat_map(BTreeMap::keys).map(|value| value.len()).sum::<usize>();
-        let mut ends = vec![0];
-        let mut length = 0;
-        for group in &groups {
-            length += group.len();
-            let end = i32::try_from(length);
-            ends.push(end.map_err(|_| exec_datafusion_err!("the groups have more than {} values", i32::MAX))?);
+        let count = match emit_to {
+            EmitTo::All => self.groups,
+            EmitTo::First(count) => count,
+        };
+        let flat = self.read(count)?;
+        self.groups -= count;
+        match &mut self.storage {
+            Storage::Runs(runs) => runs.remove(count),
+            Storage::Trees(trees) => trees.remove(count),
         }
-        let parser = self.converter.parser();
-        let rows = groups.iter().flat_map(BTreeMap::keys).map(|value| parser.parse(value));
-        let values = self.converter.convert_rows(rows)?.remove(0);
-        let counts = groups.iter().flat_map(BTreeMap::values).copied();
-        let counts = if self.distinct { counts.map(|_| 1).collect() } else { counts.collect() };
-        Ok(Flat { values, counts, ends: OffsetBuffer::new(ends.into()) })
+        Ok(flat)
     }
 
     fn results(&self, flat: Flat) -> Result<ArrayRef> {
@@ -288,39 +291,6 @@ impl Multisets {
     }
 }
 
-impl Flat {
-    /// The index of the first value of a group with which `share` of its values are reached.
-    fn index_at(&self, group: usize, share: f64, descending: bool) -> Option<i32> {
-        let mut range = self.ends[group]..self.ends[group + 1];
-        let total: i64 = range.clone().map(|at| self.counts[at as usize]).sum();
-        let mut missing = (total as f64 * share).ceil() as i64;
-        let is_reached = |at: &i32| {
-            missing -= self.counts[*at as usize];
-            missing <= 0
-        };
-        if descending { range.rfind(is_reached) } else { range.find(is_reached) }
-    }
-
-    /// The value of a group below which `share` of its values lie, between the two nearest ones if need be.
-    fn at(&self, group: usize, share: f64) -> Option<f64> {
-        let range = self.ends[group] as usize..self.ends[group + 1] as usize;
-        let values = self.values.as_primitive::<Float64Type>();
-        let total: i64 = self.counts[range.clone()].iter().sum();
-        let place = (total - 1) as f64 * share;
-        let nth = |wanted: f64| {
-            let mut before = 0;
-            let found = range.clone().find(|at| {
-                before += self.counts[*at];
-                before as f64 > wanted
-            });
-            found.map(|at| values.value(at))
-        };
-        let (low, high) = (nth(place.floor())?, nth(place.ceil())?);
-        let above = place - place.floor();
-        Some(if low == high { low } else { (1.0 - above) * low + above * high })
-    }
-}
-
 impl GroupsAccumulator for Multisets {
     fn update_batch(
         &mut self,
@@ -329,10 +299,11 @@ impl GroupsAccumulator for Multisets {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
-        self.groups.resize_with(count, BTreeMap::new);
+        self.resize(count);
         let frequencies = frequencies(arguments);
         let chosen = |row: usize| filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row));
-        self.add(&arguments[0], groups, |row| if chosen(row) { frequencies(row) } else { 0 })
+        let rows = groups.iter().enumerate().filter(|(row, _)| chosen(*row));
+        self.add(&arguments[0], rows.map(|(row, group)| (*group, row, frequencies(row))))
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
@@ -350,14 +321,19 @@ impl GroupsAccumulator for Multisets {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.groups.resize_with(count, BTreeMap::new);
+        self.resize(count);
         let (values, counts) = (states[0].as_list::<i32>(), states[1].as_list::<i32>());
-        for (row, group) in groups.iter().enumerate().filter(|(row, _)| values.is_valid(*row)) {
-            let (values, counts) = (values.value(row), counts.value(row));
-            let counts = counts.as_primitive::<Int64Type>();
-            self.add(&values, &vec![*group; values.len()], |at| counts.value(at))?;
-        }
-        Ok(())
+        // The lists may be a slice of far longer ones.
+        let offsets = values.value_offsets();
+        let first = offsets[0] as usize;
+        let elements = values.values().slice(first, offsets[values.len()] as usize - first);
+        let all_counts = counts.values().as_primitive::<Int64Type>().values();
+        let changes = |(row, group): (usize, &usize)| {
+            let (group, counts) = (*group, &all_counts[counts.value_offsets()[row] as usize..]);
+            let indices = offsets[row] as usize - first..offsets[row + 1] as usize - first;
+            indices.zip(counts).map(move |(index, count)| (group, index, *count))
+        };
+        self.add(&elements, groups.iter().enumerate().filter(|(row, _)| values.is_valid(*row)).flat_map(changes))
     }
 
     fn convert_to_state(&self, _: &[ArrayRef], _: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
@@ -365,9 +341,10 @@ impl GroupsAccumulator for Multisets {
     }
 
     fn size(&self) -> usize {
-        const ENTRY: usize = size_of::<(Box<[u8]>, i64)>();
-        let entries: usize = self.groups.iter().map(BTreeMap::len).sum();
-        self.bytes + entries * ENTRY + self.groups.capacity() * size_of::<BTreeMap<Box<[u8]>, i64>>()
+        match &self.storage {
+            Storage::Runs(runs) => runs.bytes(),
+            Storage::Trees(trees) => trees.bytes(),
+        }
     }
 }
 
@@ -399,8 +376,8 @@ impl Accumulator for SingleGroup {
 
     fn retract_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
         let frequencies = frequencies(arguments);
-        self.0.groups.resize_with(1, BTreeMap::new);
-        self.0.add(&arguments[0], &SingleGroup::groups(arguments), |row| -frequencies(row))
+        self.0.resize(1);
+        self.0.add(&arguments[0], (0..arguments[0].len()).map(|row| (0, row, -frequencies(row))))
     }
 
     fn supports_retract_batch(&self) -> bool {
@@ -413,15 +390,13 @@ impl Accumulator for SingleGroup {
 
     /// Keeps the multiset, as a frame that moves on is evaluated again and again.
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        self.0.groups.resize_with(1, BTreeMap::new);
-        let (kept, bytes) = (self.0.groups.clone(), self.0.bytes);
-        let result = GroupsAccumulator::evaluate(&mut self.0, EmitTo::All)?;
-        (self.0.groups, self.0.bytes) = (kept, bytes);
-        ScalarValue::try_from_array(&result, 0)
+        self.0.resize(1);
+        let flat = self.0.read(1)?;
+        ScalarValue::try_from_array(&self.0.results(flat)?, 0)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.0.groups.resize_with(1, BTreeMap::new);
+        self.0.resize(1);
         let state = GroupsAccumulator::state(&mut self.0, EmitTo::All)?;
         state.iter().map(|column| ScalarValue::try_from_array(column, 0)).collect()
     }
@@ -437,14 +412,12 @@ mod tests {
     use arrow::array::StringArray;
 
     fn multisets(given: DataType, element: DataType) -> Multisets {
-        let converter = RowConverter::new(vec![SortField::new(element)]).unwrap();
         let kind = if given.is_nested() { Kind::Collect } else { Kind::Percentile };
         Multisets {
             descending: false,
             kind,
-            converter,
-            groups: Vec::new(),
-            bytes: 0,
+            storage: Storage::new(element).unwrap(),
+            groups: 0,
             distinct: false,
             shares: vec![0.5],
             given,
@@ -463,7 +436,7 @@ mod tests {
                 let mut part = make();
                 part.update_batch(&[Arc::new(column)], &groups, None, 2).unwrap();
                 let state = GroupsAccumulator::state(&mut part, EmitTo::All).unwrap();
-                assert_eq!(part.bytes, 0);
+                assert_eq!(part.size(), 0);
                 whole.merge_batch(&state, &[0, 1], 2).unwrap();
             }
             GroupsAccumulator::evaluate(&mut whole, EmitTo::All).unwrap()
