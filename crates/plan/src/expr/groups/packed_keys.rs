@@ -120,7 +120,14 @@ impl PackedKeys {
         let stride = self.stride;
         let mut input = vec![0; stride * numbers.len()];
         for (column, array) in self.columns.iter_mut().zip(arrays) {
+            // A grouping set has only NULLs in the columns that it does not group by.
+            let is_all_null = array.len() > 1 && array.null_count() == array.len();
             match column {
+                Column::Dictionary { values, number } if is_all_null => {
+                    values.look_up(&[array.slice(0, 1)], &mut numbers[..1], missing)?;
+                    number.write(&mut input, stride, std::iter::repeat(numbers[0] as u64));
+                }
+                Column::Inline { null, .. } if is_all_null => null.write(&mut input, stride, std::iter::repeat(1)),
                 Column::Dictionary { values, number } => {
                     // A value that is not found sets all bits of the field, which no stored key does.
                     values.look_up(std::slice::from_ref(array), numbers, missing)?;
