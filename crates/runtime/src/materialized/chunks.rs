@@ -132,12 +132,17 @@ impl Chunks {
         columns.iter().map(|column| self.read_column(chunk, *column)).collect()
     }
 
+    /// True if a chunk has a row more than once.
+    pub fn has_copies(&self, chunk: usize) -> bool {
+        self.list[chunk].width > self.all_columns().end
+    }
+
     /// The number of copies of each row of a chunk; `None` if it is always one.
     pub fn read_copies(&self, chunk: usize) -> Result<Option<ScalarBuffer<i64>>> {
-        let weight = self.all_columns().end;
-        if self.list[chunk].width == weight {
+        if !self.has_copies(chunk) {
             return Ok(None);
         }
+        let weight = self.all_columns().end;
         Ok(Some(self.read_column(chunk, weight)?.as_primitive::<Int64Type>().values().clone()))
     }
 

@@ -1,9 +1,11 @@
 //! Reads a snapshot of a view, one chunk at a time.
 
+use super::chunks::is_half_full;
 use super::index::{Keys, Match};
 use super::layer::Layer;
+use arrow::compute::concat_batches;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, take_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::Result;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ const SEARCHED_ROWS_MAX: usize = 1 << 18;
 
 /// Some columns of a view's rows, without weights, in batches of at most [`BATCH_ROWS`] rows.
 ///
-/// A step reads one chunk or searches a few layers, so that the reader can stop soon. Its batch may be empty.
+/// A step reads up to a chunk's worth of rows or searches a few layers, so that the reader can stop soon. Its batch may be empty.
 pub struct Scan {
     columns: Vec<usize>,
     schema: SchemaRef,
@@ -51,6 +53,25 @@ impl Scan {
             matches: VecDeque::new(),
             selection: None,
         }
+    }
+
+    /// Reads the next chunk, and joins it with the following ones while they are small. Each shard has several such chunks.
+    fn read_next_chunks(&mut self) -> Result<Batch> {
+        let mut batches = Vec::new();
+        let (mut rows, mut size) = (0, 0);
+        while let Some(layer) = self.layers.front().cloned() {
+            let chunk = &layer.chunks().list[self.next_chunk];
+            rows += chunk.rows;
+            size += chunk.size;
+            if is_half_full(rows, size) || layer.chunks().has_copies(self.next_chunk) {
+                if batches.is_empty() {
+                    return self.read_next_chunk(&layer);
+                }
+                break;
+            }
+            batches.push(self.read_next_chunk(&layer)?);
+        }
+        concat_batches(&self.schema, &batches).map_err(from_arrow)
     }
 
     fn read_next_chunk(&mut self, layer: &Layer) -> Result<Batch> {
@@ -124,8 +145,8 @@ impl Iterator for Scan {
         if let Some(selection) = &mut self.selection {
             return Some(selection.take_batch());
         }
-        let layer = self.layers.front()?.clone();
-        let rows = if self.keys.is_some() { self.read_next_matches() } else { self.read_next_chunk(&layer) };
+        self.layers.front()?;
+        let rows = if self.keys.is_some() { self.read_next_matches() } else { self.read_next_chunks() };
         Some(rows.inspect_err(|_| self.layers.clear()))
     }
 }
