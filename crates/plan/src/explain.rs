@@ -170,6 +170,7 @@ impl Plan {
         };
         match &step.action {
             Action::Source(_) => RunsOn::AllBySplit,
+            Action::View(_) => RunsOn::FirstProcess,
             // Forward edges of a union may come from anywhere.
             Action::Union if step.inputs.iter().any(|input| on(input) != RunsOn::OneWorker) => RunsOn::All,
             _ => match step.inputs.first().map(on) {
@@ -203,8 +204,8 @@ impl Plan {
             about.push(watermark);
         }
         about.push(format!("state {}", self.state_text(id)));
-        if self.runs_on(id) == RunsOn::OneWorker {
-            about.push("on one worker".into());
+        if let on @ (RunsOn::OneWorker | RunsOn::FirstProcess) = self.runs_on(id) {
+            about.push(format!("on {}", on.text()));
         }
         lines.push(about.join(", "));
         lines
@@ -681,6 +682,8 @@ impl Plan {
 enum RunsOn {
     /// All rows are on worker 0.
     OneWorker,
+    /// Every worker of process 0 has a shard.
+    FirstProcess,
     /// Every worker has rows.
     All,
     /// Every worker reads its splits.
@@ -693,6 +696,7 @@ impl RunsOn {
     fn text(self) -> &'static str {
         match self {
             RunsOn::OneWorker => "one worker",
+            RunsOn::FirstProcess => "the workers of process 0",
             RunsOn::All => "all workers",
             RunsOn::AllBySplit => "all workers, by split",
             RunsOn::AllByKey => "all workers, by key",
