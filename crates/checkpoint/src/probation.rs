@@ -7,7 +7,7 @@ use bytes::Bytes;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 
-const FOLDER: &str = "proven";
+pub(crate) const FOLDER: &str = "proven";
 
 /// Records that the run whose first checkpoint is `epoch` has passed, and forgets the earlier ones.
 pub fn record_passed(store: &Store, epoch: Epoch) -> Result<()> {

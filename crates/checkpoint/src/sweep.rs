@@ -15,6 +15,7 @@ use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
+use crate::probation;
 use crate::savepoint::pinned_objects;
 use crate::starts;
 use crate::store::{Entry, Store, map_concurrently};
@@ -189,6 +190,7 @@ pub fn is_state(path: &str) -> bool {
             "log",
             markers::FOLDER,
             "pins",
+            probation::FOLDER,
             "repairs",
             "reservations",
             "savepoints",

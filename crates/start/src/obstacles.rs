@@ -96,6 +96,11 @@ fn of_sink(plan: &Plan, id: StepId, step: &SinkStep, decision: &Decision) -> Opt
     if backfill.other_keys.contains_key(&id) {
         return Some("loses the keys that the running version has written".to_owned());
     }
+    if decision.keep_appended_rows.contains(&id) {
+        return Some(
+            "is to get no more rows of the running version; the log of the start has their final number".to_owned(),
+        );
+    }
     let is_filled = is_filled(plan, id, decision);
     if matches!(key_record, Some(KeyRecord::Log(LogRole { copied: Some(_), .. })))
         || (matches!(key_record, Some(KeyRecord::Log(LogRole { is_new: false, .. }))) && decision.edited.contains(&id))

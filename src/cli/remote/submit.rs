@@ -17,6 +17,7 @@ use highwater_server::definition::files::encoded;
 use highwater_server::definition::submission::{StartOptions, Submission};
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::live::Live;
+use highwater_server::model::outputs::OutdatedOutput;
 use highwater_server::model::view::{Details, Status, Summary};
 use highwater_sql::{self as sql, Outline, Text, graph};
 use reqwest::Method;
@@ -193,7 +194,7 @@ pub fn deploy(
         note_idle_recompute(&summary.name, &summary.effects);
     }
     if arguments.wait {
-        let running = wait(client, &summary, arguments.timeout)?;
+        let running = wait(client, &summary, arguments.timeout).map_err(|error| advise_refill(error, &summary))?;
         // only the response to the submission names the results that age out
         summary = Summary { effects: summary.effects, outdated_outputs: summary.outdated_outputs, ..running };
     } else if let Some(note) =
@@ -204,6 +205,20 @@ pub fn deploy(
     client.show(&Report { answer: &summary, project_files }, |_| headline(&summary))?;
     warn_of_outdated([(&summary.name, &summary.outdated_outputs)]);
     Ok(())
+}
+
+/// Puts a refill first among the remedies for the `error` of a `submitted` version, if it is about a table that needs one.
+fn advise_refill(error: Error, submitted: &Summary) -> Error {
+    let text = error.to_string();
+    let needs_refill = |output: &&OutdatedOutput| {
+        output.help.contains("--refill") && text.contains(&format!("was rolled back: table \"{}\"", output.name))
+    };
+    let Some(OutdatedOutput { name, .. }) = submitted.outdated_outputs.iter().find(needs_refill) else { return error };
+    let refill = format!(
+        "if its key has changed, repeat the command with --refill {name}, which also deletes the rows of other writers"
+    );
+    let help = Vec::from_iter([refill.as_str()].into_iter().chain(error.advice())).join("; or ");
+    error.help(help)
 }
 
 /// Prints a note for each of the files that are `missing` on this machine, and that the server has read from its own disk instead.

@@ -99,7 +99,7 @@ impl Arguments {
         let needs_store = |error: &Error| error.advice().is_some_and(|hint| hint.contains("SET 'checkpoint_store'"));
         let planned = match self.definition.planned_to(purpose, from, connectors) {
             Ok(planned) if planned.plan.settings.checkpoint_store.is_some() => planned,
-            Err(error) if !error.each().all(needs_store) => return Err(error),
+            Err(error) if !error.each().any(needs_store) => return Err(error),
             _ => {
                 let mut definition = self.definition.clone();
                 definition.set.push(("checkpoint_store".to_owned(), self.default_store.clone()));

@@ -172,3 +172,36 @@ fn a_version_that_cannot_be_undone_exactly_fails_and_its_rollback_names_the_outp
     let (_, out, said) = machine.run(&["rollback", "shop", "--dry-run"]);
     assert!(out.contains("outdated table \"ledger\""), "{out}\n{said}");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_rollback_deletes_the_keys_that_a_bad_version_has_written_during_a_handover() {
+    let shop = Shop::open();
+    shop.database.sql("CREATE TABLE even (id int8 PRIMARY KEY)");
+    let definition = |condition: &str| {
+        let even = table(&shop.database.database("postgres"), "even");
+        let sink = format!("CREATE TABLE even (id BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ({even})");
+        format!("{} {sink}; INSERT INTO even SELECT id FROM orders WHERE {condition};", shop.definition(RIGHT))
+    };
+    shop.machine.submit("shop", &definition("id % 2 = 0"), &["--wait"]);
+    shop.machine.submit("shop", &definition("id >= 0"), &["--wait"]);
+
+    let is_rescaling = AtomicBool::new(true);
+    let orders = std::thread::scope(|scope| {
+        let address = shop.broker.address();
+        let is_rescaling = &is_rescaling;
+        let trade = scope.spawn(move || {
+            let ids = (4..).take_while(|_| is_rescaling.load(Ordering::Relaxed));
+            ids.inspect(|id| produce_texts(&address, "orders", id % PARTITIONS, &[&format!("{{\"id\":{id}}}")])).last()
+        });
+        shop.machine.submit("shop", &definition("id >= 0"), &["--workers", "1", "--wait"]);
+        is_rescaling.store(false, Ordering::Relaxed);
+        trade.join().unwrap().unwrap() as u64 + 1
+    });
+    shop.expect_each_once(orders);
+
+    shop.machine.ask(&["rollback", "shop", "--wait"]);
+    let expected = format!("{}|0", orders.div_ceil(2));
+    let counts = || shop.database.sql("SELECT count(*) || '|' || count(*) FILTER (WHERE id % 2 = 1) FROM even");
+    wait_for("only even orders", || (counts() == expected).then_some(()));
+}

@@ -33,8 +33,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let Some(KeyRecord::Log(role)) = checkpoints.beginning.key_record(&sink) else { return Ok(()) };
         let site = Site { input: sink.entry_schema(), ..self.uncounted_site(id) };
         let is_recent = role.replaced_query.is_some();
-        if is_recent {
-            // The keys from before a takeover are those of the former query.
+        if is_recent && role.is_new {
+            // The keys from before a takeover are those of the former query. A log that goes on needs them.
             self.drop_rows_of_primary(id);
         }
         let mut entries = self.log_entries(&sink, &role);

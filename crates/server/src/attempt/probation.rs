@@ -92,12 +92,12 @@ fn advise_rollback(error: &mut Problem, name: &Name, version: u64, undo: &DryRun
     error.help = Some(help);
 }
 
-/// The first attempt of the version that `pipeline` runs, and the version that ran before it, if that is an older one.
+/// The older version that ran last, to which a rollback returns, and the first attempt since then of the version that `pipeline` runs.
 fn last_change(pipeline: &Pipeline) -> Option<(&Attempt, u64)> {
     let version = pipeline.last()?.version;
-    let before = pipeline.attempts.iter().rposition(|attempt| attempt.version != version)?;
-    let earlier = pipeline.attempts[before].version;
-    (earlier < version).then(|| (&pipeline.attempts[before + 1], earlier))
+    let before = pipeline.attempts.iter().rposition(|attempt| attempt.version < version)?;
+    let first = pipeline.attempts.iter().skip(before).find(|attempt| attempt.version == version)?;
+    Some((first, pipeline.attempts[before].version))
 }
 
 /// True unless a run has passed its probation since the attempt `first`, or a user has taken the matter in hand.

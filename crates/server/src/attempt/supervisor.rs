@@ -319,10 +319,7 @@ impl Supervisor {
 
     fn roll_back(&self, name: &Name) -> Result<Done> {
         if self.server.append_leading(|state| state.rollback(name))?.is_some() {
-            tracing::warn!(
-                pipeline = name.as_str(),
-                "the update failed before its first checkpoint, and is rolled back"
-            );
+            tracing::warn!(pipeline = name.as_str(), "the update has failed, and is rolled back");
         }
         Ok(Done::Yes)
     }

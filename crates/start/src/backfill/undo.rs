@@ -34,6 +34,8 @@ pub(crate) struct Undo {
     pub checkpoint: Manifest,
     /// The savepoint at which the definition ran last, with its name.
     pub(super) savepoint: Option<(String, Manifest)>,
+    /// The savepoints that the changes since then have left, the oldest first.
+    pub(super) later: Vec<(String, Manifest)>,
     /// The states and sinks that hold, or lack, rows because of a later definition.
     pub(super) affected: BTreeSet<StepId>,
     /// The affected steps whose results depend on the clock, so that the same input would not give them again.
@@ -66,7 +68,12 @@ impl Undo {
         context: &Context,
     ) -> Result<Undo> {
         let lineages = plan.lineages(|step| step.name.clone());
-        let savepoint = choose_savepoint(history, plan, &lineages, newest.epoch, context)?;
+        let mut earlier = history.savepoints()?;
+        earlier.retain(|(_, saved)| saved.epoch < newest.epoch);
+        earlier.iter_mut().for_each(|(_, saved)| translate(saved, plan));
+        let chosen = choose_savepoint(&earlier, plan, &lineages, context)?;
+        let later = earlier.split_off(chosen.map_or(0, |index| index + 1));
+        let savepoint = earlier.pop();
         let saved = savepoint.as_ref().map(|(_, saved)| saved);
         let mut checkpoint = newest.clone();
         drop_records_of_added_sinks(&mut checkpoint, plan);
@@ -88,6 +95,7 @@ impl Undo {
             undo: Undo {
                 checkpoint,
                 savepoint: None,
+                later,
                 affected: BTreeSet::new(),
                 unrepeatable: BTreeSet::new(),
                 rewound: BTreeMap::new(),
@@ -101,6 +109,18 @@ impl Undo {
         finder.merge_rewound_states();
         let undo = finder.undo;
         Ok(Undo { savepoint, ..undo })
+    }
+
+    /// The later savepoints at which the target of sink `id` was written, the newest first, each with the sink's lineage there.
+    pub(super) fn later_with_target<'u>(
+        &'u self,
+        plan: &'u Plan,
+        id: StepId,
+    ) -> impl Iterator<Item = (&'u String, &'u Manifest, &'u StoredLineage)> {
+        let with_lineage = move |(name, saved): &'u (String, Manifest)| {
+            Some((name, saved, saved.lineages.get(step_of_target(saved, plan, id)?)?))
+        };
+        self.later.iter().rev().filter_map(with_lineage)
     }
 }
 
@@ -118,25 +138,23 @@ pub(super) fn step_of_target<'m>(manifest: &'m Manifest, plan: &Plan, id: StepId
     own.or_else(renamed).map(|(step, _)| step)
 }
 
-/// The last savepoint before the `newest` checkpoint whose views and sinks have the queries of `plan`.
+/// The index of the last of the `savepoints` whose views and sinks have the queries of `plan`.
 fn choose_savepoint(
-    history: &History,
+    savepoints: &[(String, Manifest)],
     plan: &Plan,
     lineages: &BTreeMap<StepId, Lineage>,
-    newest: Epoch,
     context: &Context,
-) -> Result<Option<(String, Manifest)>> {
+) -> Result<Option<usize>> {
     // The copies of a mirror follow its migrations, which are no change of the definition.
     let is_copy = |id: &StepId| matches!(&plan.steps[*id].action, Action::Sink(sink) if plan.is_of_mirror(&sink.table));
-    for (name, mut saved) in history.savepoints()?.into_iter().rev().filter(|(_, saved)| saved.epoch < newest) {
-        translate(&mut saved, plan);
+    for (index, (_, saved)) in savepoints.iter().enumerate().rev() {
         let has_query = |id: StepId| {
             saved.lineages.get(&plan.steps[id].name).is_some_and(|stored| stored.is_of_query(&lineages[&id].rows))
         };
         if plan.outputs().filter(|id| !is_copy(id)).all(has_query)
-            && ChangedInput::find_all(&saved, plan, context)?.is_empty()
+            && ChangedInput::find_all(saved, plan, context)?.is_empty()
         {
-            return Ok(Some((name, saved)));
+            return Ok(Some(index));
         }
     }
     Ok(None)

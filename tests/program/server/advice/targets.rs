@@ -79,6 +79,36 @@ fn advice_for_a_target_with_the_rows_of_an_earlier_key_refills_it() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn advice_for_a_rollback_of_a_changed_key_refills_the_target() {
+    let Target { machine, url } = &Target::new();
+    let submit = |declared: &str, key: &str, values: &str, flags: &str| {
+        let definition = format!(
+            "SET 'checkpoint_interval' = '100 ms'; SET 'unbounded_state' = 'true';
+             CREATE TABLE numbers (n BIGINT) WITH ({FOLLOWED});
+             CREATE TABLE sums ({declared}, total BIGINT, PRIMARY KEY ({key}) NOT ENFORCED)
+             WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = 'sums', 'sink.auto-create' = 'true');
+             INSERT INTO sums SELECT {values}, sum(n) FROM numbers GROUP BY {values};"
+        );
+        fs::write(machine.path("p.sql"), definition).unwrap();
+        machine.follow(&format!("submit p.sql --wait{flags}"));
+    };
+    let expect_rows = |rows: &str| {
+        wait_for(rows, || {
+            (sql(url, "SELECT a, total FROM sums ORDER BY total").replace('\n', " ") == rows).then_some(())
+        })
+    };
+    submit("a BIGINT", "a", "n / 10", "");
+    expect_rows("0|3");
+    submit("a BIGINT, b BIGINT", "a, b", "n / 10, n % 10", " --refill sums");
+    expect_rows("0|1 0|2");
+
+    let flag = machine.provoke("rollback p --wait").flag("--refill", 1);
+    machine.follow(&format!("rollback p --wait {flag}"));
+    expect_rows("0|3");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn advice_for_a_refill_whose_input_is_gone_writes_the_rows_that_are_left() {
     let target = Target::fill();
     let machine = &target.machine;

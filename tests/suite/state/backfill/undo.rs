@@ -167,3 +167,27 @@ fn a_sink_that_a_mistake_has_removed_gets_the_rows_that_it_has_missed_and_an_add
     world.run(COPY, undo_options(), &[(1, 4)]).stop();
     assert_eq!(net_rows(&world.log.batches()), ["0 1", "1 2", "2 3", "3 4"]);
 }
+
+#[test]
+fn a_sink_that_the_second_of_two_mistakes_has_removed_gets_only_the_rows_since_then() {
+    let mut world = World::new();
+    let good = totals_of("events WHERE amount < 100");
+    world.run(&good, StartOptions::default(), &[(1, 1)]).stop();
+    world.run(&totals_of("events"), change_options(), &[(1, 200), (1, 3)]).stop();
+    world.run(&totals_of("events").replace(COPY, ""), change_options(), &[(1, 4), (2, 500)]).stop();
+    world.run(&good, undo_options(), &[(1, 6)]).stop();
+    assert_eq!(net_rows(&world.log.batches()), ["0 1", "1 200", "2 3", "3 4", "4 500", "5 6"]);
+    assert_eq!(world.tables["t"].rows(), ["1 14"]);
+}
+
+#[test]
+fn the_keys_of_two_mistakes_in_a_row_are_deleted() {
+    let small = |limit: i64| keyed("t", &format!("SELECT id, amount FROM events WHERE amount < {limit}"));
+    let mut world = World::new();
+    world.run(&small(10), StartOptions::default(), &[(1, 1), (1, 50)]).stop();
+    world.run(&small(100), change_options(), &[(1, 2), (1, 60)]).stop();
+    world.run(&small(20), change_options(), &[(1, 3), (1, 15)]).stop();
+    assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "3 60", "4 3", "5 15"]);
+    world.run(&small(10), undo_options(), &[(1, 4)]).stop();
+    assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "4 3", "6 4"]);
+}

@@ -73,7 +73,8 @@ impl<'a> Decider<'a> {
                 self.catch_up(undo);
                 self.note_uncorrected(undo);
             }
-            GoingBack::Restore { .. } => {
+            GoingBack::Restore { abandoned, .. } => {
+                self.note_restored_outputs(abandoned);
                 let is_replaceable =
                     |id: &StepId| is_derived(self.plan, *id) && self.output_missing_changes(*id).is_none();
                 let tables =
@@ -146,11 +147,11 @@ impl<'a> Decider<'a> {
         sink.with_present_columns(manifest.sink_keys.get(step_of_target(manifest, self.plan, id)?)?)
     }
 
-    /// The keys that sink `id` has got since its last edit before the checkpoint `manifest`, and whether that edit replaced its present query.
-    fn recent_keys(&self, id: StepId, manifest: &Manifest) -> Option<(SinkKeys, bool)> {
+    /// The keys that sink `id` has got since its last edit before the checkpoint `manifest`, and the query that this edit has replaced.
+    fn recent_keys<'m>(&self, id: StepId, manifest: &'m Manifest) -> Option<(SinkKeys, &'m str)> {
         let sink = KeyedSink::of(self.plan, id)?;
         let recent = manifest.recent_keys.get(step_of_target(manifest, self.plan, id)?)?;
-        Some((sink.with_present_columns(&recent.keys)?, recent.replaced_query == self.lineages[&id].rows))
+        Some((sink.with_present_columns(&recent.keys)?, &recent.replaced_query))
     }
 
     /// Deletes the `keys` from sink `id`, unless it gets rows for them.

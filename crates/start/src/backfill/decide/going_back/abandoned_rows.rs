@@ -8,9 +8,27 @@ use crate::backfill::undo::{is_append_only, step_of_target};
 use crate::changed_sinks::first_unpublished;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;
-use highwater_plan::{SinkStep, StepId};
+use highwater_plan::{Action, SinkStep, StepId};
+
+const REPEATS_ROWS: &str = "gets the rows since the restored checkpoint a second time";
 
 impl Decider<'_> {
+    /// Notes the views and keyed sinks that had other results at the `abandoned` checkpoint, and that no backfill accounts for.
+    pub(super) fn note_restored_outputs(&mut self, abandoned: &Manifest) {
+        for id in self.plan.outputs() {
+            let step = &self.plan.steps[id];
+            let keeps_rows = matches!(&step.action, Action::Sink(sink) if !sink.replaces_by_key());
+            let has_other_query =
+                abandoned.lineages.get(&step.name).is_some_and(|later| !later.is_of_query(&self.lineages[&id].rows));
+            if has_other_query && !keeps_rows {
+                self.decision
+                    .pasts
+                    .entry(id)
+                    .or_insert_with(|| "is computed again from the restored checkpoint".to_owned());
+            }
+        }
+    }
+
     /// Removes from sink `id` what was written after the restored checkpoint, up to the `abandoned` one.
     pub(super) fn correct_abandoned_rows(
         &mut self,
@@ -28,6 +46,8 @@ impl Decider<'_> {
             if let Some(kept) = self.describe_appended_rows(id, abandoned, true).filter(|_| has_other_rows) {
                 self.decision.keep_appended_rows.insert(id);
                 self.decision.outdated.insert(id, format!("{kept}, and gets the rows of that time again"));
+            } else if !has_other_rows {
+                self.decision.outdated.entry(id).or_insert_with(|| REPEATS_ROWS.to_owned());
             }
             return Ok(());
         }
@@ -52,7 +72,8 @@ impl Decider<'_> {
         // A version that has not written the sink again has touched it only since its edit.
         let has_earlier_rows = !later.is_exact();
         let recent = self.recent_keys(id, abandoned);
-        let recent = recent.filter(|(_, is_since_change)| writes_all_rows || (*is_since_change && has_earlier_rows));
+        let recent = recent
+            .filter(|(_, replaced)| writes_all_rows || (*replaced == self.lineages[&id].rows && has_earlier_rows));
         let keys = self.keys_in(abandoned, id).filter(|_| writes_all_rows).or(recent.map(|(keys, _)| keys));
         // After a gap, the later keys may be all that is left of some input.
         let may_lose_rows = self.options.accept_gap && have_logs.contains(&false);

@@ -17,12 +17,19 @@ pub(in crate::backfill::decide) struct Need<'a> {
 }
 
 impl<'a> Decider<'a> {
-    /// Lets sink `id` take its rows since the savepoint, if it can. `what` is the beginning of its note.
-    pub(super) fn catch_up_from_savepoint(&mut self, id: StepId, undo: &'a Undo, what: &str) -> bool {
+    /// Lets sink `id` take its rows since the savepoint, or since the `later` one, if it can. `what` is the beginning of its note.
+    pub(super) fn catch_up_from_savepoint(
+        &mut self,
+        id: StepId,
+        undo: &'a Undo,
+        later: Option<(&String, Epoch)>,
+        what: &str,
+    ) -> bool {
         let Some(((name, saved), rereads)) = undo.savepoint.as_ref().zip(undo.since_savepoint.get(&id)) else {
             return false;
         };
-        self.needs.insert(id, Need { rereads: Some((saved.epoch, rereads)), since: vec![Some(saved.epoch)] });
+        let (name, since) = later.unwrap_or((name, saved.epoch));
+        self.needs.insert(id, Need { rereads: Some((saved.epoch, rereads)), since: vec![Some(since)] });
         self.decision.superseded.insert(id);
         self.decision.pasts.insert(id, format!("{what} savepoint {name}"));
         true
@@ -33,6 +40,7 @@ impl<'a> Decider<'a> {
         let plan = self.plan;
         let mut checkpoints: BTreeMap<Epoch, &Manifest> =
             undo.published.iter().map(|(epoch, at)| (*epoch, at)).collect();
+        checkpoints.extend(undo.later.iter().map(|(_, saved)| (saved.epoch, saved)));
         if let Some((name, saved)) = &undo.savepoint {
             checkpoints.insert(saved.epoch, saved);
             for id in undo.rewound.keys() {

@@ -29,7 +29,7 @@ impl<'a> Decider<'a> {
         newest: &Manifest,
     ) -> Result<bool> {
         if step_of_target(newest, self.plan, id).is_none() {
-            return Ok(self.catch_up_from_savepoint(id, undo, "gets the rows that it has missed since"));
+            return Ok(self.give_missed_rows(id, undo));
         }
         if self.is_new(id) {
             return Ok(false);
@@ -42,6 +42,21 @@ impl<'a> Decider<'a> {
         let warning = Vec::from_iter(kept.into_iter().chain(repeated)).join(", and ");
         self.decision.outdated.extend((!warning.is_empty()).then_some((id, warning)));
         Ok(true)
+    }
+
+    /// Gives the append-only sink `id` the rows since its removal, which need not have been the first of the changes.
+    fn give_missed_rows(&mut self, id: StepId, undo: &'a Undo) -> bool {
+        let last = undo.later_with_target(self.plan, id).next();
+        let later = last.map(|(name, saved, _)| (name, saved.epoch));
+        if !self.catch_up_from_savepoint(id, undo, later, "gets the rows that it has missed since") {
+            return false;
+        }
+        let edited = last.filter(|(.., stored)| !stored.is_of_query(&self.lineages[&id].rows));
+        if let Some(kept) = edited.and_then(|(_, saved, _)| self.describe_appended_rows(id, saved, false)) {
+            self.decision.keep_appended_rows.insert(id);
+            self.decision.outdated.insert(id, kept);
+        }
+        true
     }
 
     /// Computes the rows again that the append-only sink `id` has not published. Returns none if it keeps its records, or else whether its
@@ -96,7 +111,11 @@ impl<'a> Decider<'a> {
         }
 
         // A version that has not written the sink again has touched it only since the savepoint.
-        let has_earlier_rows = !is_written || self.stored.get(&id).is_some_and(|stored| stored.rows.is_empty());
+        let query = &self.lineages[&id].rows;
+        let between = Vec::from_iter(undo.later_with_target(self.plan, id).map(|(.., stored)| stored));
+        let has_earlier_rows = (!is_written || self.stored.get(&id).is_some_and(|stored| stored.rows.is_empty()))
+            && between.iter().all(|stored| stored.rows.is_empty() || stored.rows == *query);
+        let was_edited_between = between.iter().any(|stored| !stored.is_of_query(query));
         let can_catch_up = undo.since_savepoint.contains_key(&id);
         let is_exact_since_savepoint = !is_written || (has_earlier_rows && self.keeps_earlier_keys_apart(id, sink));
         let supplies = self.suppliers.of_inputs(id)?;
@@ -122,6 +141,9 @@ impl<'a> Decider<'a> {
         if !is_written {
             // Its records are those of another target.
             self.decision.superseded.insert(id);
+            if was_edited_between {
+                self.leave_inexact(id, KEEPS_OTHER_KEYS);
+            }
         } else if !knows_keys {
             // A target that was replaced with another key takes no rows at all until it is replaced again.
             let remedy = match self.describe_key_change(id) {
@@ -145,11 +167,11 @@ impl<'a> Decider<'a> {
     ) -> bool {
         let is_written = step_of_target(newest, self.plan, id).is_some();
         let correction = self.correction(id, sink).filter(|_| is_written);
-        let (recent, is_since_savepoint) = self.recent_keys(id, newest).unzip();
-        let mut knows_keys = correction.is_some() || self.has_same_keys(id) || is_since_savepoint == Some(true);
+        let (recent, is_since_savepoint) = self.keys_since_edits(id, undo, newest);
+        let mut knows_keys = correction.is_some() || self.has_same_keys(id) || is_since_savepoint;
         let mut other_keys = OtherKeys::new();
         if correction.is_none() {
-            other_keys.extend(recent.map(|keys| (newest, keys)));
+            other_keys.extend(recent);
             other_keys.extend(undo.savepoint.iter().filter_map(|(_, saved)| Some((saved, self.keys_in(saved, id)?))));
         }
         let retracts_whole_rows = matches!(correction, Some(Correction::Rows(_)));
@@ -178,7 +200,7 @@ impl<'a> Decider<'a> {
         newest: &Manifest,
         has_earlier_rows: bool,
     ) -> bool {
-        self.catch_up_from_savepoint(id, undo, "is written again since");
+        self.catch_up_from_savepoint(id, undo, None, "is written again since");
         // The state of open windows has rows that no later input writes again.
         let is_in_state =
             |supply: &Supply| matches!(supply, Supply::State | Supply::StateAndRepeated | Supply::PartOfState(_));
@@ -186,11 +208,33 @@ impl<'a> Decider<'a> {
         self.decision.backfill.from_state.extend(states.map(|(state, _)| *state));
         self.decision.backfill.catch_up.keyed_sinks.insert(id);
 
-        let recent =
-            self.recent_keys(id, newest).filter(|(_, is_since_savepoint)| *is_since_savepoint && has_earlier_rows);
-        let knows_keys = recent.is_some() || self.has_same_keys(id);
-        self.delete_other_keys(id, Vec::from_iter(recent.map(|(keys, _)| (newest, keys))));
-        knows_keys
+        let (recent, is_since_savepoint) = self.keys_since_edits(id, undo, newest);
+        if !is_since_savepoint || !has_earlier_rows {
+            return self.has_same_keys(id);
+        }
+        self.delete_other_keys(id, recent);
+        true
+    }
+
+    /// The keys that sink `id` has got since its edits, and whether they go back to the edit of its present query. The checkpoint `newest`
+    /// has those of the last edit, and the savepoint before each edit has those of the one before it.
+    fn keys_since_edits<'m>(&self, id: StepId, undo: &'m Undo, newest: &'m Manifest) -> (OtherKeys<'m>, bool)
+    where
+        'a: 'm,
+    {
+        let mut all = OtherKeys::new();
+        let mut savepoints = undo.later_with_target(self.plan, id);
+        let mut checkpoint = Some(newest);
+        while let Some(at) = checkpoint
+            && let Some((keys, replaced_query)) = self.recent_keys(id, at)
+        {
+            all.push((at, keys));
+            if replaced_query == self.lineages[&id].rows {
+                return (all, true);
+            }
+            checkpoint = savepoints.find(|(.., stored)| stored.is_of_query(replaced_query)).map(|(_, saved, _)| saved);
+        }
+        (all, false)
     }
 
     /// True if the other query of sink `id` has written no key that the present one wrote only before the change.
