@@ -205,3 +205,47 @@ fn a_rollback_deletes_the_keys_that_a_bad_version_has_written_during_a_handover(
     let counts = || shop.database.sql("SELECT count(*) || '|' || count(*) FILTER (WHERE id % 2 = 1) FROM even");
     wait_for("only even orders", || (counts() == expected).then_some(()));
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_version_that_has_read_the_wrong_database_table_leaves_no_trace() {
+    let database = Server::start();
+    database.sql(
+        "CREATE TABLE stock (id int8 PRIMARY KEY, n int8); INSERT INTO stock VALUES (1, 10), (2, 20);
+         CREATE TABLE old_stock (LIKE stock INCLUDING ALL); INSERT INTO old_stock VALUES (2, 99), (3, 99);
+         CREATE TABLE doubled (LIKE stock INCLUDING ALL)",
+    );
+    let definition = |read: &str| {
+        let [read, doubled] = [read, "doubled"].map(|name| table(&database.database("postgres"), name));
+        let columns = "(id BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED)";
+        format!(
+            "SET 'checkpoint_interval' = '200 ms';
+             CREATE TABLE stock {columns} WITH ({read});
+             CREATE TABLE doubled {columns} WITH ({doubled});
+             INSERT INTO doubled SELECT id, 2 * n FROM stock;
+             CREATE MATERIALIZED VIEW total AS SELECT sum(n) AS n FROM stock;"
+        )
+    };
+    let expect = |rows: &str| {
+        wait_for(rows, || (database.sql("TABLE doubled ORDER BY id").replace('\n', " ") == rows).then_some(()))
+    };
+    let machine = Machine::new(&[]);
+    machine.submit("shop", &definition("stock"), &["--wait"]);
+
+    for (n, from_savepoint) in [(10, false), (11, true)] {
+        expect(&format!("1|{} 2|40", 2 * n));
+        machine.submit("shop", &definition("old_stock"), &["--wait", "--allow-dropped-state"]);
+        expect(&format!("1|{} 2|198 3|198", 2 * n));
+        database.sql("UPDATE stock SET n = n + 1 WHERE id = 1");
+
+        let listed: Value = machine.ask(&["state", "ls", "shop", "--json"]).parse().unwrap();
+        let savepoints = listed["savepoints"].as_array().unwrap().iter().map(|saved| saved["name"].as_str().unwrap());
+        let last = savepoints.max_by_key(|name| (name.len(), *name)).unwrap();
+        let flags = if from_savepoint { vec!["--from-savepoint", last] } else { Vec::new() };
+        let (code, _, said) = machine.run(&[&["rollback", "shop", "--wait"][..], &flags].concat());
+        assert!(code == 0 && !said.contains("outdated") && !said.contains("warning"), "{said}");
+        expect(&format!("1|{} 2|40", 2 * n + 2));
+        let total = || machine.ask(&["query", "shop", "SELECT n FROM total"]);
+        wait_for("the right total", || total().contains(&(n + 21).to_string()).then_some(()));
+    }
+}

@@ -236,6 +236,7 @@ impl<'a> Decider<'a> {
         self.snapshot_widened_tables();
         let resynced = self.suppliers.resyncs.iter().filter(|(_, resync)| **resync != Resync::None);
         self.decision.snapshots.extend(resynced.map(|(table, _)| table.clone()));
+        self.decision.snapshots.extend(self.undo().into_iter().flat_map(|undo| undo.snapshots.clone()));
         self.choose_recomputed()?;
         self.choose_reopened();
         for (id, step) in plan.steps.iter().enumerate() {

@@ -36,6 +36,8 @@ pub(crate) struct Undo {
     pub(super) savepoint: Option<(String, Manifest)>,
     /// The savepoints that the changes since then have left, the oldest first.
     pub(super) later: Vec<(String, Manifest)>,
+    /// The database tables that a later definition has redirected. Their new snapshots correct all that follows from their rows.
+    pub(super) snapshots: BTreeSet<String>,
     /// The states and sinks that hold, or lack, rows because of a later definition.
     pub(super) affected: BTreeSet<StepId>,
     /// The affected steps whose results depend on the clock, so that the same input would not give them again.
@@ -79,6 +81,7 @@ impl Undo {
         drop_records_of_added_sinks(&mut checkpoint, plan);
         let returned =
             saved.map_or(Ok(BTreeSet::new()), |saved| return_to_inputs(&mut checkpoint, saved, plan, context))?;
+        let snapshots = return_to_tables(&mut checkpoint, plan, context)?;
 
         let mut finder = Finder {
             plan,
@@ -96,6 +99,7 @@ impl Undo {
                 checkpoint,
                 savepoint: None,
                 later,
+                snapshots,
                 affected: BTreeSet::new(),
                 unrepeatable: BTreeSet::new(),
                 rewound: BTreeMap::new(),
@@ -104,6 +108,7 @@ impl Undo {
                 published: BTreeMap::new(),
             },
         };
+        finder.close_gaps();
         finder.find_affected(&returned);
         finder.choose_rewound(history)?;
         finder.merge_rewound_states();
@@ -190,6 +195,20 @@ fn return_to_inputs(
     Ok(returned)
 }
 
+/// Lets `checkpoint` name the database tables of `plan` in place of those that a later definition has read, if a snapshot can replace
+/// their rows. Returns these tables.
+fn return_to_tables(checkpoint: &mut Manifest, plan: &Plan, context: &Context) -> Result<BTreeSet<String>> {
+    let changed = ChangedInput::find_all(checkpoint, plan, context)?;
+    let replaceable = (0..plan.steps.len()).filter_map(|id| source_of(plan, id).filter(|_| is_derived(plan, id)));
+    let mut tables = BTreeSet::new();
+    for step in replaceable.filter(|step| changed.iter().any(|changed| changed.table == step.table)) {
+        let saved = checkpoint.sources.iter_mut().filter(|saved| saved.table == step.table);
+        saved.for_each(|saved| saved.input = step.source.input());
+        tables.insert(step.table.clone());
+    }
+    Ok(tables)
+}
+
 /// The `matches` of the steps that restore a state.
 fn by_step(plan: &Plan, matches: Vec<Match>) -> BTreeMap<StepId, Match> {
     let ids: BTreeMap<&String, StepId> = plan.steps.iter().map(|step| &step.name).zip(0..).collect();
@@ -237,6 +256,29 @@ impl Finder<'_> {
         let state = self.saved_lineage(id).and(self.saved?.steps.iter().find(|state| state.name == *name))?;
         // A program's own operator may have no snapshot, which the next checkpoint would need.
         (state.projection.is_none() && !matches!(self.plan.steps[id].action, Action::Custom(_))).then_some(state)
+    }
+
+    /// Clears the marks that another input has left on the steps which a new snapshot corrects.
+    fn close_gaps(&mut self) {
+        let plan = self.plan;
+        let is_replaced = |source: StepId| matches!(&plan.steps[source].action, Action::Source(step) if self.undo.snapshots.contains(&step.table));
+        let reads_replaced = |id: &StepId| plan.sources_of(*id).into_iter().any(is_replaced);
+        let follows_rows = |id: StepId| match &plan.steps[id].action {
+            Action::Sink(sink) => sink.replaces_by_key(),
+            _ => !holds_rows(&plan.steps[id]) || is_derived(plan, id),
+        };
+        let corrected = (0..plan.steps.len()).filter(reads_replaced).filter(|id| {
+            let had_gap = self
+                .saved_lineage(*id)
+                .or(self.saved.and_then(|saved| saved.lineages.get(&plan.steps[*id].name)))
+                .is_none_or(|saved| saved.has_gap);
+            !had_gap && self.upstream(*id).filter(reads_replaced).all(follows_rows)
+        });
+        let names =
+            Vec::from_iter(corrected.map(|id| self.name_in(&self.matches, id).unwrap_or(&plan.steps[id].name).clone()));
+        for name in names {
+            self.undo.checkpoint.lineages.entry(name).and_modify(|stored| stored.has_gap = false);
+        }
     }
 
     /// Finds the affected steps. They include all that read the `returned` sources, although their lineages may not show it.

@@ -79,7 +79,14 @@ impl<'a> Decider<'a> {
                     |id: &StepId| is_derived(self.plan, *id) && self.output_missing_changes(*id).is_none();
                 let tables =
                     self.states.keys().filter(|id| is_replaceable(id)).filter_map(|id| source_of(self.plan, *id));
-                self.decision.snapshots_after_gap = tables.map(|step| step.table.clone()).collect();
+                for step in Vec::from_iter(tables) {
+                    // The log of a table was released when a later definition read another one.
+                    let later = abandoned.sources.iter().find(|later| later.table == step.table);
+                    if later.is_some_and(|later| later.input.is_some() && later.input != step.source.input()) {
+                        self.decision.snapshots.insert(step.table.clone());
+                    }
+                    self.decision.snapshots_after_gap.insert(step.table.clone());
+                }
             }
         }
     }
