@@ -34,6 +34,10 @@ pub(crate) struct Undo {
     pub checkpoint: Manifest,
     /// The savepoint at which the definition ran last, with its name.
     pub(super) savepoint: Option<(String, Manifest)>,
+    /// The savepoints that the changes since then have left, the oldest first.
+    pub(super) later: Vec<(String, Manifest)>,
+    /// The database tables that a later definition has redirected. Their new snapshots correct all that follows from their rows.
+    pub(super) snapshots: BTreeSet<String>,
     /// The states and sinks that hold, or lack, rows because of a later definition.
     pub(super) affected: BTreeSet<StepId>,
     /// The affected steps whose results depend on the clock, so that the same input would not give them again.
@@ -66,12 +70,18 @@ impl Undo {
         context: &Context,
     ) -> Result<Undo> {
         let lineages = plan.lineages(|step| step.name.clone());
-        let savepoint = choose_savepoint(history, plan, &lineages, newest.epoch, context)?;
+        let mut earlier = history.savepoints()?;
+        earlier.retain(|(_, saved)| saved.epoch < newest.epoch);
+        earlier.iter_mut().for_each(|(_, saved)| translate(saved, plan));
+        let chosen = choose_savepoint(&earlier, plan, &lineages, context)?;
+        let later = earlier.split_off(chosen.map_or(0, |index| index + 1));
+        let savepoint = earlier.pop();
         let saved = savepoint.as_ref().map(|(_, saved)| saved);
         let mut checkpoint = newest.clone();
         drop_records_of_added_sinks(&mut checkpoint, plan);
         let returned =
             saved.map_or(Ok(BTreeSet::new()), |saved| return_to_inputs(&mut checkpoint, saved, plan, context))?;
+        let snapshots = return_to_tables(&mut checkpoint, plan, context)?;
 
         let mut finder = Finder {
             plan,
@@ -88,6 +98,8 @@ impl Undo {
             undo: Undo {
                 checkpoint,
                 savepoint: None,
+                later,
+                snapshots,
                 affected: BTreeSet::new(),
                 unrepeatable: BTreeSet::new(),
                 rewound: BTreeMap::new(),
@@ -96,11 +108,24 @@ impl Undo {
                 published: BTreeMap::new(),
             },
         };
+        finder.close_gaps();
         finder.find_affected(&returned);
         finder.choose_rewound(history)?;
         finder.merge_rewound_states();
         let undo = finder.undo;
         Ok(Undo { savepoint, ..undo })
+    }
+
+    /// The later savepoints at which the target of sink `id` was written, the newest first, each with the sink's lineage there.
+    pub(super) fn later_with_target<'u>(
+        &'u self,
+        plan: &'u Plan,
+        id: StepId,
+    ) -> impl Iterator<Item = (&'u String, &'u Manifest, &'u StoredLineage)> {
+        let with_lineage = move |(name, saved): &'u (String, Manifest)| {
+            Some((name, saved, saved.lineages.get(step_of_target(saved, plan, id)?)?))
+        };
+        self.later.iter().rev().filter_map(with_lineage)
     }
 }
 
@@ -118,25 +143,23 @@ pub(super) fn step_of_target<'m>(manifest: &'m Manifest, plan: &Plan, id: StepId
     own.or_else(renamed).map(|(step, _)| step)
 }
 
-/// The last savepoint before the `newest` checkpoint whose views and sinks have the queries of `plan`.
+/// The index of the last of the `savepoints` whose views and sinks have the queries of `plan`.
 fn choose_savepoint(
-    history: &History,
+    savepoints: &[(String, Manifest)],
     plan: &Plan,
     lineages: &BTreeMap<StepId, Lineage>,
-    newest: Epoch,
     context: &Context,
-) -> Result<Option<(String, Manifest)>> {
+) -> Result<Option<usize>> {
     // The copies of a mirror follow its migrations, which are no change of the definition.
     let is_copy = |id: &StepId| matches!(&plan.steps[*id].action, Action::Sink(sink) if plan.is_of_mirror(&sink.table));
-    for (name, mut saved) in history.savepoints()?.into_iter().rev().filter(|(_, saved)| saved.epoch < newest) {
-        translate(&mut saved, plan);
+    for (index, (_, saved)) in savepoints.iter().enumerate().rev() {
         let has_query = |id: StepId| {
             saved.lineages.get(&plan.steps[id].name).is_some_and(|stored| stored.is_of_query(&lineages[&id].rows))
         };
         if plan.outputs().filter(|id| !is_copy(id)).all(has_query)
-            && ChangedInput::find_all(&saved, plan, context)?.is_empty()
+            && ChangedInput::find_all(saved, plan, context)?.is_empty()
         {
-            return Ok(Some((name, saved)));
+            return Ok(Some(index));
         }
     }
     Ok(None)
@@ -170,6 +193,20 @@ fn return_to_inputs(
         }
     }
     Ok(returned)
+}
+
+/// Lets `checkpoint` name the database tables of `plan` in place of those that a later definition has read, if a snapshot can replace
+/// their rows. Returns these tables.
+fn return_to_tables(checkpoint: &mut Manifest, plan: &Plan, context: &Context) -> Result<BTreeSet<String>> {
+    let changed = ChangedInput::find_all(checkpoint, plan, context)?;
+    let replaceable = (0..plan.steps.len()).filter_map(|id| source_of(plan, id).filter(|_| is_derived(plan, id)));
+    let mut tables = BTreeSet::new();
+    for step in replaceable.filter(|step| changed.iter().any(|changed| changed.table == step.table)) {
+        let saved = checkpoint.sources.iter_mut().filter(|saved| saved.table == step.table);
+        saved.for_each(|saved| saved.input = step.source.input());
+        tables.insert(step.table.clone());
+    }
+    Ok(tables)
 }
 
 /// The `matches` of the steps that restore a state.
@@ -219,6 +256,29 @@ impl Finder<'_> {
         let state = self.saved_lineage(id).and(self.saved?.steps.iter().find(|state| state.name == *name))?;
         // A program's own operator may have no snapshot, which the next checkpoint would need.
         (state.projection.is_none() && !matches!(self.plan.steps[id].action, Action::Custom(_))).then_some(state)
+    }
+
+    /// Clears the marks that another input has left on the steps which a new snapshot corrects.
+    fn close_gaps(&mut self) {
+        let plan = self.plan;
+        let is_replaced = |source: StepId| matches!(&plan.steps[source].action, Action::Source(step) if self.undo.snapshots.contains(&step.table));
+        let reads_replaced = |id: &StepId| plan.sources_of(*id).into_iter().any(is_replaced);
+        let follows_rows = |id: StepId| match &plan.steps[id].action {
+            Action::Sink(sink) => sink.replaces_by_key(),
+            _ => !holds_rows(&plan.steps[id]) || is_derived(plan, id),
+        };
+        let corrected = (0..plan.steps.len()).filter(reads_replaced).filter(|id| {
+            let had_gap = self
+                .saved_lineage(*id)
+                .or(self.saved.and_then(|saved| saved.lineages.get(&plan.steps[*id].name)))
+                .is_none_or(|saved| saved.has_gap);
+            !had_gap && self.upstream(*id).filter(reads_replaced).all(follows_rows)
+        });
+        let names =
+            Vec::from_iter(corrected.map(|id| self.name_in(&self.matches, id).unwrap_or(&plan.steps[id].name).clone()));
+        for name in names {
+            self.undo.checkpoint.lineages.entry(name).and_modify(|stored| stored.has_gap = false);
+        }
     }
 
     /// Finds the affected steps. They include all that read the `returned` sources, although their lineages may not show it.
