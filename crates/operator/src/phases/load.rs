@@ -16,7 +16,7 @@ const PARTITIONS_MAX: usize = 16;
 /// The same for the keys of an aggregate, which cost its first phase less.
 const KEYS_MAX: usize = 64;
 
-/// The number of versions that one worker sends to all others, unless a hint asks for more.
+/// The number of versions that are copied to all workers, unless a hint asks for more.
 const VERSIONS_MAX: usize = 1 << 14;
 
 /// The keys or versions that one worker has seen of a step in this run, including restored ones.

@@ -18,7 +18,7 @@ use crate::steps::gate::{Gate, Gated, with_address};
 use crate::steps::{Rows, Site, epoch_of, router};
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::Result;
-use highwater_operator::phases::{Channel, Phases, Spread, phases_of};
+use highwater_operator::phases::{Channel, Load, Phases, Spread, phases_of};
 use highwater_plan::{Route, StepId};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ impl<'scope> Dataflow<'scope, '_> {
     ) -> Result<Option<Rows<'scope>>> {
         let load = state.take_load().filter(|_| self.allows_first_phase(id));
         let Some((load, phase)) = load.zip(self.plan.first_phase(id)) else { return Ok(None) };
+        let received = Load::new(&self.plan.steps[id], &phase, self.scope.peers());
         let phases: Rc<dyn Phases> = phases_of(&self.local.plan, id, phase, self.scope.peers())?.into();
         let site = self.site(id);
         let inputs = Vec::from_iter(std::mem::take(&mut feed.rows).into_iter().zip(state.inputs.clone()));
@@ -57,7 +58,8 @@ impl<'scope> Dataflow<'scope, '_> {
         let Gated { direct, shares, recalls } = gate.build(inputs, feed.reports.clone());
         let shares = shares.into_iter().zip(phases.inputs()).map(|(rows, input)| spread(rows, input, &site)).collect();
         let watermarks = feed.watermarks.clone();
-        let first = FirstPhaseStep::new(site.clone(), Rc::clone(&phases), watermarks, recall, state.can_spill())?;
+        let first =
+            FirstPhaseStep::new(site.clone(), Rc::clone(&phases), watermarks, recall, received, state.can_spill())?;
         let outputs = first.build(shares, recalls.broadcast(), feed.reports.clone());
 
         feed.rows = direct;

@@ -17,7 +17,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_operator::phases::{Channel, Channels, Phases, Spread};
+use highwater_operator::phases::{Channel, Channels, Load, Phases, Spread};
 use highwater_plan::StepId;
 use highwater_plan::operator::{MultiInputOperator, Output};
 use std::collections::BTreeSet;
@@ -44,6 +44,8 @@ pub struct FirstPhaseStep {
     held: Option<Held>,
     watermarks: Watermarks,
     recall: Rc<Recall>,
+    /// The versions that all gates together have sent.
+    load: Load,
     has_counted_readers: bool,
 }
 
@@ -61,6 +63,7 @@ impl FirstPhaseStep {
         phases: Rc<dyn Phases>,
         watermarks: Watermarks,
         recall: Rc<Recall>,
+        load: Load,
         can_spill: bool,
     ) -> Result<Self> {
         let mut operator = phases.first_operator()?;
@@ -76,7 +79,16 @@ impl FirstPhaseStep {
         let inputs = phases.inputs().into_iter().map(arriving).collect();
         let reservation = can_spill.then(|| site.local.budget.state.reserve());
         let held = Held { operator, gauge: StateGauge::new(Arc::clone(&site.counters)), reservation };
-        Ok(FirstPhaseStep { site, phases, inputs, held: Some(held), watermarks, recall, has_counted_readers: false })
+        Ok(FirstPhaseStep {
+            site,
+            phases,
+            inputs,
+            held: Some(held),
+            watermarks,
+            recall,
+            load,
+            has_counted_readers: false,
+        })
     }
 
     /// Builds the operator over `shares`, each with its router, and returns the stream of each of its channels.
@@ -162,6 +174,9 @@ impl FirstPhaseStep {
             && let Some(restored) = restored.filter(|restored| !restored.is_empty())
             && let Some(held) = &mut self.held
         {
+            if self.site.local.plan.steps[self.site.id].is_temporal_join() {
+                restored.iter().try_for_each(|versions| self.load.count_input(1, versions))?;
+            }
             stored.restore_first(held.operator.as_mut(), restored, mark)?;
         }
         if let Some(mut held) = self.held.take_if(|_| has_recall) {
@@ -191,6 +206,9 @@ impl FirstPhaseStep {
             if port == 0 && has_whole_rows {
                 self.site.counters.count_input(rows.num_rows());
             }
+            if port == 1 {
+                self.load.count_input(port, &rows)?;
+            }
             held.operator.on_batch(port, rows, &mut results)?;
         }
         held.operator.on_epoch(epoch, mark, &mut results)?;
@@ -203,7 +221,7 @@ impl FirstPhaseStep {
         if let Some(stored) = phases.stored().filter(|_| self.watermarks.checkpoint()) {
             stored.send_unsaved(held.operator.as_mut(), &mut out)?;
         }
-        if held.must_shrink() {
+        if held.must_shrink() || self.load.is_exceeded() {
             self.recall.is_wanted.set(true);
         }
         self.record_results(epoch, out.of(Channel::Results));
