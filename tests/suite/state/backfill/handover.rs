@@ -173,6 +173,44 @@ fn a_corrected_table_loses_the_keys_that_the_primary_writes_during_the_handover(
 }
 
 #[test]
+fn followers_take_over_steps_with_two_phases_on_any_number_of_workers() {
+    let queries = [
+        ("t_leaders", "SELECT user_id, spent FROM totals WHERE spent % 5 > 0 ORDER BY spent DESC, user_id LIMIT 3"),
+        (
+            "t_distinct",
+            "SELECT min(id), count(DISTINCT amount) FROM tumble(events, ts, INTERVAL '12' SECOND) GROUP BY window_start, window_end",
+        ),
+        (
+            "t_joined",
+            "SELECT /*+ BROADCAST(b) */ a.id, b.amount FROM events a
+             ASOF JOIN events b MATCH_CONDITION (a.ts > b.ts) ON a.user_id = b.user_id",
+        ),
+    ];
+    let tables: String = queries.iter().map(|(table, query)| keyed(table, query)).collect();
+    let statements = format!("{COPY} {} {tables}", view("ids", "SELECT id FROM users"));
+    for_seeds(1, |rng| {
+        let mut world = World { settings: "SET 'state_memory' = '1 GiB';".into(), ..staged_world() };
+        let mut primary = world.start(&statements, StartOptions::default());
+        for (number, workers) in (1..).zip([1, 3, 2]) {
+            feed(&mut world, &primary, rng);
+            world.workers = workers;
+            let follower = follow(&mut world, &primary, number, &statements, StartOptions::default());
+            feed(&mut world, &primary, rng);
+            feed(&mut world, &primary, rng);
+            primary.stop();
+            promote(&follower);
+            assert!(follower.running.control().error().is_none(), "{:?}", follower.running.control().error());
+            primary = follower;
+        }
+        feed(&mut world, &primary, rng);
+        primary.drain();
+        for (table, query) in queries {
+            assert_eq!(world.tables[table].rows(), world.fresh(query), "{query}");
+        }
+    });
+}
+
+#[test]
 fn a_follower_whose_results_differ_gives_up() {
     let lottery = keyed(
         "t",
