@@ -2,6 +2,7 @@
 
 use super::client::ServerArguments;
 use super::submit::{Deployment, LocalFiles, deploy};
+use crate::cli::print_note;
 use clap::Args;
 use highwater_checkpoint::savepoint::parse_automatic_name;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -41,6 +42,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {wanted}"))
             .help(format!("`highwater describe {name}` lists its versions"))
     })?;
+    print_note(format!("note: {name} goes back from version {current} to version {}", version.version));
     let chosen = arguments.deployment.first_start.options();
     let undo = chosen.from_savepoint.is_none() && chosen.reprocess.is_none() && !chosen.from_now;
     let submission = Submission {

@@ -249,3 +249,20 @@ fn a_version_that_has_read_the_wrong_database_table_leaves_no_trace() {
         wait_for("the right total", || total().contains(&(n + 21).to_string()).then_some(()));
     }
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_version_whose_rows_are_refused_only_after_a_long_outage_is_rolled_back() {
+    let mut shop = Shop::open();
+    shop.machine.submit("shop", &shop.definition("-1"), &["--wait"]);
+    shop.database.stop();
+    // Each order makes a checkpoint, until those from before the outage have expired.
+    for id in 4..20 {
+        let before = shop.machine.get("pipelines/shop")["checkpoint"].clone();
+        shop.order(id..id + 1);
+        wait_for("checkpoint", || (shop.machine.get("pipelines/shop")["checkpoint"] != before).then_some(()));
+    }
+    shop.database.restart();
+    shop.expect_each_once(20);
+    assert_eq!(shop.machine.wait_for_status("shop", "running")["version"], 1);
+}

@@ -36,11 +36,11 @@ fn a_pipeline_that_is_removed_with_its_state_begins_anew() {
     machine.append(0..10);
     machine.submit("copy", COPY, &["--wait"]);
     machine.wait_for_copies(10);
-    super::wait_for("end of the probation", || machine.path("state/store/copy/proven").exists().then_some(()));
+    let proofs = || fs::read_dir(machine.path("state/store/copy/proven")).into_iter().flatten().count();
+    super::wait_for("end of the probation", || (proofs() > 0).then_some(()));
     assert!(machine.ask(&["rm", "copy", "--drop-state"]).contains("the state in"));
     assert!(machine.ask(&["ls"]).contains("there are no pipelines"));
-    let left = Vec::from_iter(fs::read_dir(machine.path("state/store/copy")).into_iter().flatten());
-    assert!(left.is_empty(), "{left:?}");
+    assert_eq!(proofs(), 0, "the next pipeline of that name would count as proven");
     fs::remove_dir_all(machine.path("out")).unwrap();
     machine.submit("copy", COPY, &["--wait"]);
     machine.wait_for_copies(10);

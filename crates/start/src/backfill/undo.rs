@@ -352,9 +352,16 @@ impl Finder<'_> {
             return Ok(());
         }
 
+        // During an outage, the checkpoint before the first unpublished one may have expired. The savepoint is as good if nothing was published since.
+        let progress = self.undo.checkpoint.sinks.iter().filter(|progress| progress.step == *name);
+        let marker = progress.flat_map(|progress| progress.shards.iter().flatten().copied()).max();
+        let untouched_since = self.saved.filter(|saved| {
+            step_of_target(saved, plan, id).is_some() && was_published(saved) && marker <= Some(saved.epoch)
+        });
+
         let mut since = Some(BTreeMap::new());
         for (shard, first) in unpublished {
-            let Some(published) = history.before(first)? else {
+            let Some(published) = history.before(first)?.or_else(|| untouched_since.cloned()) else {
                 since = None;
                 break;
             };

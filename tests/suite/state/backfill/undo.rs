@@ -183,11 +183,17 @@ fn a_sink_that_the_second_of_two_mistakes_has_removed_gets_only_the_rows_since_t
 #[test]
 fn the_keys_of_two_mistakes_in_a_row_are_deleted() {
     let small = |limit: i64| keyed("t", &format!("SELECT id, amount FROM events WHERE amount < {limit}"));
-    let mut world = World::new();
-    world.run(&small(10), StartOptions::default(), &[(1, 1), (1, 50)]).stop();
-    world.run(&small(100), change_options(), &[(1, 2), (1, 60)]).stop();
-    world.run(&small(20), change_options(), &[(1, 3), (1, 15)]).stop();
-    assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "3 60", "4 3", "5 15"]);
-    world.run(&small(10), undo_options(), &[(1, 4)]).stop();
-    assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "4 3", "6 4"]);
+    for goes_back_in_steps in [false, true] {
+        let mut world = World::new();
+        world.run(&small(10), StartOptions::default(), &[(1, 1), (1, 50)]).stop();
+        world.run(&small(100), change_options(), &[(1, 2), (1, 60)]).stop();
+        world.run(&small(20), change_options(), &[(1, 3), (1, 15)]).stop();
+        assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "3 60", "4 3", "5 15"]);
+        if goes_back_in_steps {
+            world.run(&small(100), undo_options(), &[]).stop();
+            assert_eq!(world.tables["t"].rows(), ["0 1", "1 50", "2 2", "3 60", "4 3", "5 15"]);
+        }
+        world.run(&small(10), undo_options(), &[(1, 4)]).stop();
+        assert_eq!(world.tables["t"].rows(), ["0 1", "2 2", "4 3", "6 4"]);
+    }
 }

@@ -81,9 +81,9 @@ impl Decider<'_> {
         let is_changed = self.edited.contains_key(&sink.id) || self.with_other_input.contains(&sink.id);
         if let Some(stored) = self.stored.get(&sink.id).filter(|_| is_changed) {
             let query = if stored.rows.is_empty() { &stored.latest_query } else { &stored.rows };
-            // Going back leaves nothing to undo.
-            return matches!(self.going_back, GoingBack::No)
-                .then(|| LogRole { replaced_query: Some(query.clone()), ..log });
+            // An undo is logged, too, because the version that it returns to may be undone next.
+            let is_logged = !matches!(self.going_back, GoingBack::Restore { .. });
+            return is_logged.then(|| LogRole { replaced_query: Some(query.clone()), ..log });
         }
         let recent = manifest.recent_keys.get(self.former_name(sink.id)?)?;
         let name = &recent.keys.state;

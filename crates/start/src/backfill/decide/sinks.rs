@@ -128,6 +128,7 @@ impl Decider<'_> {
 
     pub(super) fn write_again(&mut self, id: StepId, supplies: &Supplies, correction: Option<Correction>) {
         let what = match correction {
+            Some(_) if self.undo().is_some() => "loses the rows of the newer version, and is written again",
             Some(_) => "loses the rows of the old query, and is written again",
             None => "is written again",
         };
