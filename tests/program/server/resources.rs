@@ -29,3 +29,18 @@ fn a_server_and_its_small_pipeline_have_no_huge_pages() {
     assert!(has_zero(read(machine.server.as_ref().unwrap().id() as i32, "status"), "THP_enabled:"));
     assert!(has_zero(read(machine.process().as_raw(), "smaps_rollup"), "AnonHugePages:"));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_pipeline_without_a_memory_limit_may_have_huge_pages_once_it_is_large() {
+    let machine = Machine::new(&[]);
+    let growing = "SET 'unbounded_state' = 'true'; SET 'checkpoint_interval' = '1 h';
+        CREATE TABLE t (id BIGINT) WITH ('connector' = 'datagen', 'fields.id.kind' = 'sequence', 'rows-per-second' = '500');
+        CREATE TABLE out (id BIGINT, text STRING, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'blackhole');
+        INSERT INTO out SELECT id, max(repeat(CAST(id AS STRING), 20000)) FROM t GROUP BY id;";
+    machine.submit("growing", growing, &[]);
+    machine.wait_for_status("growing", "running");
+    let status = || std::fs::read_to_string(format!("/proc/{}/status", machine.process().as_raw())).unwrap();
+    // A kernel without huge pages has no such line.
+    super::wait_for("huge pages", || (!status().contains("THP_enabled:\t0")).then_some(()));
+}

@@ -114,6 +114,26 @@ impl Watchdog {
         thread.map_err(|error| Error::unavailable("no thread is left to check the memory limit").caused_by(error))?;
         Ok(Watchdog { _running: running })
     }
+
+    /// For a process without a limit, which only has to get its huge pages once it is large. `None` if they are not postponed.
+    pub fn without_limit() -> Option<Self> {
+        if !huge_pages::allow_if_large(usage::anonymous_memory()) {
+            return None;
+        }
+        let (running, dropped) = channel();
+        let watch = move || {
+            let mut interval = INTERVAL_TIGHT;
+            while dropped.recv_timeout(Duration::from_secs_f64(interval)) == Err(RecvTimeoutError::Timeout)
+                && huge_pages::allow_if_large(usage::anonymous_memory())
+            {
+                // Most processes that get large do so soon after their start.
+                interval = INTERVAL_MAX.min(interval * 1.1);
+            }
+        };
+        // Without the thread the process is only slower.
+        std::thread::Builder::new().name("memory".into()).spawn(watch).ok()?;
+        Some(Watchdog { _running: running })
+    }
 }
 
 /// The state of the watchdog's thread.
