@@ -3,7 +3,7 @@
 use super::operators::{aggregate, input};
 use crate::row;
 use crate::support::pipeline::{Row, for_seeds, texts};
-use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt64Array};
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt64Array, new_null_array};
 use arrow::compute::{cast, take_arrays};
 use arrow::datatypes::{DataType, Int64Type};
 use highwater::expr::{Accumulators, Groups};
@@ -55,8 +55,10 @@ fn compound_keys_are_numbered_found_and_read_as_by_a_map() {
             all.iter().flat_map(|of| [1, 2, 4].map(|width| vec![of.clone(); width])).collect();
         schemas.extend((0..20).map(|n| all.choose_multiple(rng, 2 + n % 3).cloned().collect()));
         for types in schemas {
-            let rounds = [false, true, true]
+            let mut rounds = [false, false, true, true]
                 .map(|has_nulls| Vec::from_iter(types.iter().map(|of| key_column(rng, of, ROWS, has_nulls))));
+            // as in a grouping set
+            rounds[1][0] = new_null_array(&types[0], ROWS);
             let mut groups = Groups::new(batch_of(&rounds[0]).schema()).unwrap();
             let mut known: Vec<String> = Vec::new();
             let mut numbers = Vec::new();
@@ -91,10 +93,11 @@ fn compound_keys_are_numbered_found_and_read_as_by_a_map() {
 fn any_groups_can_be_read_merged_replaced_and_cleared_between_updates() {
     const GROUPS: usize = 6;
     let (spec, _) = aggregate(
-        "a BIGINT, b BIGINT, c BIGINT, d BIGINT, e DOUBLE, f BIGINT, g BIGINT, h STRING, i ARRAY<BIGINT>",
+        "a BIGINT, b BIGINT, c BIGINT, d BIGINT, e DOUBLE, f BIGINT, g BIGINT, h STRING, i ARRAY<BIGINT>, j STRING, k BIGINT, l BIGINT",
         &format!(
             "SELECT count(*), count(n) FILTER (WHERE n > 0), sum(n), min(n) FILTER (WHERE n > 990), avg(ratio), count(DISTINCT word),
-             sum(DISTINCT n), max(word), array_agg(n ORDER BY n NULLS FIRST) {WINDOWS}"
+             sum(DISTINCT n), max(word), array_agg(n ORDER BY n NULLS FIRST), max_by(word, n),
+             last_value(n ORDER BY n NULLS LAST), first_value(n ORDER BY n NULLS FIRST) IGNORE NULLS {WINDOWS}"
         ),
     );
     let expected = |rows: &Vec<Option<i64>>| {
@@ -112,7 +115,10 @@ fn any_groups_can_be_read_merged_replaced_and_cleared_between_updates() {
             distinct.len() as i64,
             sum.map(|_| distinct.iter().sum::<i64>()),
             distinct.iter().map(|n| format!("word {n}")).max(),
-            sorted
+            sorted,
+            distinct.last().map(|n| format!("word {n}")),
+            distinct.last().copied().filter(|_| values.len() == rows.len()),
+            distinct.first().copied()
         )
     };
     for_seeds(2, |rng| {

@@ -6,6 +6,7 @@
 mod column;
 mod counts;
 mod distinct;
+mod extremes;
 mod general;
 mod means;
 mod sorted_lists;
@@ -17,6 +18,7 @@ use arrow::datatypes::{DataType, Schema};
 use column::StateColumn;
 use counts::Counts;
 use distinct::Distinct;
+use extremes::Extremes;
 use general::General;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
@@ -100,6 +102,7 @@ fn specialized_column(call: &AggregateCall, states: &[DataType]) -> Option<Box<d
         ("sum" | "avg", false, [DataType::UInt64, sum]) => Means::column(call, sum),
         ("min", _, [value]) if value == result => values::column(Operation::Min, value, result),
         ("max", _, [value]) if value == result => values::column(Operation::Max, value, result),
+        ("first_value" | "last_value", false, _) => Extremes::column(function, states),
         _ => None,
     }
 }
