@@ -48,7 +48,9 @@ spec:
     matchLabels: { app.kubernetes.io/name: highwater, app.kubernetes.io/instance: "highwater" }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: highwater, app.kubernetes.io/instance: "highwater" }
+      labels:
+        app.kubernetes.io/instance: highwater
+        app.kubernetes.io/name: highwater
     spec:
       serviceAccountName: default
       automountServiceAccountToken: false
@@ -101,7 +103,8 @@ spec:
               memory: 4Gi
               # without a limit, because a pod that exceeds one is evicted without a drain
               ephemeral-storage: 10Gi
-            limits: { memory: 4Gi }
+            limits:
+              memory: 4Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

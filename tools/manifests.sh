@@ -6,7 +6,7 @@
 #   tools/manifests.sh apply     installs both into an API server of its own, on loopback; needs etcd, kube-apiserver, kubectl and helm
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-values=image=REGISTRY/highwater:0.4.0,store=s3://BUCKET/highwater
+values=image=REGISTRY/highwater:$(sed -n 's/^appVersion: //p' deploy/helm/Chart.yaml),store=s3://BUCKET/highwater
 
 render() {
   echo '# Made from deploy/helm by tools/manifests.sh. Replace REGISTRY and BUCKET; docs/operations/kubernetes.md has the secrets.'
@@ -24,6 +24,13 @@ schemas() {
   render | diff deploy/kubernetes.yaml -
   helm template highwater deploy/helm --set "$values" --values deploy/helm/example-values.yaml >"$python/example.yaml"
   "$python/bin/kubernetes-validate" --strict "$python/example.yaml"
+}
+
+# expect WHAT VALUE OBJECT JSONPATH
+expect() {
+  local found
+  found=$(kubectl get "$3" -o "jsonpath=$4")
+  [ "$found" = "$2" ] || { echo "$1: $3 has $found instead of $2" >&2; exit 1; }
 }
 
 apply() {
@@ -46,6 +53,16 @@ apply() {
   kubectl label namespace default pod-security.kubernetes.io/warn=restricted
   kubectl apply --validate=strict --warnings-as-errors -f deploy/kubernetes.yaml
   helm install second deploy/helm --values deploy/helm/example-values.yaml --set "$values,postgresPort=5432,extraArgs={--env=KAFKA_*}"
+  expect "3 slots for 3500m" 2700m hpa/second '{.spec.metrics[0].external.target.averageValue}'
+  expect "the limit of CPU" 4 statefulset/second '{.spec.template.spec.containers[0].resources.limits.cpu}'
+
+  helm install third deploy/helm --set "$values,replicas=5,cores=500m,podLabels.streams=true"
+  expect "a label that YAML reads as a boolean" true statefulset/third '{.spec.template.metadata.labels.streams}'
+  helm upgrade third deploy/helm --reuse-values --set maxReplicas=8
+  expect "the pods after turning the autoscaler on" 5 statefulset/third '{.spec.replicas}'
+  kubectl scale statefulset/third --replicas 7
+  helm upgrade third deploy/helm --reuse-values --set memory=8Gi
+  expect "the pods that the autoscaler has added" 7 statefulset/third '{.spec.replicas}'
 }
 
 case ${1:-} in

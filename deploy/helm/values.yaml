@@ -5,8 +5,11 @@ store: ""
 replicas: 3
 # Add pods up to this number when pipelines want more slots; 0 for never. It needs an adapter for external metrics.
 maxReplicas: 0
-# Cores of a node, which are also its slots, and memory for all its pipelines together.
+# CPU that a pod requests, such as 2 or 1500m. It has a slot for each whole core, and at least one.
 cores: 2
+# Limit of a pod's CPU, for namespaces whose quota demands one; "" for none.
+cpuLimit: ""
+# Memory for all pipelines of a pod together.
 memory: 4Gi
 # Local disk that a pod requests for spilled state; "" for no request.
 spillSize: 10Gi
@@ -34,6 +37,7 @@ tolerations: []
 nodeSelector: {}
 extraVolumes: []
 extraVolumeMounts: []
+podLabels: {}
 podAnnotations: {}
 # Annotations of the Service for clients.
 serviceAnnotations: {}

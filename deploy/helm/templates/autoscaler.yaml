@@ -13,7 +13,7 @@ spec:
       external:
         metric: { name: highwater_pipeline_wanted_slots }
         # Kubernetes ignores an excess of up to a tenth, so with a higher target a pipeline could wait for slots forever
-        target: { type: AverageValue, averageValue: {{ mul .Values.cores 900 }}m }
+        target: { type: AverageValue, averageValue: {{ mul (include "slots" .) 900 }}m }
   behavior:
     # the disruption budget does not apply to scaling, and the pipelines of a pod need time to move
     scaleDown:

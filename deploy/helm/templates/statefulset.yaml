@@ -7,6 +7,11 @@ spec:
   serviceName: {{ .Release.Name }}-nodes
   {{- if not .Values.maxReplicas }}
   replicas: {{ .Values.replicas }}
+  {{- else }}
+  {{- /* An upgrade that drops this field would reset it to 1. */}}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+  replicas: {{ .spec.replicas }}
+  {{- end }}
   {{- end }}
   podManagementPolicy: Parallel
   # cached DNS answers with a pod's former address have expired before the next pod goes
@@ -15,7 +20,14 @@ spec:
     matchLabels: {{ include "labels" . }}
   template:
     metadata:
-      labels: {{ include "labels" . }}
+      {{- $labels := include "labels" . | fromYaml }}
+      {{- range $name, $value := .Values.podLabels }}
+      {{- if hasKey $labels $name }}
+      {{- fail (printf "podLabels has %s, by which the chart finds its pods: remove it" $name) }}
+      {{- end }}
+      {{- $_ := set $labels $name (toString $value) }}
+      {{- end }}
+      labels: {{- toYaml $labels | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -54,7 +66,7 @@ spec:
             - --listen=0.0.0.0
             - --advertise=$(POD).{{ .Release.Name }}-nodes.$(NAMESPACE).svc
             - --store={{ required "set store to a bucket, such as s3://bucket/highwater" .Values.store }}
-            - --slots={{ .Values.cores }}
+            - --slots={{ include "slots" . }}
             - --dir=/var/lib/highwater
             - --tls=/etc/highwater/tls
             - --tokens=/etc/highwater/tokens/tokens
@@ -89,7 +101,11 @@ spec:
               # without a limit, because a pod that exceeds one is evicted without a drain
               ephemeral-storage: {{ . }}
               {{- end }}
-            limits: { memory: {{ .Values.memory }} }
+            limits:
+              memory: {{ .Values.memory }}
+              {{- with .Values.cpuLimit }}
+              cpu: {{ quote . }}
+              {{- end }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
