@@ -1,5 +1,6 @@
 //! Tables that many workers write: busy partitions, large commits of upserts, and their compaction.
 
+use super::maintenance::SteppedClock;
 use super::*;
 use rand::Rng;
 
@@ -102,7 +103,8 @@ fn the_files_of_many_writers_are_merged_every_eighth_commit_or_at_once_if_they_a
     let folder = tempfile::tempdir().unwrap();
     let (_, mut random) = random();
     let table = server::local(&folder).delta().with("write.upsert.enabled", "false");
-    let mut run = Run::start(&table, 8);
+    // On a clock that moves, a compaction is followed by a pause of its own length.
+    let mut run = Run::with_clock(&table, 8, SteppedClock::new()).unwrap();
     let mut files_after = |rows: i64| {
         // Random numbers take 16 bytes a row in Parquet.
         let row = |_| (random.random_range(0..i64::MAX), Some((None, random.random())));
