@@ -35,6 +35,9 @@ const GATHERED_BYTES: u128 = 256 << 10;
 /// With a shorter delay records are not gathered, because a quiet topic would be fetched too often.
 const DELAY_MIN: Duration = Duration::from_millis(20);
 
+/// The most workers that share a consumer of [`Role::NarrowBacklog`].
+const NARROW_WORKERS_MAX: usize = 2;
+
 /// What a consumer reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Role {
@@ -45,6 +48,15 @@ pub(super) enum Role {
     NarrowBacklog,
     /// The backlog of partitions that take turns. One response fills a queue, so no fetch is in flight when a turn ends.
     WideBacklog,
+}
+
+impl Role {
+    /// Identifies the backlog consumer of this role that `worker` uses.
+    pub(super) fn consumer_of(self, worker: usize, context: &Context) -> (usize, Role) {
+        // Fetching without a pause costs as much as a light query, so one thread cannot feed many workers.
+        let most = if self == Role::NarrowBacklog { NARROW_WORKERS_MAX } else { usize::MAX };
+        (worker / workers_per_client(context.workers).min(most), self)
+    }
 }
 
 /// Opens a consumer, and returns a new queue of it.

@@ -16,7 +16,7 @@ use super::buffer::{Buffer, Chunk, State, assign};
 use super::consumers::{self, Role, find_leaders, handle_events};
 use crate::config::Connection;
 use crate::consume::{Messages, Queue, SharedConsumer};
-use crate::shared::{WORKERS_MAX, workers_per_client};
+use crate::shared::WORKERS_MAX;
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::memory::{self, Account, Purpose};
@@ -65,6 +65,8 @@ static INSTANCES: AtomicUsize = AtomicUsize::new(0);
 struct Group {
     /// Identifies its backlog consumer. There are several of a role, so that decompression uses as many threads.
     consumer: (usize, Role),
+    /// Its worker, among [`Prefetch::workers`].
+    worker: usize,
     partitions: usize,
     /// The buffers that wait for a turn, oldest first.
     queued: Vec<usize>,
@@ -167,7 +169,8 @@ impl Prefetch {
             self.workers.len() - 1
         });
         self.groups.push(Group {
-            consumer: (worker / workers_per_client(self.context.workers), Role::WideBacklog),
+            consumer: Role::WideBacklog.consumer_of(worker, &self.context),
+            worker,
             partitions: ranges.len(),
             queued: Vec::new(),
             backlog_bytes: 0,
@@ -366,7 +369,7 @@ impl Prefetch {
         let group = &mut self.groups[buffer.group];
         let mut response_bytes = group.response_bytes.unwrap_or(RESERVED_BYTES_MIN).max(received);
         if group.response_bytes.is_none() && response_bytes * NARROW_RESPONSES <= worker_bytes / group.partitions {
-            group.consumer.1 = Role::NarrowBacklog;
+            group.consumer = Role::NarrowBacklog.consumer_of(group.worker, &self.context);
             response_bytes *= 4;
         }
         let has_new_role = role != group.consumer.1;
@@ -458,8 +461,8 @@ impl Prefetch {
             State::Queued => group.queued.retain(|queued| *queued != index),
             State::Live => buffer.unassign(&self.live)?,
             State::Turn { role, reserved_bytes, .. } => {
-                let consumer =
-                    self.backlog_consumers.get_mut(&(group.consumer.0, role)).expect("a consumer outlives its turns");
+                let consumer = role.consumer_of(group.worker, &self.context);
+                let consumer = self.backlog_consumers.get_mut(&consumer).expect("a consumer outlives its turns");
                 (consumer.turns, consumer.used_at) = (consumer.turns - 1, self.last_maintenance);
                 group.backlog_bytes -= reserved_bytes;
                 buffer.unassign(&consumer.discarded)?;
