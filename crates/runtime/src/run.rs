@@ -149,7 +149,7 @@ fn launch(plan: Plan, workers: Workers, environment: Environment, control: RunCo
         metrics.store_latency.get_or_init(|| options.store.latency());
     }
     let watch = |limit| Watchdog::start(limit, &plan, count.max(1), &budget, &control, &metrics);
-    let watchdog = plan.settings.memory_limit.map(watch).transpose()?.or_else(Watchdog::without_limit);
+    let watchdog = plan.settings.memory_limit.map(watch).transpose()?.or_else(|| Watchdog::without_limit(count.max(1)));
     let view_planner = plan.view_planner;
 
     let (builders, local, all, others) = match workers {

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The size from which a process is large.
+/// The size, for each of its workers, from which a process is large.
 pub(super) const LARGE_BYTES: u64 = 64 << 20;
 
 static ARE_POSTPONED: AtomicBool = AtomicBool::new(false);
@@ -18,9 +18,9 @@ pub fn postpone() {
     }
 }
 
-/// Turns postponed huge pages on if a process of `bytes` is large. Returns true if they remain postponed.
-pub(super) fn allow_if_large(bytes: u64) -> bool {
-    if bytes >= LARGE_BYTES && ARE_POSTPONED.swap(false, Relaxed) {
+/// Turns postponed huge pages on if a process of `bytes` is large for its `workers`. Returns true if they remain postponed.
+pub(super) fn allow_if_large(bytes: u64, workers: usize) -> bool {
+    if bytes >= LARGE_BYTES * workers as u64 && ARE_POSTPONED.swap(false, Relaxed) {
         set_allowed(true);
     }
     ARE_POSTPONED.load(Relaxed)

@@ -116,15 +116,15 @@ impl Watchdog {
     }
 
     /// For a process without a limit, which only has to get its huge pages once it is large. `None` if they are not postponed.
-    pub fn without_limit() -> Option<Self> {
-        if !huge_pages::allow_if_large(usage::anonymous_memory()) {
+    pub fn without_limit(workers: usize) -> Option<Self> {
+        if !huge_pages::allow_if_large(usage::anonymous_memory(), workers) {
             return None;
         }
         let (running, dropped) = channel();
         let watch = move || {
             let mut interval = INTERVAL_TIGHT;
             while dropped.recv_timeout(Duration::from_secs_f64(interval)) == Err(RecvTimeoutError::Timeout)
-                && huge_pages::allow_if_large(usage::anonymous_memory())
+                && huge_pages::allow_if_large(usage::anonymous_memory(), workers)
             {
                 // Most processes that get large do so soon after their start.
                 interval = INTERVAL_MAX.min(interval * 1.1);
@@ -212,7 +212,8 @@ impl Monitor {
         let seconds_for = |bytes: u64| bytes as f64 / GROWTH_MAX / self.workers as f64;
         let until_tight = seconds_for(percent(TIGHT_PERCENT).saturating_sub(used)).max(INTERVAL_TIGHT);
         let is_growing = own > std::mem::replace(&mut self.last_bytes, own) + GROWTH_BYTES_MIN;
-        let longest = if huge_pages::allow_if_large(own) && is_growing { INTERVAL_GROWING } else { INTERVAL_MAX };
+        let lacks_huge_pages = huge_pages::allow_if_large(own, self.workers);
+        let longest = if lacks_huge_pages && is_growing { INTERVAL_GROWING } else { INTERVAL_MAX };
         Ok(Duration::from_secs_f64(until_tight.min(seconds_for(self.limit - own)).clamp(INTERVAL_MIN, longest)))
     }
 
