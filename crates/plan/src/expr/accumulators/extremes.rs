@@ -10,8 +10,15 @@ use arrow::row::{OwnedRow, RowConverter, SortField};
 use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::sync::Arc;
+
+/// Has room for a time and a number or a short text, so that most rows are compared without following a pointer.
+type Row = SmallVec<[u8; 24]>;
+
+/// Number of rows whose groups are loaded together, so that their cache misses overlap.
+const CHUNK_ROWS: usize = 128;
 
 /// The extreme row of each group.
 pub struct Extremes {
@@ -25,7 +32,7 @@ pub struct Extremes {
     /// The sort keys of a group without rows.
     nulls: OwnedRow,
     /// Empty for a group without rows.
-    rows: Vec<Vec<u8>>,
+    rows: Vec<Row>,
     row_bytes: usize,
 }
 
@@ -75,12 +82,20 @@ impl Extremes {
         let selected = selected_rows(required, filter);
         let offered = self.converter.convert_columns(keys).map_err(from_arrow)?;
         for (index, (row, number)) in offered.iter().zip(numbers).enumerate() {
+            if index % CHUNK_ROWS == 0 {
+                let ahead = numbers[index..].iter().take(CHUNK_ROWS).map(|number| self.rows[*number].first());
+                std::hint::black_box(ahead.fold(0, |all, first| all | first.unwrap_or(&0)));
+            }
             let kept = &mut self.rows[*number];
             let is_selected = selected.as_ref().is_none_or(|selected| selected.is_valid(index));
-            if is_selected && (kept.is_empty() || row.data().cmp(kept) == self.wins) {
-                self.row_bytes = self.row_bytes + row.data().len() - kept.len();
-                kept.clear();
-                kept.extend_from_slice(row.data());
+            if is_selected && (kept.is_empty() || row.data().cmp(kept.as_slice()) == self.wins) {
+                if kept.len() == row.data().len() {
+                    kept.copy_from_slice(row.data());
+                } else {
+                    self.row_bytes -= heap_bytes(kept);
+                    *kept = Row::from_slice(row.data());
+                    self.row_bytes += heap_bytes(kept);
+                }
             }
         }
         Ok(())
@@ -100,6 +115,10 @@ impl Extremes {
         self.row_bytes = 0;
         all
     }
+}
+
+fn heap_bytes(row: &Row) -> usize {
+    if row.spilled() { row.capacity() } else { 0 }
 }
 
 impl StateColumn for Extremes {
@@ -126,7 +145,7 @@ impl StateColumn for Extremes {
 
     fn clear(&mut self, numbers: &[usize]) -> Result<()> {
         for number in numbers {
-            self.row_bytes -= std::mem::take(&mut self.rows[*number]).len();
+            self.row_bytes -= heap_bytes(&std::mem::take(&mut self.rows[*number]));
         }
         Ok(())
     }
