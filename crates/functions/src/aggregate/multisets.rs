@@ -328,12 +328,18 @@ impl GroupsAccumulator for Multisets {
         let first = offsets[0] as usize;
         let elements = values.values().slice(first, offsets[values.len()] as usize - first);
         let all_counts = counts.values().as_primitive::<Int64Type>().values();
-        let changes = |(row, group): (usize, &usize)| {
-            let (group, counts) = (*group, &all_counts[counts.value_offsets()[row] as usize..]);
+        let multiset = |(row, group): (usize, &usize)| {
             let indices = offsets[row] as usize - first..offsets[row + 1] as usize - first;
-            indices.zip(counts).map(move |(index, count)| (group, index, *count))
+            let counts = &all_counts[counts.value_offsets()[row] as usize..][..indices.len()];
+            (*group, indices, counts)
         };
-        self.add(&elements, groups.iter().enumerate().filter(|(row, _)| values.is_valid(*row)).flat_map(changes))
+        let multisets = groups.iter().enumerate().filter(|(row, _)| values.is_valid(*row)).map(multiset);
+        if let (Storage::Runs(runs), 0) = (&mut self.storage, elements.null_count()) {
+            return runs.merge(&elements, multisets);
+        }
+        let changes = multisets
+            .flat_map(|(group, indices, counts)| indices.zip(counts).map(move |(index, count)| (group, index, *count)));
+        self.add(&elements, changes)
     }
 
     fn convert_to_state(&self, _: &[ArrayRef], _: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {

@@ -8,10 +8,14 @@ use arrow::buffer::ScalarBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DECIMAL64_MAX_PRECISION, DataType, Decimal128Type, Float64Type, Int64Type};
 use datafusion_common::Result;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A tail is sorted in when it is this much longer than its run, so that few distinct values take little memory.
 const TAIL_MIN: usize = 64;
+
+/// The longest run whose equal values are found by a hash table, which has to stay in the processor's cache.
+const HASHED_ENTRIES_MAX: usize = 1 << 15;
 
 /// The values of one group, as integers in their order, each with its multiplicity.
 #[derive(Default)]
@@ -36,6 +40,9 @@ impl Run {
         if self.sorted == self.entries.len() {
             return;
         }
+        if (2 * self.sorted..=HASHED_ENTRIES_MAX).contains(&self.entries.len()) {
+            self.sum_repeated_values();
+        }
         // The stable sort merges the runs that are there.
         self.entries.sort_by_key(|(value, _)| *value);
         self.entries.dedup_by(|(value, count), (kept, sum)| {
@@ -46,6 +53,40 @@ impl Run {
         });
         self.entries.retain(|(_, count)| *count != 0);
         self.sorted = self.entries.len();
+    }
+
+    /// Adds most repetitions of a value to its first entry, so that they need not be sorted. The entries that are left keep their order.
+    fn sum_repeated_values(&mut self) {
+        let bits = (2 * self.entries.len()).next_power_of_two().ilog2();
+        // A slot has the index of the last entry with its hash. A collision only leaves a repetition to the sort.
+        let mut slots = vec![0_u16; 1 << bits];
+        let mut kept = 0;
+        for index in 0..self.entries.len() {
+            let (value, count) = self.entries[index];
+            let hash = (value ^ value >> 32).cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            let slot = &mut slots[(hash >> (u64::BITS - bits)) as usize];
+            if kept > 0 && self.entries[usize::from(*slot)].0 == value {
+                self.entries[usize::from(*slot)].1 += count;
+            } else {
+                *slot = kept as u16;
+                self.entries[kept] = (value, count);
+                kept += 1;
+            }
+        }
+        self.entries.truncate(kept);
+    }
+
+    /// Adds `values`, each as often as `counts` says.
+    fn extend(&mut self, values: &[i64], counts: &[i64]) {
+        let entries = values.iter().copied().zip(counts.iter().copied());
+        if self.entries.is_empty() && values.is_sorted_by(|a, b| a < b) && !counts.contains(&0) {
+            // The room is for the few values that an epoch adds.
+            self.entries.reserve_exact(values.len() + values.len() / 8);
+            self.entries.extend(entries);
+            self.sorted = self.entries.len();
+        } else {
+            entries.filter(|(_, count)| *count != 0).for_each(|(value, count)| self.push(value, count));
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -116,6 +157,22 @@ impl Runs {
             run.push(values[index], count);
             self.bytes += run.bytes() - before;
         });
+        Ok(())
+    }
+
+    /// Adds `multisets`, each of which has a group, a range of `values`, and their multiplicities. No value is NULL.
+    pub fn merge<'a>(
+        &mut self,
+        values: &ArrayRef,
+        multisets: impl Iterator<Item = (usize, Range<usize>, &'a [i64])>,
+    ) -> Result<()> {
+        let values = self.encode(values)?;
+        for (group, range, counts) in multisets {
+            let run = &mut self.groups[group];
+            let before = run.bytes();
+            run.extend(&values[range], counts);
+            self.bytes += run.bytes() - before;
+        }
         Ok(())
     }
 
