@@ -1,3 +1,4 @@
+// @ts-check
 // The form of a repair. It first shows what the repair would do, and makes it on a second click.
 
 import { pipelinePath, problemOf, send } from "./api.js";
@@ -6,6 +7,10 @@ import { Problem, Prose } from "./parts.js";
 import { OptionFields } from "./start.js";
 
 const FLAGS = ["--skip-record", "--reset-watermark", "--refill"];
+
+/** @typedef {Record<string, string | boolean>} Options */
+/** @typedef {{ name: string, isActive: boolean, options: Options, busy: boolean, change: Function, confirm: Function, cancel: Function }} Props */
+/** @typedef {{ asked?: Options | null, effects?: string[] | null, problem?: object | null }} State */
 
 /** `options` are those of the fields, and `change` gets them whenever one changes. `confirm` asks for the repair. */
 export class RepairForm extends Component {
@@ -22,9 +27,10 @@ export class RepairForm extends Component {
     }
   }
 
-  render({ name, isActive, options, busy, change, confirm, cancel }, state) {
+  /** @param {Props} props @param {State} state */
+  render({ name, isActive, options, busy, change, confirm, cancel }, state = {}) {
     const { effects, problem } = state.asked === options ? state : {};
-    const submit = (event) => {
+    const submit = (/** @type {Event} */ event) => {
       event.preventDefault();
       if (effects) confirm();
       else this.preview();
