@@ -10,7 +10,7 @@ from arguments import positive
 from processes import Failure
 
 import report
-from jobs import INPUTS, JOBS, Job
+from jobs import JOBS, Job
 from runs import Bench, started_broker
 
 
@@ -50,14 +50,14 @@ def compare_all(jobs: list[Job], given: argparse.Namespace) -> list[report.Outco
     """Prints each job's figures or its failure, and returns the outcomes of those that succeeded."""
     data = tables.generate(given.cache, given.rows)
     outcomes = []
-    with started_broker(given.program) as broker:
-        bench = Bench(given.program.resolve(), broker, given.epoch, given.timeout)
-        for table in INPUTS:
-            if any(table in job.inputs for job in jobs):
-                bench.load(table, data)
-        print(report.HEADER)
-        for job in jobs:
+    print(report.HEADER)
+    for job in jobs:
+        # The broker drops records above its memory limit, which the results of all jobs together would pass.
+        with started_broker(given.program) as broker:
+            bench = Bench(given.program.resolve(), broker, given.epoch, given.timeout)
             try:
+                for table in job.inputs:
+                    bench.load(table, data)
                 outcomes.append(compare(job, bench, given.workers))
                 print(outcomes[-1].line())
             except Failure as failure:
