@@ -144,6 +144,32 @@ fn an_outage_causes_no_rollback_and_a_refusal_after_the_probation_is_undone_by_t
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_correction_that_inherits_refused_records_is_told_to_go_back_before_their_version() {
+    let shop = Shop::open();
+    shop.machine.submit("shop", &shop.definition("CASE WHEN id = 9 THEN -2 ELSE 2 END"), &["--wait"]);
+    shop.order(4..8);
+    shop.expect_each_once(8);
+    wait_for("end of the probation", || (shop.machine.live("shop")["awaits_first_rows"] == false).then_some(()));
+    shop.order(8..9);
+    shop.expect_each_once(9);
+    shop.order(9..12);
+    assert_eq!(shop.machine.wait_for_status("shop", "failed")["version"], 2);
+
+    std::fs::write(shop.machine.path("shop.sql"), shop.definition("2")).unwrap();
+    assert_eq!(shop.machine.run(&["submit", "shop.sql", "--wait"]).0, 3);
+    let failed = shop.machine.wait_for_status("shop", "failed");
+    let command = Advice::of_problem(&failed["error"]).command("rollback") + " --wait";
+    let (code, _, said) = shop.machine.run(&Vec::from_iter(command.split(' ')));
+    assert_eq!(code, 0, "{failed}: {said}");
+    assert_eq!(shop.machine.wait_for_status("shop", "running")["version"], 1);
+    shop.expect_each_once(12);
+    shop.machine.submit("shop", &shop.definition("2"), &["--wait"]);
+    shop.order(12..14);
+    shop.expect_each_once(14);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_version_that_cannot_be_undone_exactly_fails_and_its_rollback_names_the_output_that_stays_wrong() {
     let name = unique("inserts");
     Server::shared().sql(&format!("CREATE DATABASE {name}"));

@@ -14,7 +14,7 @@ use crate::node::Server;
 use crate::problem::Problem;
 use highwater_checkpoint::probation::has_passed_since;
 use highwater_core::error::Result;
-use highwater_core::time::Micros;
+use highwater_core::time::{Epoch, Micros};
 
 /// The longest probation, from the first attempt of a version.
 const PROBATION: Micros = 10 * 60 * 1_000_000;
@@ -34,6 +34,13 @@ impl Server {
         if self.state().node_without(Feature::Undo).is_some() {
             return end;
         }
+        // A version inherits the records that its predecessor has not published, and a correction of the query does not replace them.
+        let inherited = refused_checkpoint(error).filter(|refused| Some(*refused) <= first.checkpoint);
+        let (suspect, earlier) = match inherited.map(|refused| change_before(pipeline, refused)) {
+            Some(Some(versions)) => versions,
+            Some(None) => return end,
+            None => (first.version, earlier),
+        };
         let undo = match self.preview_undo(name, earlier) {
             Ok(undo) if undo.refusal.is_none() => undo,
             Ok(_) => return end,
@@ -50,12 +57,19 @@ impl Server {
             return end;
         }
 
+        if suspect < first.version {
+            let advice = format!(
+                "these records are from version {suspect}, so before you submit its correction, run `highwater rollback {name} --to {earlier}`"
+            );
+            advise_first(error, advice, &undo);
+            return end;
+        }
         end.is_undone =
             undo.stay_wrong.is_empty() && age < PROBATION && is_on_probation(name, pipeline, first, earlier);
         if end.is_undone {
             explain_rollback(error, &undo);
         } else {
-            advise_rollback(error, name, first.version, &undo);
+            advise_first(error, format!("if version {suspect} is the cause, run `highwater rollback {name}`"), &undo);
         }
         end
     }
@@ -82,9 +96,8 @@ fn explain_rollback(error: &mut Problem, undo: &DryRun) {
     error.help = Some(Vec::from_iter(remedies).join("; or ")).filter(|help| !help.is_empty());
 }
 
-/// Puts a rollback first among the remedies for the `error` of `version` of pipeline `name`.
-fn advise_rollback(error: &mut Problem, name: &Name, version: u64, undo: &DryRun) {
-    let mut help = format!("if version {version} is the cause, run `highwater rollback {name}`");
+/// Puts `help`, which advises `undo`, first among the remedies for `error`.
+fn advise_first(error: &mut Problem, mut help: String, undo: &DryRun) {
     if !undo.stay_wrong.is_empty() {
         help += &format!(", which may not correct {}", undo.stay_wrong.join(", "));
     }
@@ -98,6 +111,18 @@ fn last_change(pipeline: &Pipeline) -> Option<(&Attempt, u64)> {
     let before = pipeline.attempts.iter().rposition(|attempt| attempt.version < version)?;
     let first = pipeline.attempts.iter().skip(before).find(|attempt| attempt.version == version)?;
     Some((first, pipeline.attempts[before].version))
+}
+
+/// The checkpoint whose records a target has refused, if `error` is about that.
+fn refused_checkpoint(error: &Problem) -> Option<Epoch> {
+    error.detail.split_once("\": checkpoint ")?.1.split_once(", ")?.0.parse().ok()
+}
+
+/// The version that has committed `checkpoint`, and the older one that ran before it.
+fn change_before(pipeline: &Pipeline, checkpoint: Epoch) -> Option<(u64, u64)> {
+    let mut attempts = pipeline.attempts.iter().rev().skip_while(|attempt| attempt.checkpoint >= Some(checkpoint));
+    let version = attempts.next()?.version;
+    Some((version, attempts.find(|attempt| attempt.version < version)?.version))
 }
 
 /// True unless a run has passed its probation since the attempt `first`, or a user has taken the matter in hand.

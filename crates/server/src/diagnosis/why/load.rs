@@ -98,7 +98,11 @@ fn hot_keys(step: &StepFacts, loads: &[Load]) -> Option<Cause> {
     } else {
         return None;
     };
-    Some(Cause::new(Reason::SlowWorker, text).help("group by more columns first, or leave the key out"))
+    Some(
+        Cause::new(Reason::SlowWorker, text).help(
+            "group by more columns first, or leave the hot key out; a step without a key always runs on one worker",
+        ),
+    )
 }
 
 /// The cause for a slow `step`, if it calls Python functions.
