@@ -157,6 +157,9 @@ enum Command {
     /// Tell a server whether the Python of a definition can be loaded
     #[command(hide = true)]
     LoadPython(inspect::Arguments),
+    /// Tell a server whether a definition reaches its tables
+    #[command(hide = true)]
+    TryConnections(inspect::Arguments),
     /// Tell a server which state a definition would keep
     #[command(hide = true)]
     Compare(inspect::CompareArguments),
@@ -225,6 +228,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Server(arguments) => server::run(arguments, extensions),
         Command::Inspect(arguments) => inspect::inspect(&arguments, extensions),
         Command::LoadPython(arguments) => inspect::load_python(&arguments, extensions),
+        Command::TryConnections(arguments) => inspect::try_connections(&arguments, extensions),
         Command::Preview(arguments) => inspect::preview(&arguments, extensions),
         Command::Compare(arguments) => inspect::compare(&arguments, extensions),
         Command::RetainedLogs(definition) => inspect::retained_logs(&definition, extensions),

@@ -1,5 +1,6 @@
 //! Commands that work on a pipeline's definition or its checkpoint store, without a server.
 
+mod connections;
 mod copies;
 pub(super) mod definition;
 pub(super) mod diff;

@@ -21,6 +21,7 @@ mod mysql;
 mod outages;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod probes;
 #[cfg(feature = "redis")]
 mod redis;
 mod released;

@@ -69,6 +69,14 @@ impl Kafka {
         table.lines().skip_while(|line| !line.starts_with("Topic")).skip(1).any(|row| !row.trim().is_empty())
     }
 
+    /// Gives `user` the `rights`, which are arguments of Kafka's tool for ACLs. Names are prefixes.
+    pub fn allow(&self, user: &str, rights: &str) {
+        let add = format!(
+            "tool org.apache.kafka.tools.AclCommand --bootstrap-server @B --add --allow-principal User:{user} --resource-pattern-type prefixed {rights}"
+        );
+        kafka_sh(&self.directory, &Vec::from_iter(add.split(' ')));
+    }
+
     /// Where it listens.
     pub fn bootstrap(&self) -> &str {
         &self.bootstrap

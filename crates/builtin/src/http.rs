@@ -14,6 +14,7 @@
 pub mod content_encoding;
 mod json_array;
 mod listener;
+mod probe;
 mod request;
 pub mod sink;
 pub mod source;
@@ -27,6 +28,7 @@ use highwater_connector::certificates::Authorities;
 use highwater_connector::key_text::{described, texts};
 use highwater_connector::lookup_options::lookup_limits;
 use highwater_connector::pause::{PAUSE_MAX, Pause};
+use highwater_connector::probe::Probe;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_connector::{
     Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Preset, Secret, Sink, SinkInput, Source,
@@ -299,6 +301,10 @@ impl Lookup for HttpLookup {
             clock: Arc::clone(&context.clock),
             service,
         }))
+    }
+
+    fn probe(&self, findings: &mut Probe) {
+        probe::probe(&self.service.url, &self.service.parts, &self.service.authorities, findings);
     }
 }
 

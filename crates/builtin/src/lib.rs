@@ -19,7 +19,7 @@ use std::sync::{Arc, LazyLock};
 
 /// The built-in connectors, in the order in which messages list them. `memory` follows them: each [`Builtin`] has its own.
 const STATELESS: [&dyn Connector; 14] = [
-    &highwater_kafka::KafkaConnector { aws_credentials: highwater_files::aws_credentials },
+    &highwater_kafka::Kafka,
     &file::FileConnector,
     &delta::DeltaConnector,
     &iceberg::IcebergConnector,

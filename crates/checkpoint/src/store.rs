@@ -434,6 +434,16 @@ pub fn pipelines(location: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
+/// The directory at `location`; none for a bucket.
+pub fn directory_of(location: &str) -> Option<PathBuf> {
+    if let Ok(Location::Directory(path)) = parse(location) { Some(path) } else { None }
+}
+
+/// The identity with which the bucket at `location` is reached, in words. May block until a service answers.
+pub fn identity_of(location: &str) -> Option<String> {
+    if let Ok(Location::Bucket { scheme, .. }) = parse(location) { objects::identity(scheme) } else { None }
+}
+
 enum Location<'a> {
     Directory(PathBuf),
     Bucket { scheme: &'static str, bucket: &'a str, prefix: &'a str },

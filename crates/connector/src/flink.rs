@@ -61,6 +61,7 @@ const OF_FLINK: &[(&str, &str)] =
 
 /// Formats of Flink without an equivalent.
 const FORMATS_REFUSED: &[(&str, &str)] = &[
+    ("avro-glue", "write 'avro', with the name of the registry as 'schema.registry.glue'"),
     ("canal-json", CHANGES_IN_JSON),
     ("maxwell-json", CHANGES_IN_JSON),
     ("ogg-json", CHANGES_IN_JSON),
@@ -213,6 +214,17 @@ const FORMAT_OPTIONS: &[(&str, Rule)] = &[
     ("avro-confluent.schema", Renamed("avro.schema")),
     ("avro-confluent.basic-auth.credentials-source", Only("USER_INFO", LOGIN)),
     ("avro-confluent.basic-auth.user-info", Refused(LOGIN)),
+    (
+        "avro-confluent.bearer-auth.credentials-source",
+        Only("STATIC_TOKEN", "write 'schema.registry.oauth.url' and the client's id and secret"),
+    ),
+    ("avro-confluent.bearer-auth.token", Renamed("schema.registry.token")),
+    (
+        "avro-confluent.ssl.keystore.*",
+        Refused(
+            "Java's key stores are not supported: give PEM text as 'schema.registry.certificate.pem' and 'schema.registry.key.pem'",
+        ),
+    ),
     (
         "avro-confluent.ssl.truststore.*",
         Refused("Java's key stores are not supported: give PEM text as 'schema.registry.ca-certificate'"),

@@ -6,6 +6,7 @@
 use crate::background::BackgroundShard;
 use crate::chunks::{Collected, Refusals, Refused, write_all};
 use crate::delay::Delay;
+use crate::probe::Probe;
 use crate::{Changes, Context, Publisher, RefusedRecords, Shard, ShardName, Sink, Stager, Staging};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
@@ -31,6 +32,10 @@ pub trait Destination: Send + Sync {
     /// See [`Staging::message_column`].
     fn message_column(&self) -> Option<&str> {
         None
+    }
+    /// See [`Sink::probe`].
+    fn probe(&self, probe: &mut Probe) {
+        probe.not_supported();
     }
     /// See [`Staging::acknowledgements`].
     fn acknowledgements(&self) -> u64 {
@@ -95,6 +100,10 @@ impl Sink for IdempotentSink {
 
     fn delay(&self, clock: &dyn Clock) -> Option<Delay> {
         self.destination.delay(clock)
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.destination.probe(probe);
     }
 }
 

@@ -14,9 +14,13 @@ pub mod aws;
 pub mod bad;
 pub mod catalog;
 pub mod certificates;
+#[doc(hidden)]
+pub mod cloud;
 pub mod commits;
 pub mod delay;
 pub mod flink;
+#[doc(hidden)]
+pub mod google;
 pub mod memory;
 pub mod mirror_copy;
 pub mod own_topics;
@@ -24,6 +28,7 @@ pub mod parts;
 pub mod passwords;
 pub mod pause;
 pub mod pins;
+pub mod probe;
 pub mod refusals;
 pub mod replacement;
 pub mod request_size;
@@ -357,6 +362,13 @@ pub trait Source: Send + Sync {
     /// back.
     fn follower(&self, pipeline: &str) -> Option<Box<dyn Follower>> {
         self.wrapped()?.follower(pipeline)
+    }
+    /// Tries what the table needs of its external system, for `highwater check --connect`. See [`probe`] for what it must not do.
+    fn probe(&self, probe: &mut probe::Probe) {
+        match self.wrapped() {
+            Some(source) => source.probe(probe),
+            None => probe.not_supported(),
+        }
     }
 }
 
@@ -705,6 +717,13 @@ pub trait Sink: Send + Sync {
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.wrapped().map_or(Ok(false), |sink| sink.has_rows(context))
     }
+    /// See [`Source::probe`].
+    fn probe(&self, probe: &mut probe::Probe) {
+        match self.wrapped() {
+            Some(sink) => sink.probe(probe),
+            None => probe.not_supported(),
+        }
+    }
 }
 
 /// Finds the partitions of a sink's rows. See [`Sink::partitioner`].
@@ -932,6 +951,10 @@ pub trait Lookup: Send + Sync {
     fn asking(&self) -> Asking;
     /// Opens a client for one of the threads that send requests.
     fn open(&self, context: &Context) -> Result<Box<dyn Asker>>;
+    /// See [`Source::probe`].
+    fn probe(&self, probe: &mut probe::Probe) {
+        probe.not_supported();
+    }
 }
 
 /// Limits on the requests and the cache of a [`Lookup`], for each worker.

@@ -522,6 +522,19 @@ impl Options {
     }
 }
 
+/// All options of `lists`, of which there are `N`.
+pub const fn joined<const N: usize>(lists: &[&[&'static OptionSpec]]) -> [&'static OptionSpec; N] {
+    let mut all = [lists[0][0]; N];
+    let (mut list, mut start) = (0, 0);
+    while list < lists.len() {
+        let end = start + lists[list].len();
+        all.split_at_mut(end).0.split_at_mut(start).1.copy_from_slice(lists[list]);
+        (list, start) = (list + 1, end);
+    }
+    assert!(start == N, "the lists have another number of options");
+    all
+}
+
 fn missing(option: &NamedOption) -> Error {
     let name = &option.name;
     let about = option.spec.about.split("; ").next().unwrap_or_default().replace('`', "'");

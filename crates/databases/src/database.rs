@@ -10,6 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod convert;
 pub(crate) mod creation;
 mod folded_keys;
+pub(crate) mod login;
 pub(crate) mod lookup;
 pub(crate) mod mapping;
 mod markers;

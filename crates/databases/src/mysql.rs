@@ -40,6 +40,8 @@ mod marker;
 #[cfg(feature = "mysql")]
 mod parameters;
 #[cfg(feature = "mysql")]
+mod probe;
+#[cfg(feature = "mysql")]
 mod renames;
 #[cfg(feature = "mysql")]
 mod retention;
@@ -63,12 +65,14 @@ mod target;
 #[cfg(feature = "mysql")]
 mod values;
 
+use crate::database::login;
 use crate::postgres::LOOKUP_KEY;
 use crate::scan::{
     CHANGES, COMMIT_TIME, DATABASE, EVERY_CHANGE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SNAPSHOT_VERSION, TABLE, TRUNCATE,
 };
 use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, TABLE_VERSION};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::options::joined;
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
@@ -122,7 +126,10 @@ pub const PROGRESS_TABLE: OptionSpec =
     OptionSpec { preset: Preset::None("`highwater_progress`"), ..crate::postgres::PROGRESS_TABLE };
 
 /// The options of the connector.
-pub const OPTIONS: &[&OptionSpec] = &[
+pub const OPTIONS: &[&OptionSpec] =
+    &joined::<{ OWN_OPTIONS.len() + login::OPTIONS.len() }>(&[OWN_OPTIONS, login::OPTIONS]);
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
     &URL,
     &TABLE_NAME,
     &USERNAME,

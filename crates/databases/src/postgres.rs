@@ -43,6 +43,8 @@ mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
 #[cfg(feature = "postgres")]
+mod probe;
+#[cfg(feature = "postgres")]
 mod publication;
 #[cfg(feature = "postgres")]
 mod release;
@@ -73,12 +75,14 @@ mod wire;
 #[cfg(feature = "postgres")]
 mod writers;
 
+use crate::database::login;
 use crate::scan::{
     CHANGES, COMMIT_TIME, DATABASE, EVERY_CHANGE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TABLE,
     TRUNCATE,
 };
 use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, TABLE_VERSION};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::options::joined;
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
@@ -164,7 +168,10 @@ pub const PUBLICATION_NAME: OptionSpec = OptionSpec::reading(
 );
 
 /// The options of the connector.
-pub const OPTIONS: &[&OptionSpec] = &[
+pub const OPTIONS: &[&OptionSpec] =
+    &joined::<{ OWN_OPTIONS.len() + login::OPTIONS.len() }>(&[OWN_OPTIONS, login::OPTIONS]);
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
     &URL,
     &TABLE_NAME,
     &USERNAME,

@@ -50,6 +50,7 @@ pub mod source;
 #[cfg(feature = "delta")]
 mod statistics;
 
+use highwater_connector::options::joined;
 #[cfg(not(feature = "delta"))]
 use not_built::sink_of_rows;
 #[cfg(not(feature = "delta"))]
@@ -147,7 +148,7 @@ const PROPERTIES: OptionSpec = OptionSpec::writing(
 
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] =
-    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);
+    &joined::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(&[OWN_OPTIONS, storage::options::OPTIONS]);
 
 /// The connector `delta`.
 pub struct DeltaConnector;

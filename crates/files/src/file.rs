@@ -47,6 +47,8 @@ use file_split::{END, FileSplit, Part};
 use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
 use highwater_connector::bad::{OnError, RecordDecoder};
 use highwater_connector::formats::FORMAT;
+use highwater_connector::options::joined;
+use highwater_connector::probe::Probe;
 use highwater_connector::{
     Connector, ConnectorSpec, Context, DELIVERY, Gives, OptionSpec, Options, Polled, Preset, RowOrder, Sample, Sink,
     SinkInput, Source, Split, SplitStart, Table, Takes,
@@ -162,7 +164,7 @@ const DEFAULT_PARTITION: OptionSpec = OptionSpec::both(
 
 /// Options of the connector, without those of its format.
 pub const OPTIONS: &[&OptionSpec] =
-    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);
+    &joined::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(&[OWN_OPTIONS, storage::options::OPTIONS]);
 
 /// The connector `file`.
 pub struct FileConnector;
@@ -810,6 +812,22 @@ impl Source for FileSource {
             opened.push(self.with_constants(split, &file_split.path, partition::modified(&file_split.path))?);
         }
         Ok(opened)
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        probe.address = Some(self.path.clone());
+        // opening a named pipe would wait for its writer
+        let open = |path: &Path| if path.is_file() { std::fs::File::open(path).map(drop) } else { Ok(()) };
+        let unreadable = |path: &Path, error| {
+            Error::invalid(format!("\"{}\": {error}", path.display())).help("let the user of this process read it")
+        };
+        let files = if self.path == "-" { Ok(Vec::new()) } else { self.files(|_| false) };
+        probe.require(
+            "read its files",
+            files.and_then(|files| {
+                files.iter().try_for_each(|path| open(path).map_err(|error| unreadable(path, error)))
+            }),
+        );
     }
 }
 

@@ -36,6 +36,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, SchemaRef};
 use columns::Columns;
 use evolution::DeclaredTable;
+use highwater_connector::probe::Probe;
 use highwater_connector::schema_change::SchemaChange;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
@@ -87,6 +88,8 @@ pub trait TableFormat: Send + Sync + 'static {
     fn drop_copy(&self, name: &str, clock: &Arc<dyn Clock>) -> Result<bool>;
     /// True if the table exists and has data files.
     fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool>;
+    /// Notes the address and the identity in `probe`.
+    fn describe_in(&self, probe: &mut Probe);
     /// Opens the table for commits with these `markers`, after it is created or altered to fit the declaration.
     fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<Self::File>>>;
 }

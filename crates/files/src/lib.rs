@@ -9,5 +9,3 @@ pub mod iceberg;
 mod lake;
 mod storage;
 mod threads;
-
-pub use storage::aws::aws_credentials;

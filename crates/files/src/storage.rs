@@ -6,7 +6,6 @@
 //! A *key* is the path of an object within its bucket or file system, without a leading slash. An error is
 //! [`Unavailable`](highwater_core::error::ErrorKind::Unavailable) if a later attempt may succeed.
 
-pub mod aws;
 pub mod budget;
 mod clients;
 mod customer_key;

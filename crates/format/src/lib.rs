@@ -28,6 +28,7 @@ pub mod debezium;
 pub mod debezium_avro;
 pub mod declared;
 mod file_format;
+pub mod glue;
 pub mod inference;
 pub mod json;
 mod lines;
@@ -259,6 +260,9 @@ impl Format {
         if matches!(self, Format::Json(_)) {
             decoder = Box::new(FramedDecoder::new(decoder, registry.clone())?);
         }
+        if registry.schemas.is_glue() {
+            return Ok(Box::new(glue::GlueDecoder::new(decoder, registry)));
+        }
         Ok(Box::new(GuidDecoder::new(decoder, registry)))
     }
 
@@ -299,12 +303,16 @@ impl Format {
             return Ok(Box::new(JsonTextEncoder(self.encoder(&with_variants_as(schema, &DataType::Utf8))?)));
         }
         let encoder = self.with_avro_scalars(schema)?.own_encoder(schema)?;
-        Ok(match (self, self.registry()) {
+        let encoder: Box<dyn Encode> = match (self, self.registry()) {
             (Format::Json(_), Some(registry)) => Box::new(FramedEncoder::new(encoder, schema, registry)),
             (Format::DebeziumJson(_), Some(registry)) => {
                 Box::new(FramedEncoder::new(encoder, &debezium::events::envelope(schema), registry))
             }
             _ => encoder,
+        };
+        Ok(match self.registry().filter(|registry| registry.schemas.is_glue()) {
+            Some(registry) => Box::new(glue::GlueEncoder::new(encoder, registry)),
+            None => encoder,
         })
     }
 

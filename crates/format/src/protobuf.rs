@@ -506,6 +506,15 @@ fn place_of(mut bytes: &[u8]) -> Result<(Vec<usize>, &[u8]), String> {
     Ok((if path.is_empty() { vec![0] } else { path }, bytes))
 }
 
+/// The [place](Numbering::place) of each message type of `schema`, in the order of the types' full names.
+pub(crate) fn places_by_name(schema: &RegisteredSchema) -> Result<Vec<Vec<u8>>> {
+    let (pool, file) = compiled_text(schema)?;
+    let mut messages = Vec::from_iter(pool.all_messages().filter(|message| message.parent_file().name() == file));
+    messages.sort_by(|one, other| one.full_name().cmp(other.full_name()));
+    let numbering = Numbering::of(&schema.text);
+    Ok(messages.iter().map(|message| numbering.place(message)).collect())
+}
+
 // From columns to messages.
 
 /// The message type for rows with the columns of `schema`: the declared one, or one made from the columns.
@@ -663,19 +672,8 @@ impl ProtobufEncoder {
     fn head(&self) -> Result<Vec<u8>> {
         let (Some(registry), Some(text)) = (&self.registry, &self.source) else { return Ok(Vec::new()) };
         let schema = RegisteredSchema { language: Language::Protobuf, text: text.clone(), references: Vec::new() };
-        let mut head = frame(registry.id_of(self.message.full_name(), &schema)?).to_vec();
-        match Numbering::of(text).indexes(&self.message).as_slice() {
-            [0] => head.push(0),
-            path => [path.len()].iter().chain(path).for_each(|number| {
-                let mut rest = number << 1;
-                while rest >= 0x80 {
-                    head.push(rest as u8 | 0x80);
-                    rest >>= 7;
-                }
-                head.push(rest as u8);
-            }),
-        }
-        Ok(head)
+        let id = registry.id_of(self.message.full_name(), &schema)?;
+        Ok([frame(id).as_slice(), &Numbering::of(text).place(&self.message)].concat())
     }
 }
 

@@ -5,6 +5,7 @@
 //! place of the zero byte and the id.
 
 use crate::conversion::scalar::format_uuid;
+use crate::glue;
 use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::collections::HashMap;
@@ -73,6 +74,26 @@ pub trait SchemaRegistry: Send + Sync {
     /// # Errors
     /// If the schema is not registered and may not be, or is incompatible with earlier ones of the subject.
     fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32>;
+    /// True if messages have [the wire format of AWS Glue](crate::glue), which names each schema by a GUID.
+    fn is_glue(&self) -> bool {
+        false
+    }
+    /// The GUID for which this object has given out `id`.
+    fn guid_of(&self, _id: u32) -> Option<Guid> {
+        None
+    }
+    /// True if [`SchemaRegistry::id_of`] registers a missing schema.
+    fn registers(&self) -> bool {
+        false
+    }
+    /// The registry in words.
+    fn describe(&self) -> String {
+        "the schema registry".to_owned()
+    }
+    /// Fails unless the registry answers, and accepts this client. Changes nothing.
+    fn check_login(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// The strategy for naming a subject.
@@ -105,6 +126,8 @@ impl Registry {
         let (topic, part) = &self.topic;
         match (&self.subject, self.naming) {
             (Some(subject), _) => subject.clone(),
+            // as Amazon's serializers name it
+            (None, SubjectNameStrategy::TopicName) if *part == "value" && self.schemas.is_glue() => topic.clone(),
             (None, SubjectNameStrategy::TopicName) => format!("{topic}-{part}"),
             (None, SubjectNameStrategy::RecordName) => record.to_owned(),
             (None, SubjectNameStrategy::TopicRecordName) => format!("{topic}-{record}"),
@@ -161,7 +184,7 @@ pub fn split_guid(message: &[u8]) -> Option<(Guid, &[u8])> {
 pub fn without_schema_id(message: &[u8]) -> &[u8] {
     match message {
         [MAGIC, _, _, _, _, rest @ ..] => rest,
-        _ => split_guid(message).map_or(message, |(_, rest)| rest),
+        _ => split_guid(message).map(|(_, rest)| rest).or_else(|| glue::plain_value(message)).unwrap_or(message),
     }
 }
 

@@ -50,6 +50,7 @@ pub const TARGETS: &[Target] = &[
     formats::AVRO,
     messages::AVRO,
     messages::PROTOBUF,
+    messages::GLUE,
     formats::PARQUET,
     formats::PACKED,
     formats::SPREADSHEET,

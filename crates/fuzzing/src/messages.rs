@@ -6,7 +6,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::error::Result;
 use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
 use highwater_format::schemas::{
-    FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy, split_schema_id,
+    FRAME_BYTES, Guid, Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy, split_schema_id,
 };
 use highwater_format::{Format, avro_messages, json, protobuf};
 use std::sync::{Arc, Mutex};
@@ -19,8 +19,37 @@ pub const AVRO: Target =
 pub const PROTOBUF: Target =
     Target { name: "protobuf", seeds: || messages(proto), reseal: no_checksums, run: |bytes| decode(proto, bytes) };
 
+/// The same with the header of Glue's registry, in which a message is named by its rank.
+pub const GLUE: Target =
+    Target { name: "glue", seeds: || messages(in_glue), reseal: no_checksums, run: |bytes| decode(in_glue, bytes) };
+
 /// A registry with one schema.
 struct SingleSchemaRegistry(Mutex<Option<Arc<RegisteredSchema>>>);
+
+/// Lets such a registry pass for Glue's.
+struct AsGlue(Arc<dyn SchemaRegistry>);
+
+impl SchemaRegistry for AsGlue {
+    fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>> {
+        self.0.schema(id)
+    }
+
+    fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32> {
+        self.0.id_of(subject, schema)
+    }
+
+    fn is_glue(&self) -> bool {
+        true
+    }
+
+    fn id_of_guid(&self, _: Guid) -> Result<Option<u32>> {
+        Ok(Some(1))
+    }
+
+    fn guid_of(&self, _: u32) -> Option<Guid> {
+        Some(Guid(1))
+    }
+}
 
 impl SchemaRegistry for SingleSchemaRegistry {
     fn schema(&self, _: u32) -> Result<Option<Arc<RegisteredSchema>>> {
@@ -41,6 +70,10 @@ fn avro(registry: Option<Registry>) -> (Format, Language) {
 
 fn proto(registry: Option<Registry>) -> (Format, Language) {
     (Format::Protobuf(protobuf::Settings { message: None, registry }), Language::Protobuf)
+}
+
+fn in_glue(registry: Option<Registry>) -> (Format, Language) {
+    proto(registry.map(|registry| Registry { schemas: Arc::new(AsGlue(registry.schemas)), ..registry }))
 }
 
 /// A row with all columns, as JSON.

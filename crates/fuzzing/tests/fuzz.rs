@@ -259,7 +259,7 @@ macro_rules! targets {
 
 targets! {
     log manifest savepoint object staged marker splits ledger state exchange handshake control broker
-    json json_framing csv raw debezium avro avro_messages protobuf parquet packed spreadsheet variant webhook_body sql graph options
+    json json_framing csv raw debezium avro avro_messages protobuf glue parquet packed spreadsheet variant webhook_body sql graph options
 }
 
 #[test]

@@ -47,6 +47,11 @@ impl Brokers {
         brokers().any(is_up) && brokers().all(|broker| is_up(broker) || is_unused(broker))
     }
 
+    /// The number of attempts to connect to the broker called `name`; none if it is connected, or no longer known.
+    pub(crate) fn connects_of_disconnected(&self, name: &str) -> Option<i64> {
+        self.brokers.iter().find(|broker| broker.name == name && !is_up(broker))?.connects
+    }
+
     /// True if a broker with partitions of this client has sent nothing for longer than `timeout`.
     pub(crate) fn is_any_unresponsive(&self, timeout: Duration) -> bool {
         self.brokers.iter().any(|broker| !broker.toppars.is_empty() && is_silent(broker, timeout))

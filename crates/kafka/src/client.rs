@@ -2,10 +2,10 @@
 
 use crate::brokers::{Brokers, Connected, add_bootstrap};
 use crate::error_texts;
-use crate::oauth::Tokens;
+use crate::refusal::Logins;
 use highwater_connector::Context;
-use highwater_core::error::{Error, ErrorKind, Result, nearest};
-use rdkafka::client::{Client, ClientContext, OAuthToken};
+use highwater_core::error::{Error, Result, nearest};
+use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
@@ -27,7 +27,7 @@ const NAMED_TOPIC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time until a topic that the broker creates on demand appears.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of one request. Between two of them a refused password is noticed.
+/// Timeout of one request. Between two of them a refused login is noticed.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause between two requests.
@@ -48,7 +48,8 @@ pub struct ClientMonitor {
     state: Mutex<State>,
     /// The bootstrap addresses of the client.
     bootstrap: String,
-    tokens: Option<Tokens>,
+    /// Advice for a login that fails, if that for passwords does not fit.
+    login_help: Option<&'static str>,
     /// Time without a fetch response after which a broker counts as unresponsive; none for the default.
     fetch_timeout: Option<Duration>,
     is_quiet: bool,
@@ -67,9 +68,15 @@ struct State {
     /// True if the newest statistics show no broker that could be asked for metadata.
     needs_bootstrap: bool,
     /// A permanent error, and its hint.
-    permanent_error: Option<(String, &'static str)>,
-    /// True if the last token was not made because a service did not answer. librdkafka asks again.
-    is_token_delayed: bool,
+    permanent_error: Option<(String, String)>,
+    logins: Logins,
+    /// The reason why the last attempt to get a token has failed, if that may pass.
+    token_delay: Option<String>,
+    /// Whether a broker has listed its requests, and whether it has those of transactions. Known only with `debug=feature`.
+    has_listed_requests: bool,
+    has_transactions: bool,
+    /// True if a broker has refused to name the coordinator of the client's group.
+    is_group_denied: bool,
     /// True if librdkafka has reported an error of a topic.
     topic_error: bool,
     end_requests: EndRequests,
@@ -94,13 +101,16 @@ impl EndRequests {
 const CREDENTIALS_HELP: &str =
     "check 'properties.security.protocol', 'properties.sasl.mechanism', 'properties.sasl.username' and '….password'";
 const CA_HELP: &str = "check that 'properties.ssl.ca.pem' is the authority of the broker's certificate, which must have the broker's name";
-const TOKEN_HELP: &str = "check 'properties.sasl.oauthbearer.token'";
 const CLIENT_CERTIFICATE_HELP: &str = "check 'properties.ssl.certificate.pem' and 'properties.ssl.key.pem'";
 
+/// Advice for a cluster without transactions.
+pub(crate) const NO_TRANSACTIONS_HELP: &str = "set 'delivery' = 'at-least-once', with which a restart writes some records twice; Event Hubs has transactions from its Premium tier on";
+
 impl ClientMonitor {
-    /// Watches a client that authenticates with `tokens`, if there are any.
-    pub(crate) fn new(bootstrap: &str, tokens: Option<Tokens>) -> Self {
-        ClientMonitor { bootstrap: bootstrap.to_owned(), tokens, ..ClientMonitor::default() }
+    /// Watches a client whose `credentials` have this digest.
+    pub(crate) fn new(bootstrap: &str, credentials: [u8; 32], login_help: Option<&'static str>) -> Self {
+        let state = Mutex::new(State { logins: Logins::new(credentials), ..State::default() });
+        ClientMonitor { state, bootstrap: bootstrap.to_owned(), login_help, ..ClientMonitor::default() }
     }
 
     /// Lets brokers hold back an empty response for `wait`, if it is given, before they count as unresponsive.
@@ -136,7 +146,61 @@ impl ClientMonitor {
 
     /// The newest reason why a broker could not be reached.
     pub(crate) fn reason(&self) -> Option<String> {
-        self.state().reason.clone()
+        let state = self.state();
+        state.token_delay.clone().or_else(|| state.reason.clone())
+    }
+
+    /// Records that a new token is late because of `error`, or that it has come. Brokers may refuse the old one meanwhile.
+    pub(crate) fn note_token_delay(&self, error: Option<&Error>) {
+        self.state().token_delay = error.map(|error| format!("no OAuth token is available: {error}"));
+    }
+
+    /// Records that the client has no valid token, and that waiting will bring none.
+    pub(crate) fn note_missing_token(&self, error: &Error, help: &str) {
+        let help = error.advice().unwrap_or(help).to_owned();
+        self.state().permanent_error = Some((format!("no OAuth token is available: {error}"), help));
+    }
+
+    /// Records that a request was answered.
+    pub(crate) fn note_response(&self) {
+        self.state().logins.on_response();
+    }
+
+    /// Records that a request has had no response for the time `waited`. Returns the least time for which it should be repeated.
+    pub(crate) fn note_silence(&self, waited: Duration) -> Duration {
+        let mut state = self.state();
+        let refusal = state.logins.refused_after(waited).map(str::to_owned);
+        self.note_refusal(&mut state, refusal);
+        state.logins.timeout().unwrap_or_default()
+    }
+
+    /// Records what the newest statistics say about logins.
+    pub(crate) fn note_logins(&self, brokers: &Brokers) {
+        let mut state = self.state();
+        let refusal = state.logins.on_statistics(brokers).map(str::to_owned);
+        self.note_refusal(&mut state, refusal);
+    }
+
+    fn note_refusal(&self, state: &mut State, reason: Option<String>) {
+        if let Some(reason) = reason.filter(|_| state.token_delay.is_none()) {
+            let help = self.login_help.unwrap_or(CREDENTIALS_HELP).to_owned();
+            state.permanent_error = Some((format!("the broker refuses this client: {reason}"), help));
+        }
+    }
+
+    /// Fails if a broker has answered, and lacks the requests of transactions. The client must have `debug=feature`.
+    pub(crate) fn check_transactions(&self) -> Result<()> {
+        let state = self.state();
+        if state.has_listed_requests && !state.has_transactions {
+            return Err(Error::invalid("the cluster has no transactions, which writing exactly once needs")
+                .help(NO_TRANSACTIONS_HELP));
+        }
+        Ok(())
+    }
+
+    /// True if this user may not use the client's group. Requests for the group then only time out.
+    pub(crate) fn is_group_denied(&self) -> bool {
+        self.state().is_group_denied
     }
 
     pub(crate) fn end_requests(&self) -> EndRequests {
@@ -186,46 +250,40 @@ impl ClientMonitor {
     pub(crate) fn check(&self) -> Result<()> {
         match &self.state().permanent_error {
             None => Ok(()),
-            Some((reason, hint)) => Err(Error::invalid(reason.clone()).external().help(*hint)),
+            Some((reason, hint)) => Err(Error::invalid(reason.clone()).external().help(hint)),
         }
     }
 }
 
 impl ClientContext for ClientMonitor {
-    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
-
-    fn generate_oauth_token(&self, _: Option<&str>) -> std::result::Result<OAuthToken, Box<dyn std::error::Error>> {
-        let token = self.tokens.as_ref().ok_or("there is no 'properties.sasl.oauthbearer.token'")?.next();
-        self.state().is_token_delayed = token.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable);
-        Ok(token?)
-    }
-
     fn error(&self, error: KafkaError, reason: &str) {
         let mut state = self.state();
+        state.logins.on_other_error(reason);
         match error.rdkafka_error_code() {
-            Some(Code::Authentication) if state.is_token_delayed || error_texts::is_login_interrupted(reason) => {
+            Some(Code::Authentication) if error_texts::is_about_coordinator(reason) => return,
+            Some(Code::Authentication) if error_texts::is_login_interrupted(reason) => {
                 state.reason = Some(reason.to_owned())
             }
             Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism) => {
-                let help = self.tokens.as_ref().and_then(Tokens::help);
-                state.permanent_error = Some(match error_texts::missing_token(reason) {
-                    Some(reason) => (format!("no OAuth token is available: {reason}"), help.unwrap_or(TOKEN_HELP)),
-                    None => (format!("the broker refuses this client: {reason}"), help.unwrap_or(CREDENTIALS_HELP)),
-                });
+                state.logins.on_refusal(reason);
+                state.reason = Some(reason.to_owned());
             }
             Some(Code::SSL) if let Some(reason) = error_texts::untrusted_broker(reason) => {
-                state.permanent_error = Some((format!("the broker is not trusted: {reason}"), CA_HELP));
+                state.permanent_error = Some((format!("the broker is not trusted: {reason}"), CA_HELP.to_owned()));
             }
             // since TLS 1.3 the broker says so after the handshake, and librdkafka takes that for a lost connection
             Some(Code::SSL | Code::BrokerTransportFailure)
                 if let Some(reason) = error_texts::refused_certificate(reason) =>
             {
                 state.permanent_error =
-                    Some((format!("the broker refuses this client: {reason}"), CLIENT_CERTIFICATE_HELP));
+                    Some((format!("the broker refuses this client: {reason}"), CLIENT_CERTIFICATE_HELP.to_owned()));
             }
             Some(Code::PartitionEOF) => return,
-            // librdkafka looks for the group's coordinator, which we never need
-            Some(Code::GroupAuthorizationFailed) => return,
+            // librdkafka looks for the group's coordinator, which only a client that commits offsets needs
+            Some(Code::GroupAuthorizationFailed) => {
+                state.is_group_denied = true;
+                return;
+            }
             Some(Code::BrokerTransportFailure) if error_texts::is_about_coordinator(reason) => return,
             // adds nothing to the errors of the single brokers
             Some(Code::AllBrokersDown) if state.reason.is_some() => {}
@@ -234,7 +292,16 @@ impl ClientContext for ClientMonitor {
         state.connected.note_error(reason);
         if !state.is_unreachable && !self.is_quiet {
             state.is_unreachable = true;
-            warn!(reason, "kafka: a broker is out of reach; waiting for it");
+            match (&state.token_delay, error.rdkafka_error_code()) {
+                (Some(reason), _) => warn!(reason, "kafka: waiting for a token"),
+                _ if state.logins.is_refusing() => {
+                    warn!(reason, "kafka: a broker has refused a login; connecting again")
+                }
+                (_, Some(Code::TopicAuthorizationFailed | Code::TransactionalIdAuthorizationFailed)) => {
+                    warn!(reason, "kafka: a broker denies a request of this user");
+                }
+                _ => warn!(reason, "kafka: a broker is out of reach; waiting for it"),
+            }
         }
     }
 
@@ -244,6 +311,8 @@ impl ClientContext for ClientMonitor {
             "ERROR" => self.state().topic_error = true,
             _ if error_texts::is_end_request(facility, message) => self.state().end_requests.sent += 1,
             _ if error_texts::is_end_response(facility, message) => self.state().end_requests.completed += 1,
+            _ if error_texts::offers_transactions(facility, message) => self.state().has_transactions = true,
+            _ if error_texts::ends_list_of_requests(facility, message) => self.state().has_listed_requests = true,
             _ => {}
         }
         debug!(?level, facility, "librdkafka: {message}");
@@ -251,6 +320,7 @@ impl ClientContext for ClientMonitor {
 
     fn stats_raw(&self, statistics: &[u8]) {
         let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
+        self.note_logins(&brokers);
         self.note_brokers(&brokers);
     }
 }
@@ -338,27 +408,33 @@ impl<C: ClientContext> ClusterClient<'_, C> {
         send: impl Fn(Duration) -> KafkaResult<T>,
     ) -> Result<T> {
         let start = context.clock.monotonic();
-        (self.poll_events)(); // it may ask for a token before it can ask for anything else
+        let waited = || context.clock.monotonic() - start;
+        let mut timeout = RESPONSE_TIMEOUT;
+        // an old refusal must not be taken for the answer to this request
+        (self.poll_events)();
         loop {
-            let left = || RESPONSE_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
-            let response = send(left().clamp(POLL_PAUSE, REQUEST_TIMEOUT));
+            let response = send(timeout.saturating_sub(waited()).clamp(POLL_PAUSE, REQUEST_TIMEOUT));
             (self.poll_events)();
+            match response {
+                Ok(_) => self.monitor.note_response(),
+                Err(_) => timeout = timeout.max(self.monitor.note_silence(waited())),
+            }
             self.monitor.check()?;
             match response {
                 Ok(response) => return Ok(response),
-                Err(_) if !left().is_zero() => std::thread::sleep(POLL_PAUSE),
-                Err(error) => return Err(self.unavailable(brokers, error)),
+                Err(_) if waited() < timeout => std::thread::sleep(POLL_PAUSE),
+                Err(error) => return Err(self.unavailable(brokers, timeout, error)),
             }
         }
     }
 
-    fn unavailable(&self, brokers: &str, error: KafkaError) -> Error {
+    fn unavailable(&self, brokers: &str, timeout: Duration, error: KafkaError) -> Error {
         let unresponsive = matches!(
             error.rdkafka_error_code(),
             Some(Code::BrokerTransportFailure | Code::OperationTimedOut | Code::AllBrokersDown | Code::Resolve)
         );
         let reason = self.monitor.reason().filter(|_| unresponsive).unwrap_or_else(|| error.to_string());
-        Error::unavailable(format!("{brokers} gave no answer within {} s: {reason}", RESPONSE_TIMEOUT.as_secs()))
+        Error::unavailable(format!("{brokers} gave no answer within {} s: {reason}", timeout.as_secs()))
             .help(match ["127.0.0.1", "localhost", "[::1]"].iter().any(|local| brokers.contains(local)) {
                 true => "start a broker there; `highwater broker` runs one for development",
                 false => {

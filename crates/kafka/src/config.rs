@@ -5,16 +5,22 @@
 //! prints one.
 
 use crate::client::ClientMonitor;
+use crate::google_login::GoogleLogin;
 use crate::jaas::{self, PROPERTY as JAAS};
 use crate::msk::{self, IamLogin};
-use crate::oauth::{TokenSource, Tokens};
+use crate::oauth::{EXTENSIONS, TokenSource, Tokens, parse_extensions};
 use crate::oidc::{self, OidcLogin};
+use crate::refusal::STATISTICS_INTERVAL;
+use crate::renewal::{self, Monitored};
+use crate::token::UNNAMED;
 use highwater_connector::aws::CredentialChain;
 use highwater_connector::certificates::system_authorities;
 use highwater_connector::{Context, OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::error::{Error, Result, nearest};
-use rdkafka::ClientConfig;
+use rdkafka::config::FromClientConfigAndContext;
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaError;
+use rdkafka::{ClientConfig, ClientContext};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +72,8 @@ pub(crate) struct Connection {
     properties: BTreeMap<String, Secret>,
     /// Tokens for SASL OAUTHBEARER.
     token: Option<TokenSource>,
+    /// The properties that may have the extensions of those tokens: [`EXTENSIONS`] and `sasl.jaas.config`.
+    extensions: [Option<Secret>; 2],
     /// Finds the credentials of the process for Amazon MSK.
     pub(crate) aws_credentials: Option<CredentialChain>,
     /// `sasl.jaas.config`, if it can be read only once its references are resolved.
@@ -95,6 +103,7 @@ const COMMON: &[&str] = &[
     msk::LOGIN_HANDLER,
     "sasl.mechanism",
     "sasl.mechanisms",
+    EXTENSIONS,
     TOKEN,
     "sasl.password",
     "sasl.username",
@@ -149,7 +158,6 @@ const PRODUCER: &[&str] = &[
 const REFUSED: &[(&str, &str)] = &[
     ("plugin.library.paths", "it loads code into the process"),
     ("sasl.kerberos.*", "it runs commands on every worker's machine"),
-    ("sasl.oauthbearer.extensions", "SASL extensions are not supported"),
     ("https.ca.location", "give the PEM text as 'properties.https.ca.pem' = '${file:/path}'"),
     (
         "sasl.oauthbearer.*",
@@ -193,19 +201,17 @@ impl Connection {
             }
         }
         properties.remove("bootstrap.servers");
-        let oidc = OidcLogin::read(options, &PROPERTIES, &mut properties)?;
-        let token = match (properties.remove(TOKEN), IamLogin::read(options, &bootstrap, &mut properties)?) {
-            (Some(_), Some(_)) => {
-                let error = Error::invalid(format!("option 'properties.{TOKEN}' cannot be used with the IAM login"));
-                return Err(error.help("leave it out: tokens are signed here"));
+        let extensions = [properties.remove(EXTENSIONS), properties.get(JAAS).cloned()];
+        let token = read_token_source(options, &bootstrap, &mut properties)?;
+        if let Some(list) = &extensions[0] {
+            let about = |error: Error| options.value_error(PROPERTIES.of(EXTENSIONS), error);
+            if token.is_none() {
+                return Err(about(Error::invalid("extensions are sent only with the tokens of OAUTHBEARER")));
             }
-            (token, login) => token.map(TokenSource::Given).or(login.map(TokenSource::Iam)),
-        };
-        if token.is_some() && oidc.is_some() {
-            let error = format!("option 'properties.{}' cannot be used with a given token or the IAM login", oidc::URL);
-            return Err(Error::invalid(error).help("leave one of them out"));
+            if !list.is_reference() {
+                parse_extensions(&list.reveal()?).map_err(about)?;
+            }
         }
-        let token = token.or(oidc.map(|login| TokenSource::Oidc(Arc::new(login))));
         let jaas = expand_jaas(options, &mut properties).map_err(jaas::about)?;
         for (name, value) in properties.iter().filter(|(_, value)| !value.is_reference()) {
             check_value(name, &value.reveal()?, is_secret(name)).map_err(|error| match is_secret(name) {
@@ -224,7 +230,15 @@ impl Connection {
                 error.help(format!("add 'properties.{TOKEN}' = '${{file:/path}}', or 'properties.{}'", oidc::URL))
             );
         }
-        Ok(Connection { bootstrap, identity: identity(options), properties, token, aws_credentials: None, jaas })
+        Ok(Connection {
+            bootstrap,
+            identity: identity(options),
+            properties,
+            token,
+            extensions,
+            aws_credentials: None,
+            jaas,
+        })
     }
 
     /// True if the broker is the development broker that the process starts.
@@ -233,12 +247,30 @@ impl Connection {
     }
 
     /// The tokens with which this client authenticates, if it uses any.
-    pub(crate) fn tokens(&self, context: &Context) -> Option<Tokens> {
+    fn tokens(&self, context: &Context) -> Option<Tokens> {
+        let [extensions, jaas] = self.extensions.clone();
         self.token.clone().map(|source| Tokens {
             source,
+            extensions,
+            jaas,
             aws_credentials: self.aws_credentials,
             clock: Arc::clone(&context.clock),
         })
+    }
+
+    /// The identity that logs in, in words; none if that is not known. It may ask for a token.
+    pub(crate) fn principal(&self, context: &Context) -> Option<String> {
+        if let Some(tokens) = self.tokens(context) {
+            return tokens.next().ok().map(|token| token.principal).filter(|name| name != UNNAMED);
+        }
+        match self.properties.get("sasl.username") {
+            // a value that is referred to is never shown
+            Some(user) if user.is_reference() => Some("the user in 'properties.sasl.username'".to_owned()),
+            Some(user) => user.reveal().ok().map(|user| format!("user {user}")),
+            None if self.jaas.is_some() => Some(format!("the user in 'properties.{JAAS}'")),
+            None if self.properties.contains_key("ssl.certificate.pem") => Some("the client certificate".to_owned()),
+            None => Some("anonymous".to_owned()),
+        }
     }
 
     /// The consumer group that the user has named; none if a reference in the name cannot be resolved now.
@@ -246,12 +278,33 @@ impl Connection {
         self.properties.get("group.id")?.reveal().ok()
     }
 
-    /// Creates the [`ClientMonitor`] for a client.
-    pub(crate) fn monitor(&self, context: &Context) -> ClientMonitor {
+    /// Creates a client with `config`, whose tokens are renewed for as long as it lives. `events` has its [monitor](Connection::monitor).
+    pub(crate) fn open<T, C>(&self, config: &ClientConfig, events: C, context: &Context) -> Result<Arc<T>>
+    where
+        T: Monitored + FromClientConfigAndContext<C>,
+        C: ClientContext,
+    {
+        renewal::create(config, events, self.tokens(context), *self.identity.as_bytes())
+    }
+
+    /// Creates a consumer with `config`.
+    pub(crate) fn consumer(
+        &self,
+        config: &ClientConfig,
+        context: &Context,
+    ) -> Result<Arc<BaseConsumer<ClientMonitor>>> {
+        self.open(config, self.monitor(config, context), context)
+    }
+
+    /// Creates the [`ClientMonitor`] for a client with `config`.
+    pub(crate) fn monitor(&self, config: &ClientConfig, context: &Context) -> ClientMonitor {
         let wait = self.properties.iter().find(|(name, _)| *name == "fetch.wait.max.ms");
         let wait = wait.and_then(|(_, value)| value.reveal().ok()?.parse().ok()).map(Duration::from_millis);
         let bootstrap = context.embedded_broker.as_ref().filter(|_| self.embedded()).unwrap_or(&self.bootstrap);
-        ClientMonitor::new(bootstrap, self.tokens(context)).with_retry_timeout(wait)
+        let password = ["sasl.username", "sasl.password"].map(|name| config.get(name));
+        let credentials = blake3::hash(format!("{} {password:?}", self.identity).as_bytes());
+        let help = self.tokens(context).map(|tokens| tokens.help());
+        ClientMonitor::new(bootstrap, *credentials.as_bytes(), help).with_retry_timeout(wait)
     }
 
     /// The client's configuration: `defaults`, replaced by what users have set, which [`Connection::read`] has limited.
@@ -270,7 +323,7 @@ impl Connection {
             .set("reconnect.backoff.max.ms", "1000")
             .set("log.connection.close", "false");
         // statistics show when a broker responds again: see `ClientMonitor`
-        config.set("statistics.interval.ms", "2000");
+        config.set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string());
         for (name, value) in defaults {
             config.set(*name, *value);
         }
@@ -321,6 +374,34 @@ impl Connection {
             (EMBEDDED, Some(address)) => format!("the development broker at {address}"),
             (address, _) => format!("the brokers at {address}"),
         }
+    }
+}
+
+/// Reads the source of the table's tokens, if it has one, and removes the `properties` that belong to it.
+fn read_token_source(
+    options: &Options,
+    bootstrap: &str,
+    properties: &mut BTreeMap<String, Secret>,
+) -> Result<Option<TokenSource>> {
+    let oidc = OidcLogin::read(options, &PROPERTIES, properties)?.map(|login| TokenSource::Oidc(Arc::new(login)));
+    let google = GoogleLogin::read(options, properties)?.map(|login| TokenSource::Google(Arc::new(login)));
+    let given = properties.remove(TOKEN).map(TokenSource::Given);
+    let has_token = oidc.is_some() || google.is_some() || given.is_some();
+    let iam = IamLogin::read(options, bootstrap, properties, has_token)?.map(|login| TokenSource::Iam(Arc::new(login)));
+    if given.is_some() {
+        // Java's module has the extensions of a given token
+        properties.retain(|name, value| name != JAAS || !value.reveal().is_ok_and(|config| jaas::is_bearer(&config)));
+    }
+    match (given, iam.or(google), oidc) {
+        (Some(_), Some(_), _) => {
+            let error = Error::invalid(format!("option 'properties.{TOKEN}' cannot be used with the IAM login"));
+            Err(error.help("leave it out: tokens are signed here"))
+        }
+        (Some(_), _, Some(_)) | (_, Some(_), Some(_)) => {
+            let error = format!("option 'properties.{}' cannot be used with a given token or the IAM login", oidc::URL);
+            Err(Error::invalid(error).help("leave one of them out"))
+        }
+        (given, iam, oidc) => Ok(given.or(iam).or(oidc)),
     }
 }
 
@@ -407,12 +488,14 @@ fn reconcile(config: &mut ClientConfig) {
 
 /// A digest of the options that configure a client. Tables with the same one may share clients, none of which uses their consumer group.
 fn identity(options: &Options) -> blake3::Hash {
-    let properties = options.each(&PROPERTIES).filter(|(name, _)| *name != "group.id");
-    let properties: Vec<_> = properties.map(|(name, option)| (name, &option.text)).collect();
-    let aws = [&msk::REGION, &msk::CREDENTIALS, &msk::ACCESS_KEY, &msk::SECRET_KEY, &msk::SESSION_TOKEN];
     // `all` does not mark an option as used
-    let aws = aws.map(|spec| options.all().find(|(name, _)| *name == spec.name).map(|(_, option)| &option.text));
-    blake3::hash(format!("{properties:?} {aws:?}").as_bytes())
+    let own = options.all().filter(|(name, _)| is_of_connection(name) && *name != "properties.group.id");
+    blake3::hash(format!("{:?}", Vec::from_iter(own.map(|(name, option)| (name, &option.text)))).as_bytes())
+}
+
+/// True if option `name` says how to reach the brokers, or who connects.
+pub(crate) fn is_of_connection(name: &str) -> bool {
+    ["properties.", "aws.", "google."].iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]

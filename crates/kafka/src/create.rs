@@ -49,6 +49,8 @@ pub(crate) struct Creation {
     config: Vec<(String, Secret)>,
     /// Further settings, which are left out if the cluster refuses the topic with them.
     tuning: &'static [(&'static str, &'static str)],
+    /// Advice for any refusal, if the table's options do not describe the topic.
+    help: Option<String>,
 }
 
 impl Creation {
@@ -60,17 +62,18 @@ impl Creation {
         let partitions = options.if_given(&PARTITIONS, Options::whole)?.unwrap_or(-1);
         let replication = options.if_given(&REPLICATION, Options::whole)?.unwrap_or(-1);
         let config = options.each(&CONFIG).map(|(name, option)| (name.to_owned(), Secret::new(&option.text))).collect();
-        Ok(Some(Creation { partitions, replication, config, tuning: &[] }))
+        Ok(Some(Creation { partitions, replication, config, tuning: &[], help: None }))
     }
 
-    /// A compacted topic, which keeps the newest record of each key, with so many partitions.
-    pub(crate) fn compacted(partitions: usize) -> Self {
+    /// A compacted topic, which keeps the newest record of each key, with so many partitions. `help` is the advice for a refusal.
+    pub(crate) fn compacted(partitions: usize, help: String) -> Self {
         Creation {
             partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
             replication: -1,
             config: vec![("cleanup.policy".to_owned(), Secret::new("compact"))],
             // small segments: the newest one is not compacted, and a reader has to read all of it
             tuning: &[("segment.bytes", "16777216"), ("segment.ms", "86400000")],
+            help: Some(help),
         }
     }
 
@@ -82,6 +85,29 @@ impl Creation {
         connection: &Connection,
         context: &Context,
     ) -> Result<()> {
+        self.request(topic, false, cluster, connection, context)
+    }
+
+    /// Asks the cluster whether it would create `topic`.
+    pub(crate) fn validate<C: ClientContext>(
+        &self,
+        topic: &str,
+        cluster: &ClusterClient<C>,
+        connection: &Connection,
+        context: &Context,
+    ) -> Result<()> {
+        self.request(topic, true, cluster, connection, context)
+    }
+
+    fn request<C: ClientContext>(
+        &self,
+        topic: &str,
+        is_validation: bool,
+        cluster: &ClusterClient<C>,
+        connection: &Connection,
+        context: &Context,
+    ) -> Result<()> {
+        let advised = |error: Error, usual: &str| error.help(self.help.as_deref().unwrap_or(usual));
         let brokers = connection.address(context);
         let start = context.clock.monotonic();
         let config: Vec<(&str, String)> =
@@ -93,7 +119,7 @@ impl Creation {
             if metadata.topics().iter().any(|existing| existing.name() == topic) {
                 return Ok(());
             }
-            if access::is_read_only() {
+            if access::is_read_only() && !is_validation {
                 return Err(Error::invalid("the topic does not exist, and a preview creates nothing")
                     .help("submit the pipeline, or create the topic first"));
             }
@@ -104,18 +130,24 @@ impl Creation {
                 partitions: self.partitions,
                 replication: self.replication,
                 settings: settings.collect(),
+                is_validation,
             };
             let unavailable =
                 |error| Error::unavailable(format!("{brokers} did not create the topic")).caused_by(error);
             let Some(Refusal { code, message }) = new.create(cluster.client).map_err(unavailable)? else {
-                info!(topic, "kafka: created");
+                if !is_validation {
+                    info!(topic, "kafka: created");
+                }
                 return Ok(());
             };
 
             let reason = self.describe_refusal(code, message, &config);
             let error = match code {
                 Code::TopicAlreadyExists => return Ok(()),
-                Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => refused_with(code, &reason),
+                Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => advised(
+                    refused_with(code, &reason),
+                    "let this user Create the topic (an ACL at the broker), or create it beforehand",
+                ),
                 _ if is_transient(code) => Error::unavailable(format!("it is not created yet: {reason}")),
                 // Managed clusters limit or forbid the settings of segments, and use different codes to say so.
                 _ if !tuning.is_empty() => {
@@ -124,8 +156,8 @@ impl Creation {
                     continue;
                 }
                 _ => {
-                    return Err(Error::invalid(format!("it cannot be created: {reason}"))
-                        .help("check 'topic.partitions', 'topic.replication-factor' and 'topic.config.…'"));
+                    let usual = "check 'topic.partitions', 'topic.replication-factor' and 'topic.config.…', or create the topic beforehand";
+                    return Err(advised(Error::invalid(format!("it cannot be created: {reason}")), usual));
                 }
             };
             if context.clock.monotonic() - start >= REFUSED_TIMEOUT {

@@ -1,9 +1,12 @@
 //! The only decisions that go by librdkafka's words. Its C interface gives a code and a line of text, and these cases have no code of
 //! their own. `tests/suite/library_errors/mod.rs` provokes each text that decides more than a warning.
 
-/// The reason why there is no OAUTHBEARER token, if that is why authentication failed.
-pub(crate) fn missing_token(reason: &str) -> Option<&str> {
-    reason.strip_prefix("Failed to acquire SASL OAUTHBEARER token: ")
+/// True if a broker has refused a login for a reason that says nothing about the credentials. Both texts are the broker's own: Amazon MSK
+/// has a rate limit, and Kafka keeps the principal of a connection, although temporary keys may come with another.
+pub(crate) fn is_login_put_off(reason: &str) -> bool {
+    ["Too many connects", "Cannot change principals during re-authentication"]
+        .iter()
+        .any(|cause| reason.contains(cause))
 }
 
 /// True if a login has failed because its connection was lost or timed out, which says nothing about the credentials.
@@ -44,6 +47,16 @@ pub(crate) fn is_end_request(facility: &str, line: &str) -> bool {
 /// True for the line that says that the response to such a request has arrived.
 pub(crate) fn is_end_response(facility: &str, line: &str) -> bool {
     facility == "RECV" && line.contains("Received EndTxnResponse")
+}
+
+/// True for the line of `debug=feature` that says that a broker has the request that ends a transaction.
+pub(crate) fn offers_transactions(facility: &str, line: &str) -> bool {
+    facility == "APIVERSION" && line.contains("ApiKey EndTxn ")
+}
+
+/// True for the lines of `debug=feature` that follow a broker's list of requests.
+pub(crate) fn ends_list_of_requests(facility: &str, line: &str) -> bool {
+    facility == "APIVERSION" && line.contains("Enabling feature")
 }
 
 fn before<'a>(text: &'a str, end: &str) -> &'a str {

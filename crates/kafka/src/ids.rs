@@ -39,12 +39,30 @@ pub(crate) fn known_ids<E>(
     }
 }
 
+/// A topic as a broker describes it.
+pub(crate) struct Description {
+    pub(crate) id: TopicId,
+    /// Whether this user may write it; none if that was not asked, or if the broker does not tell.
+    pub(crate) may_write: Option<bool>,
+}
+
 /// The ids of `topics`, in their order; none for a topic that does not exist. Creates no topics.
 pub(crate) fn topic_ids<C: ClientContext>(
     client: &Client<C>,
     topics: &[&str],
     wait: Duration,
 ) -> KafkaResult<Vec<Option<TopicId>>> {
+    let described = describe_topics(client, topics, false, wait)?;
+    Ok(described.into_iter().map(|topic| topic.map(|topic| topic.id)).collect())
+}
+
+/// As [`topic_ids`]. With `asks_rights` the broker also says what this user may do.
+pub(crate) fn describe_topics<C: ClientContext>(
+    client: &Client<C>,
+    topics: &[&str],
+    asks_rights: bool,
+    wait: Duration,
+) -> KafkaResult<Vec<Option<Description>>> {
     let names: Vec<CString> = topics.iter().map(|name| CString::new(*name)).collect::<Result<_, _>>()?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     let millis = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
@@ -56,6 +74,10 @@ pub(crate) fn topic_ids<C: ClientContext>(
         let queue = sys::rd_kafka_queue_new(rk);
         let options = sys::rd_kafka_AdminOptions_new(rk, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS);
         sys::rd_kafka_AdminOptions_set_request_timeout(options, millis, ptr::null_mut(), 0);
+        if asks_rights {
+            let error = sys::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+            sys::rd_kafka_error_destroy(error);
+        }
         let collection = sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
         sys::rd_kafka_DescribeTopics(rk, collection, options, queue);
         sys::rd_kafka_TopicCollection_destroy(collection);
@@ -74,7 +96,7 @@ pub(crate) fn topic_ids<C: ClientContext>(
 ///
 /// # Safety
 /// The event is null, or one that was taken from a queue and is not destroyed.
-unsafe fn ids_of(event: *mut sys::rd_kafka_event_t, count: usize) -> KafkaResult<Vec<Option<TopicId>>> {
+unsafe fn ids_of(event: *mut sys::rd_kafka_event_t, count: usize) -> KafkaResult<Vec<Option<Description>>> {
     let failed = |code| Err(KafkaError::MetadataFetch(code));
     if event.is_null() {
         return failed(Code::OperationTimedOut);
@@ -102,10 +124,17 @@ unsafe fn ids_of(event: *mut sys::rd_kafka_event_t, count: usize) -> KafkaResult
                     let (high, low) =
                         (sys::rd_kafka_Uuid_most_significant_bits(id), sys::rd_kafka_Uuid_least_significant_bits(id));
                     let bytes = [high.to_be_bytes(), low.to_be_bytes()].concat();
-                    Ok(Some(BASE64_URL_SAFE_NO_PAD.encode(bytes)))
+                    let mut length = 0;
+                    let allowed = sys::rd_kafka_TopicDescription_authorized_operations(topic, &raw mut length);
+                    let may_write = (!allowed.is_null() && length > 0).then(|| {
+                        (0..length).any(|index| {
+                            *allowed.add(index) == sys::rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_WRITE
+                        })
+                    });
+                    Ok(Some(Description { id: BASE64_URL_SAFE_NO_PAD.encode(bytes), may_write }))
                 }
                 Code::UnknownTopicOrPartition | Code::UnknownTopic => Ok(None),
-                code => failed(code).map(|_: Vec<Option<TopicId>>| None),
+                code => failed(code).map(|_: Vec<Option<Description>>| None),
             }
         };
         (0..count).map(id_of).collect()

@@ -54,11 +54,6 @@ pub(crate) fn oauth_client(config: &str) -> Result<Client> {
     let module =
         MODULE.captures(config).filter(|module| &module[1] == "OAuthBearerLoginModule").ok_or_else(malformed)?;
     let mut options = read_options(&config[module[0].len()..]).ok_or_else(malformed)?;
-    if options.keys().any(|name| name.starts_with("extension_")) {
-        return Err(
-            Error::invalid("SASL extensions are not supported").help("leave them out, or log in with PLAIN or SCRAM")
-        );
-    }
     let (id, secret) = options.remove("clientId").zip(options.remove("clientSecret")).ok_or_else(malformed)?;
     Ok(Client { id, secret, scope: options.remove("scope") })
 }
@@ -74,19 +69,32 @@ fn read_options(mut rest: &str) -> Option<BTreeMap<String, String>> {
     matches!(rest.trim(), "" | ";").then_some(options)
 }
 
-/// Refuses a `config` for Amazon MSK that asks for another identity than that of the table's options.
-pub(crate) fn check_iam(config: &str) -> Result<()> {
+/// The SASL extensions among the options of `config`.
+pub(crate) fn extensions(config: &str) -> Vec<(String, String)> {
+    let options = MODULE.find(config).and_then(|module| read_options(&config[module.end()..])).unwrap_or_default();
+    options.into_iter().filter_map(|(name, value)| Some((name.strip_prefix("extension_")?.to_owned(), value))).collect()
+}
+
+/// True if `config` is that of OAuthBearerLoginModule.
+pub(crate) fn is_bearer(config: &str) -> bool {
+    MODULE.captures(config).is_some_and(|module| &module[1] == "OAuthBearerLoginModule")
+}
+
+/// The options of a `config` for Amazon MSK.
+pub(crate) fn iam_options(config: &str) -> Result<BTreeMap<String, String>> {
     let module =
         MODULE.captures(config).filter(|module| matches!(&module[1], "IAMLoginModule" | "OAuthBearerLoginModule"));
-    if module.is_none() {
+    let Some(module) = module else {
         return Err(
             Error::invalid("Amazon MSK needs IAMLoginModule or OAuthBearerLoginModule").help("leave the option out")
         );
-    }
-    match ["awsRoleArn", "awsProfileName"].into_iter().find(|option| config.contains(option)) {
-        Some(option) => Err(Error::invalid(format!("{option} is not supported"))
-            .help("give the keys of that identity as 'aws.access-key', 'aws.secret-key' and 'aws.session-token'")),
-        None => Ok(()),
+    };
+    match read_options(&config[module[0].len()..]) {
+        Some(options) => Ok(options),
+        None if ["awsRole", "awsProfile"].iter().any(|option| config.contains(option)) => {
+            Err(Error::invalid("its options are malformed").help(r#"write IAMLoginModule required awsRoleArn="…";"#))
+        }
+        None => Ok(BTreeMap::new()),
     }
 }
 

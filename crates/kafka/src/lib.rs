@@ -20,6 +20,7 @@ mod config;
 pub mod consume;
 mod create;
 mod error_texts;
+mod google_login;
 mod ids;
 mod jaas;
 mod limits;
@@ -29,8 +30,11 @@ mod oauth;
 mod offsets;
 mod oidc;
 mod partitioner;
+mod probe;
 pub mod progress;
 mod record;
+mod refusal;
+mod renewal;
 pub mod sample;
 mod settings;
 mod shared;
@@ -45,7 +49,9 @@ pub use metadata::METADATA;
 pub use sink::KafkaSink;
 pub use source::KafkaSource;
 
-use highwater_connector::aws::CredentialChain;
+use highwater_connector::aws::{self, CredentialChain};
+use highwater_connector::google;
+use highwater_connector::options::joined;
 use highwater_connector::{
     Connector, ConnectorSpec, Context, OptionSpec, Options, Sample, Sink, SinkInput, Source, Table,
 };
@@ -53,7 +59,15 @@ use highwater_core::error::Result;
 use std::sync::Arc;
 
 /// Options of the connector, without those of its formats.
-pub const OPTIONS: &[&OptionSpec] = &[
+pub const OPTIONS: &[&OptionSpec] =
+    &joined::<{ OWN_OPTIONS.len() + aws::OPTIONS.len() + google::OPTIONS.len() + 2 }>(&[
+        OWN_OPTIONS,
+        aws::OPTIONS,
+        google::OPTIONS,
+        &[&google_login::PRINCIPAL, &config::PROPERTIES],
+    ]);
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
     &topics::TOPIC,
     &topics::PATTERN,
     &topics::DISCOVERY,
@@ -82,21 +96,18 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &create::PARTITIONS,
     &create::REPLICATION,
     &create::CONFIG,
-    &msk::REGION,
-    &msk::CREDENTIALS,
-    &msk::ACCESS_KEY,
-    &msk::SECRET_KEY,
-    &msk::SESSION_TOKEN,
-    &config::PROPERTIES,
 ];
 
 /// The connector `kafka`.
+pub struct Kafka;
+
+/// The connector `kafka`, for an application that has its own way to find keys for Amazon MSK.
 pub struct KafkaConnector {
     /// Finds the credentials for Amazon MSK, if a table has none of its own.
     pub aws_credentials: CredentialChain,
 }
 
-impl Connector for KafkaConnector {
+impl Connector for Kafka {
     fn spec(&self) -> ConnectorSpec {
         ConnectorSpec {
             reads: true,
@@ -106,6 +117,24 @@ impl Connector for KafkaConnector {
             options: OPTIONS,
             ..ConnectorSpec::new("kafka", "Topics in Apache Kafka or the development broker")
         }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        Ok(Arc::new(KafkaSource::new(table, columns)?))
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Ok(Arc::new(KafkaSink::new(table)?))
+    }
+
+    fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
+        sample::of_table(options, records, None, context)
+    }
+}
+
+impl Connector for KafkaConnector {
+    fn spec(&self) -> ConnectorSpec {
+        Kafka.spec()
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
@@ -119,6 +148,6 @@ impl Connector for KafkaConnector {
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
-        sample::of_table(options, records, self.aws_credentials, context)
+        sample::of_table(options, records, Some(self.aws_credentials), context)
     }
 }

@@ -1,9 +1,10 @@
-//! Tokens for SASL OAUTHBEARER: read from the definition or from where it refers to, fetched with client credentials, or signed for
-//! Amazon MSK, each time that librdkafka requests one.
+//! Tokens for SASL OAUTHBEARER: read from the definition or from where it refers to, fetched with client credentials, or made for Amazon
+//! MSK or Google's Managed Kafka.
 //!
-//! librdkafka requests a new token after four fifths of the old one's life, so a file that another program renews is enough.
-#![allow(unsafe_code)]
+//! A given token is read again before it expires, so a file that another program renews is enough.
 
+use crate::google_login::{self, GoogleLogin};
+use crate::jaas;
 use crate::msk::{self, IamLogin};
 use crate::oidc::{self, OidcLogin};
 use crate::token::Token;
@@ -11,17 +12,20 @@ use highwater_connector::Secret;
 use highwater_connector::aws::CredentialChain;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
-use rdkafka::client::{Client, ClientContext, OAuthToken};
-use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka_sys as sys;
-use std::ffi::{CStr, CString};
-use std::ptr;
 use std::sync::Arc;
+
+/// The property with the SASL extensions of RFC 7628, such as Confluent Cloud's `logicalCluster`. It does not reach librdkafka.
+pub(crate) const EXTENSIONS: &str = "sasl.oauthbearer.extensions";
+
+const TOKEN_HELP: &str = "check 'properties.sasl.oauthbearer.token'";
 
 /// Source of tokens.
 #[derive(Clone)]
 pub(crate) struct Tokens {
     pub(crate) source: TokenSource,
+    /// The values of [`EXTENSIONS`] and of `sasl.jaas.config`, which may have extensions, too.
+    pub(crate) extensions: Option<Secret>,
+    pub(crate) jaas: Option<Secret>,
     pub(crate) aws_credentials: Option<CredentialChain>,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -30,60 +34,56 @@ pub(crate) struct Tokens {
 #[derive(Clone)]
 pub(crate) enum TokenSource {
     Given(Secret),
-    Iam(IamLogin),
+    Iam(Arc<IamLogin>),
+    Google(Arc<GoogleLogin>),
     Oidc(Arc<OidcLogin>),
 }
 
 impl Tokens {
     /// Reads the current token.
-    pub(crate) fn next(&self) -> Result<OAuthToken> {
+    pub(crate) fn next(&self) -> Result<Token> {
         let clock = self.clock.as_ref();
-        let token = match &self.source {
-            TokenSource::Given(token) => Token::new(token.reveal()?.trim().to_owned(), None, clock),
-            TokenSource::Iam(login) => {
-                Token::new(login.token(self.aws_credentials, clock.wall()).map_err(Error::external)?, None, clock)
-            }
-            TokenSource::Oidc(login) => login.token(clock)?,
-        };
-        Ok(OAuthToken { token: token.text, principal_name: token.principal, lifetime_ms: token.expiry_ms })
+        match &self.source {
+            TokenSource::Given(token) => Ok(Token::new(token.reveal()?.trim().to_owned(), None, clock)),
+            TokenSource::Iam(login) => login.token(self.aws_credentials, clock).map_err(Error::external),
+            TokenSource::Google(login) => login.token(clock),
+            TokenSource::Oidc(login) => login.token(clock),
+        }
     }
 
-    /// Advice for a login that fails, if that for passwords and given tokens does not fit.
-    pub(crate) fn help(&self) -> Option<&'static str> {
+    /// The names and values of the extensions that are sent with each token.
+    pub(crate) fn extensions(&self) -> Result<Vec<(String, String)>> {
+        match (&self.extensions, &self.jaas) {
+            (Some(list), _) => parse_extensions(&list.reveal()?),
+            (None, Some(config)) => Ok(jaas::extensions(&config.reveal()?)),
+            (None, None) => Ok(Vec::new()),
+        }
+    }
+
+    /// Advice for a login that fails.
+    pub(crate) fn help(&self) -> &'static str {
         match self.source {
-            TokenSource::Given(_) => None,
-            TokenSource::Iam(_) => Some(msk::HELP),
-            TokenSource::Oidc(_) => Some(oidc::HELP),
+            TokenSource::Given(_) => TOKEN_HELP,
+            TokenSource::Iam(_) => msk::HELP,
+            TokenSource::Google(_) => google_login::HELP,
+            TokenSource::Oidc(_) => oidc::HELP,
         }
     }
+}
 
-    /// Sets the token of `client` before it requests one, for clients whose events are not polled.
-    pub(crate) fn set_on<C: ClientContext>(&self, client: &Client<C>) -> Result<()> {
-        let next = self.next()?;
-        let text = |text: String| CString::new(text).map_err(|_| Error::invalid("the token has a zero byte in it"));
-        let (token, principal) = (text(next.token)?, text(next.principal_name)?);
-        let mut reason = [0; 256];
-        // SAFETY: the client is alive; both texts are C strings, which the call copies; there are no extensions; the reason
-        // is written within its size and ends in a zero.
-        let code = unsafe {
-            sys::rd_kafka_oauthbearer_set_token(
-                client.native_ptr(),
-                token.as_ptr(),
-                next.lifetime_ms,
-                principal.as_ptr(),
-                ptr::null_mut(),
-                0,
-                reason.as_mut_ptr(),
-                reason.len(),
-            )
-        };
-        if Code::from(code) == Code::NoError {
-            return Ok(());
-        }
-        // SAFETY: see above; the array lives until the text is copied.
-        let reason = unsafe { CStr::from_ptr(reason.as_ptr()) };
-        Err(Error::invalid(format!("the token is refused: {}", reason.to_string_lossy())).external())
-    }
+/// Parses the value of [`EXTENSIONS`].
+pub(crate) fn parse_extensions(list: &str) -> Result<Vec<(String, String)>> {
+    let parse = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        let name = Some(name.trim())
+            .filter(|name| !matches!(*name, "" | "auth") && name.chars().all(|c| c.is_ascii_alphabetic()))?;
+        Some((name.to_owned(), value.trim().to_owned()))
+    };
+    let pairs: Option<Vec<_>> = list.split(',').filter(|pair| !pair.trim().is_empty()).map(parse).collect();
+    pairs.ok_or_else(|| {
+        Error::invalid("the SASL extensions are not a list of names and values")
+            .help("write them as in 'logicalCluster=lkc-abc123,identityPoolId=pool-abcd'")
+    })
 }
 
 #[cfg(test)]
@@ -93,24 +93,25 @@ mod tests {
     use base64::prelude::BASE64_URL_SAFE_NO_PAD;
     use highwater_core::time::SystemClock;
 
-    fn next(token: &str) -> OAuthToken {
-        Tokens {
-            source: TokenSource::Given(Secret::new(token)),
-            aws_credentials: None,
-            clock: Arc::new(SystemClock::default()),
-        }
-        .next()
-        .unwrap()
+    fn next(token: &str) -> Token {
+        let (source, clock) = (TokenSource::Given(Secret::new(token)), Arc::new(SystemClock::default()));
+        Tokens { source, extensions: None, jaas: None, aws_credentials: None, clock }.next().unwrap()
     }
 
     #[test]
     fn reads_principal_and_expiry_from_a_token() {
         let claims = BASE64_URL_SAFE_NO_PAD.encode(r#"{"sub":"alice","exp":1700000000.5}"#);
         let token = next(&format!(" e30.{claims}.\n"));
-        assert_eq!((token.principal_name.as_str(), token.lifetime_ms), ("alice", 1_700_000_000_500));
-        assert_eq!(token.token, format!("e30.{claims}."));
+        assert_eq!((token.principal.as_str(), token.expiry_ms), ("alice", 1_700_000_000_500));
+        assert_eq!(token.text, format!("e30.{claims}."));
         let opaque = next("opaque");
-        assert_eq!(opaque.principal_name, "highwater");
-        assert!(opaque.lifetime_ms > 1_700_000_000_000);
+        assert_eq!(opaque.principal, "highwater");
+        assert!(opaque.expiry_ms > 1_700_000_000_000);
+    }
+
+    #[test]
+    fn extensions_are_pairs_whose_names_have_only_letters() {
+        assert_eq!(parse_extensions(" a=1, b = x=y,").unwrap(), [("a".into(), "1".into()), ("b".into(), "x=y".into())]);
+        assert!(["lkc-1", "a_b=1", "auth=x", "=1"].iter().all(|list| parse_extensions(list).is_err()));
     }
 }

@@ -1,6 +1,6 @@
 //! What the offsets of a sink's topic tell: whether it has records, and whether a transaction is open.
 
-use crate::client::{ClientMonitor, REQUEST_TIMEOUT, not_created};
+use crate::client::{ClientMonitor, REQUEST_TIMEOUT};
 use crate::config::Connection;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
@@ -8,6 +8,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -67,9 +68,9 @@ pub(crate) const READER_SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// A consumer with [`READER_SETTINGS`], for a short read.
-pub(crate) fn committed_reader(connection: &Connection, context: &Context) -> Result<BaseConsumer<ClientMonitor>> {
+pub(crate) fn committed_reader(connection: &Connection, context: &Context) -> Result<Arc<BaseConsumer<ClientMonitor>>> {
     let settings = [READER_SETTINGS, &[("fetch.wait.max.ms", "50")]].concat();
-    connection.client(context, &settings)?.create_with_context(connection.monitor(context)).map_err(not_created)
+    connection.consumer(&connection.client(context, &settings)?, context)
 }
 
 /// The offset at `place` in each partition, for a reader with this isolation level.
@@ -81,11 +82,7 @@ pub(crate) fn offsets(
     context: &Context,
 ) -> Result<BTreeMap<i32, i64>> {
     let config = connection.client(context, &[("isolation.level", isolation), ("statistics.interval.ms", "0")])?;
-    let consumer: BaseConsumer<ClientMonitor> =
-        config.create_with_context(connection.monitor(context)).map_err(not_created)?;
-    if let Some(tokens) = connection.tokens(context) {
-        tokens.set_on(consumer.client())?;
-    }
+    let consumer = connection.consumer(&config, context)?;
     let failed =
         |error: KafkaError| Error::unavailable(format!("topic \"{topic}\": its offsets cannot be read: {error}"));
     let metadata = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(failed)?;

@@ -27,7 +27,7 @@ const SECRET: [&str; 2] = ["sasl.oauthbearer.client.secret", "sasl.oauthbearer.c
 pub(crate) const NAMES: &[&str] = &[URL, METHOD, SCOPE, CA, ID[0], ID[1], SECRET[0], SECRET[1]];
 
 /// Advice for a login that fails.
-pub(crate) const HELP: &str = "check 'properties.sasl.oauthbearer.token.endpoint.url' and the client's id, secret and scope; \
+pub(crate) const HELP: &str = "check 'properties.sasl.oauthbearer.token.endpoint.url', the client's id, secret and scope, and the extensions; \
     'properties.https.ca.pem' takes the authority of the endpoint's certificate";
 
 /// Time for which all clients get the same failure, so that not each of them waits for an endpoint that is down. librdkafka asks again

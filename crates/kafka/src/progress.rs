@@ -121,18 +121,25 @@ pub(crate) struct Progress<'a> {
 impl Progress<'_> {
     /// Creates the topic if it is missing, and checks that it keeps its records. Returns the number of its partitions.
     pub(crate) fn prepare<C: ClientContext>(&self, cluster: &ClusterClient<C>, shard: usize) -> Result<usize> {
-        let partitions = PARTITIONS_MIN.max(self.context.workers).max(shard + 1);
-        let creation = Creation::compacted(partitions);
-        creation.create(self.topic, cluster, self.connection, self.context).map_err(|error| {
-            error.help(format!(
-                "create it with {partitions} partitions and cleanup.policy=compact, and let this user read, write and describe it; under prefixed ACLs, set 'sink.id-prefix' or 'sink.progress-topic'"
-            ))
-        })?;
+        self.creation(shard).create(self.topic, cluster, self.connection, self.context)?;
         let brokers = self.connection.address(self.context);
         let partitions = cluster.partitions(self.topic, Presence::Known, &brokers, self.context)?;
-        let Some(settings) = settings_of(self.topic, self.connection, self.context)? else {
-            return Ok(partitions.len());
-        };
+        self.check_retention()?;
+        Ok(partitions.len())
+    }
+
+    /// The settings of a new topic, which has a partition for `shard`.
+    pub(crate) fn creation(&self, shard: usize) -> Creation {
+        let partitions = PARTITIONS_MIN.max(self.context.workers).max(shard + 1);
+        let help = format!(
+            "create it with {partitions} partitions and cleanup.policy=compact, and let this user read, write and describe it; under prefixed ACLs, set 'sink.id-prefix' or 'sink.progress-topic'; or set 'delivery' = 'at-least-once', which needs no such topic, and writes some records twice after a restart"
+        );
+        Creation::compacted(partitions, help)
+    }
+
+    /// Fails if the topic's settings can be read, and would delete markers.
+    pub(crate) fn check_retention(&self) -> Result<()> {
+        let Some(settings) = settings_of(self.topic, self.connection, self.context)? else { return Ok(()) };
         let setting = |name: &str| settings.get(name).map_or("", String::as_str);
         let has_retention = setting("retention.ms") != "-1" || setting("retention.bytes") != "-1";
         if setting("cleanup.policy").split(',').any(|policy| policy.trim() == "delete") && has_retention {
@@ -142,7 +149,7 @@ impl Progress<'_> {
             ))
             .help("set its cleanup.policy to compact"));
         }
-        Ok(partitions.len())
+        Ok(())
     }
 
     /// The last committed marker of each of `keys` that has one, from the partition for `shard` or else from another one. No transaction that

@@ -37,6 +37,7 @@ use highwater_format::change::event::event_column;
 use highwater_format::change::from_weighted_rows;
 use highwater_format::debezium::event_encoder::EventEncoder;
 use highwater_format::declared::{column_called, same_name};
+use highwater_format::schemas::Registry;
 use highwater_format::{BadRecord, Decode, Encode, Format, MessageSplitter, encode_unless_deleted};
 use keys::{JsonKeys, KeyCheck};
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
@@ -215,6 +216,20 @@ impl Layout {
     pub(crate) fn for_topic(self, topic: &str) -> Self {
         let of = |part: Part, name| Part { format: part.format.with_topic(topic, name), ..part };
         Layout { key: self.key.map(|key| of(key, "key")), value: of(self.value, "value"), ..self }
+    }
+
+    /// The registries of the keys and the values.
+    pub(crate) fn registries(&self) -> impl Iterator<Item = Registry> {
+        self.key.iter().chain([&self.value]).filter_map(|part| part.format.registry())
+    }
+
+    /// Looks up the schemas with which records of `topic` are written, by encoding no rows. A registry that may register them does.
+    pub(crate) fn find_schemas(&self, topic: &str) -> Result<()> {
+        let Layout { key, value, .. } = self.clone().for_topic(topic);
+        for Part { format, schema, .. } in key.into_iter().chain([value]).filter(|part| !part.format.changes()) {
+            format.encoder(&schema)?.encode(&Batch::new_empty(Arc::clone(&schema)))?;
+        }
+        Ok(())
     }
 
     /// Lets values begin with the schema id in their header, though their format has no registry.

@@ -1,6 +1,6 @@
 //! Samples the newest records of a topic, for schema inference.
 
-use crate::config::BOOTSTRAP;
+use crate::config::{BOOTSTRAP, is_of_connection};
 use crate::source::{KafkaSource, PartitionRange};
 use crate::topics::TOPIC;
 use arrow::array::AsArray;
@@ -11,9 +11,10 @@ use highwater_connector::{Context, OptionText, Options, Polled, Sample, Source, 
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::Format;
+use highwater_format::glue::Translator;
 use highwater_format::inference::{SAMPLE_BYTES_MAX, registered_columns};
 use highwater_format::protobuf::inference::declared_columns;
-use highwater_format::schemas::{Language, RegisteredSchema, split_guid, split_schema_id, without_schema_id};
+use highwater_format::schemas::{Language, RegisteredSchema, Registry, split_guid, split_schema_id, without_schema_id};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +34,17 @@ pub enum Found {
 }
 
 /// Samples a table with `options`: its schema from the options or the registry, or else the newest `records` of its first topic.
-pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, context: &Context) -> Result<Sample> {
+pub(crate) fn of_table(
+    options: &Options,
+    records: usize,
+    aws: Option<CredentialChain>,
+    context: &Context,
+) -> Result<Sample> {
     let part = if options.has_format("value.") { "value." } else { "" };
     let topic = place_of(options).map_or("", |(_, topic)| topic);
     let format = options.topic_format(part)?.with_topic(topic, "value");
     let is_framed = format.registry().is_some();
+    let glue = format.registry().filter(|registry| registry.schemas.is_glue());
     let (registry, schema) = match format {
         Format::Raw | Format::RawNumber(_) | Format::Csv(_) => return Ok(Sample::Nameless),
         Format::Json(_) | Format::DebeziumJson(_) => (None, None),
@@ -60,7 +67,7 @@ pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, 
         return Err(Error::unavailable(format!("{brokers} does not answer")));
     }
     let mut source = raw_source(topic, connection_options(options))?;
-    source.connection.aws_credentials = Some(aws);
+    source.connection.aws_credentials = aws;
     if is_framed {
         source.layout.read_id_headers();
     }
@@ -73,6 +80,10 @@ pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, 
                 None => error,
             });
         }
+    };
+    let records = match glue {
+        Some(registry) => translated(&records, registry)?,
+        None => records,
     };
     let Some(newest) = records.last() else {
         return Err(Error::data(format!("topic \"{topic}\" has no records yet")));
@@ -93,6 +104,17 @@ pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, 
     match schema.language {
         Language::Avro => highwater_format::avro_messages::self_contained(&schema).map(Sample::Avro),
         _ => registered_columns(&schema, without_schema_id(newest)).map(sample_of),
+    }
+}
+
+/// `records` of Glue's `registry` in Confluent's format. Those that cannot be translated are left out, unless all are.
+fn translated(records: &[Vec<u8>], registry: Registry) -> Result<Vec<Vec<u8>>> {
+    let mut translator = Translator::new(registry);
+    records.iter().try_for_each(|record| translator.prepare(record))?;
+    let good = Vec::from_iter(records.iter().filter_map(|record| translator.translate(record).ok()));
+    match records.last().filter(|_| good.is_empty()) {
+        Some(newest) => translator.translate(newest).map(|record| vec![record]).map_err(Error::data),
+        None => Ok(good),
     }
 }
 
@@ -117,7 +139,10 @@ pub fn place_of(options: &Options) -> Result<(&str, &str)> {
 
 /// The options of a table by which it reaches its brokers.
 fn connection_options(options: &Options) -> impl Iterator<Item = (String, OptionText)> {
-    let connection = options.all().filter(|(name, _)| name.starts_with("properties.") || name.starts_with("aws."));
+    // if the keys of AWS are only for Glue, they must not choose the login of Amazon MSK
+    let has_token = options.all().any(|(name, _)| name.starts_with("properties.sasl.oauthbearer.token"));
+    let connection =
+        options.all().filter(move |(name, _)| is_of_connection(name) && !(has_token && name.starts_with("aws.")));
     connection.map(|(name, option)| (name.to_owned(), option.clone()))
 }
 

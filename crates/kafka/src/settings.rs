@@ -3,7 +3,7 @@
 //! rdkafka needs a client of its own for that and drops the errors of single topics, so this file calls librdkafka itself.
 #![allow(unsafe_code)]
 
-use crate::client::ClientMonitor;
+use crate::client::{ClientMonitor, REQUEST_TIMEOUT};
 use crate::config::Connection;
 use crate::shared::MetadataClient;
 use highwater_connector::Context;
@@ -11,7 +11,7 @@ use highwater_core::error::{ErrorKind, Result};
 use rdkafka::client::Client;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka_sys as sys;
+use rdkafka_sys::{self as sys, rd_kafka_ResourceType_t as Resource};
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
 use std::time::Duration;
@@ -30,7 +30,9 @@ pub(crate) fn settings_of(
     let client = MetadataClient::of(connection, context)?;
     let start = context.clock.monotonic();
     let reason = loop {
-        match client.request(context, |consumer, wait| describe(consumer.client(), topic, wait)) {
+        match client.request(context, |consumer, wait| {
+            describe(consumer.client(), Resource::RD_KAFKA_RESOURCE_TOPIC, topic, wait)
+        }) {
             Ok(Ok(settings)) => return Ok(Some(settings)),
             // the topic was just created, and this broker does not know it yet
             Ok(Err(Code::UnknownTopicOrPartition)) if context.clock.monotonic() - start < UNKNOWN_TOPIC_TIMEOUT => {
@@ -45,18 +47,23 @@ pub(crate) fn settings_of(
     Ok(None)
 }
 
+/// True if `broker` tells that it creates a missing topic when a producer asks for it.
+pub(crate) fn creates_topics_on_demand(client: &Client<ClientMonitor>, broker: i32) -> bool {
+    let described = describe(client, Resource::RD_KAFKA_RESOURCE_BROKER, &broker.to_string(), REQUEST_TIMEOUT);
+    matches!(described, Ok(Ok(settings)) if settings.get("auto.create.topics.enable").is_some_and(|value| value == "true"))
+}
+
 /// A broker's answer: the settings, or its reason not to tell them.
 type Described = std::result::Result<HashMap<String, String>, Code>;
 
-fn describe(client: &Client<ClientMonitor>, topic: &str, wait: Duration) -> KafkaResult<Described> {
-    let name = CString::new(topic)?;
+fn describe(client: &Client<ClientMonitor>, kind: Resource, name: &str, wait: Duration) -> KafkaResult<Described> {
+    let name = CString::new(name)?;
     let millis = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
     let rk = client.native_ptr();
     // SAFETY: the client is alive throughout, and the call copies the resource. Resource, options, queue and event are each destroyed
     // once, the event after it was read.
     unsafe {
-        let mut resource =
-            sys::rd_kafka_ConfigResource_new(sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC, name.as_ptr());
+        let mut resource = sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
         if resource.is_null() {
             return Ok(Err(Code::InvalidTopic));
         }

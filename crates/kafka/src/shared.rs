@@ -3,7 +3,7 @@
 //!
 //! That is not a consumer that fetches: a broker answers the requests of a connection in order, so they would wait for its long polls.
 
-use crate::client::{ClientMonitor, ClusterClient, REQUEST_TIMEOUT, not_created};
+use crate::client::{ClientMonitor, ClusterClient, REQUEST_TIMEOUT};
 use crate::config::Connection;
 use crate::ids::{TopicId, topic_ids};
 use highwater_connector::Context;
@@ -29,7 +29,7 @@ pub(crate) fn workers_per_client(workers: usize) -> usize {
 pub(crate) struct MetadataClient {
     identity: blake3::Hash,
     brokers: String,
-    consumer: BaseConsumer<ClientMonitor>,
+    consumer: Arc<BaseConsumer<ClientMonitor>>,
 }
 
 impl MetadataClient {
@@ -48,8 +48,8 @@ impl MetadataClient {
         let mut config = connection.client(context, &[("statistics.interval.ms", "0")])?;
         // the end of a partition includes open transactions
         config.set("isolation.level", "read_uncommitted");
-        let consumer =
-            config.remove("group.id").create_with_context(connection.monitor(context).quiet()).map_err(not_created)?;
+        config.remove("group.id");
+        let consumer = connection.open(&config, connection.monitor(&config, context).quiet(), context)?;
         let client = Arc::new(MetadataClient { identity, brokers, consumer });
         open.push(Arc::downgrade(&client));
         Ok(client)

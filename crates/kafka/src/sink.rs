@@ -11,6 +11,7 @@ pub(crate) mod keys;
 mod loans;
 pub(crate) mod names;
 mod prefix;
+mod probe;
 mod producer;
 pub(crate) mod publish;
 mod queue;
@@ -36,6 +37,7 @@ use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard};
 use highwater_connector::own_topics::WrittenTopics;
 use highwater_connector::pins::{Pinning, Pins, SinkRun};
+use highwater_connector::probe::Probe;
 use highwater_connector::request_size::RequestSize;
 use highwater_connector::{
     Changes, Context, Delivery, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
@@ -289,6 +291,10 @@ impl Sink for KafkaSink {
             open.extend(open_transactions(&topic, self.connection(), context)?);
         }
         Ok(open)
+    }
+
+    fn probe(&self, findings: &mut Probe) {
+        probe::probe(self, findings);
     }
 
     fn has_rows(&self, context: &Context) -> Result<bool> {

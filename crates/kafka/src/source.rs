@@ -16,11 +16,12 @@ mod resume;
 mod split;
 mod watch;
 
-use crate::client::{ClientMonitor, ClusterClient, FETCH_WAIT_MAX, Presence, not_created};
+use crate::client::{ClientMonitor, ClusterClient, FETCH_WAIT_MAX, Presence};
 use crate::config::{Connection, Side};
 use crate::create::Creation;
 use crate::ids::{TopicId, known_ids, topic_ids};
 use crate::offsets::READER_SETTINGS;
+use crate::probe::{Cluster, Operation, try_registries};
 use crate::record::Layout;
 use crate::shared::MetadataClient;
 use crate::topics::{Topics, discovery_interval};
@@ -30,6 +31,7 @@ use feed::Feed;
 use follow::{COMMIT, GroupFollower};
 use highwater_connector::bad::OnError;
 use highwater_connector::own_topics::{OwnTopics, WrittenTopics};
+use highwater_connector::probe::Probe;
 use highwater_connector::{
     Context, Follower, Gives, OptionSpec, Options, Preset, Source, Split, SplitStart, Table, Takes,
 };
@@ -208,6 +210,11 @@ impl KafkaSource {
         })
     }
 
+    /// The consumer group to which `pipeline` commits the table's offsets.
+    fn group(&self, pipeline: &str) -> String {
+        self.connection.group().unwrap_or_else(|| format!("highwater.{pipeline}.{}", self.table))
+    }
+
     /// True if the table's pattern matches `topic`, but it must not be read.
     fn excludes(&self, topic: &str) -> bool {
         lock(&self.exclusions).apply_to(topic, &self.topics)
@@ -266,8 +273,7 @@ impl KafkaSource {
         with_requests: impl FnOnce(&ClusterRequests) -> Result<T>,
     ) -> Result<T> {
         let config = self.connection.client(context, READER_SETTINGS)?;
-        let consumer: BaseConsumer<ClientMonitor> =
-            config.create_with_context(self.connection.monitor(context)).map_err(not_created)?;
+        let consumer = self.connection.consumer(&config, context)?;
         // one poll handles one event, and returns nothing after a log line: more events may wait
         let poll_events = || (0..32).for_each(|_| drop(consumer.poll(Duration::ZERO)));
         let cluster =
@@ -558,11 +564,22 @@ impl Source for KafkaSource {
         }
     }
 
+    fn probe(&self, probe: &mut Probe) {
+        if let Some(cluster) = Cluster::log_in(&self.connection, probe) {
+            cluster.try_topics(&self.topics, self.creation.as_ref(), Operation::Read, probe);
+            if self.commits && probe.has_checkpoints {
+                probe.needs_write(format!("commit offsets to group \"{}\"", self.group(probe.pipeline)));
+                probe.advise("under ACLs, let this user Read the group, or set 'scan.commit-offsets' = 'false'");
+            }
+        }
+        try_registries(self.layout.registries(), probe);
+    }
+
     fn follower(&self, pipeline: &str) -> Option<Box<dyn Follower>> {
-        let default = || format!("highwater.{pipeline}.{}", self.table);
         self.commits.then(|| {
-            let group = self.connection.group().unwrap_or_else(default);
-            Box::new(GroupFollower { connection: self.connection.clone(), group, consumer: None }) as Box<dyn Follower>
+            let group = self.group(pipeline);
+            Box::new(GroupFollower { connection: self.connection.clone(), group, consumer: None, denied_at: None })
+                as Box<dyn Follower>
         })
     }
 

@@ -11,6 +11,9 @@ const LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// Longer lifetimes that an endpoint names are cut to this.
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The principal of a token that names none.
+pub(crate) const UNNAMED: &str = "highwater";
+
 /// A token, with what librdkafka has to know about it.
 #[derive(Clone)]
 pub(crate) struct Token {
@@ -29,7 +32,7 @@ impl Token {
             expiry_ms: claims["exp"]
                 .as_f64()
                 .map_or(clock.wall() / 1000 + lifetime_ms, |seconds| (seconds * 1000.0) as i64),
-            principal: claims["sub"].as_str().filter(|name| !name.is_empty()).unwrap_or("highwater").to_owned(),
+            principal: claims["sub"].as_str().filter(|name| !name.is_empty()).unwrap_or(UNNAMED).to_owned(),
             text,
         }
     }

@@ -1,5 +1,6 @@
 //! Submitted definitions: they are planned, previewed and compared with a pipeline's state before they run.
 
+pub mod connections;
 pub mod diff;
 pub mod files;
 pub mod inspect;

@@ -6,6 +6,7 @@ mod replacement;
 use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use crate::cluster::state::{State, find_pipeline};
+use crate::definition::connections::Connections;
 use crate::definition::files::checksums;
 use crate::definition::inspect::{Draft, expect_argument};
 use crate::definition::stored_state::newest_checkpoint;
@@ -88,6 +89,14 @@ impl Server {
         };
         let state = self.append_change(caller, set_spec)?;
         Ok(Summary { effects, outdated_outputs, ..self.summary(&state, name, find_pipeline(&state, name)?) })
+    }
+
+    /// Tries what `submission` would need of other systems, with the rights that it would have on this node.
+    pub fn check_connections(&self, name: Option<Name>, submission: &Submission) -> Result<Connections> {
+        // a store that cannot be read is one of the findings
+        let (name, definition, draft) =
+            self.defined_with(name, submission, |stored_as| Ok(stored_as.unwrap_or_default()))?;
+        self.try_connections(&draft.placed(&name, &definition))
     }
 
     /// The effect that [`Server::submit`] would have on the pipeline's state.
@@ -217,6 +226,16 @@ impl Server {
     /// Plans the submitted definition in a separate process. Returns the pipeline's name, the definition's metadata, and its text with
     /// the files that planning has read.
     fn defined(&self, name: Option<Name>, submission: &Submission) -> Result<(Name, Definition, Draft)> {
+        self.defined_with(name, submission, |stored_as| stored_as)
+    }
+
+    /// As [`Server::defined`]. `settle` gets the outcome of looking for the pipeline's name in its store.
+    fn defined_with(
+        &self,
+        name: Option<Name>,
+        submission: &Submission,
+        settle: fn(Result<Option<Name>>) -> Result<Option<Name>>,
+    ) -> Result<(Name, Definition, Draft)> {
         let mut draft = self.draft_of_submission(submission)?;
         let found = self.inspect(&draft)?;
         draft.files = self.received(&found.files)?;
@@ -251,7 +270,7 @@ impl Server {
             folder: draft.folder.display().to_string(),
             directory: draft.directory.display().to_string(),
             settings: draft.settings.clone(),
-            stored_as: self.other_stored_name(&name, &draft, found.name.as_deref(), &store)?,
+            stored_as: settle(self.other_stored_name(&name, &draft, found.name.as_deref(), &store))?,
             files,
             project: draft.project.clone(),
             keeps_python_results: draft.project.is_some() && found.keeps_python_results,

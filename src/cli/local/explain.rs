@@ -1,5 +1,6 @@
 //! `highwater explain` and `highwater check`: plan a pipeline without running it.
 
+use super::connections;
 use super::definition::Definition;
 use super::plan_format::Format;
 use crate::cli::remote::client::{Output, ServerArguments};
@@ -26,6 +27,18 @@ pub struct Arguments {
 pub struct CheckArguments {
     #[command(flatten)]
     definition: Definition,
+    /// Also try the logins, permissions and features that its tables and its checkpoint store need; nothing is changed
+    #[arg(long)]
+    connect: bool,
+    /// With --connect: try them on this server, with the rights that its pipelines have
+    #[arg(long, value_name = "URL", requires = "connect")]
+    server: Option<String>,
+    /// The same for a server that was saved with `highwater context set`
+    #[arg(long, value_name = "NAME", requires = "connect", conflicts_with = "server")]
+    context: Option<String>,
+    /// With --connect: the output format
+    #[arg(long, value_enum, value_name = "FORMAT", requires = "connect")]
+    output: Option<Output>,
 }
 
 /// Prints the plan. A name without a file is that of a pipeline on a server.
@@ -49,6 +62,15 @@ pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
 
 /// Checks the definition, and prints how many sources, sinks and steps it has.
 pub fn check(arguments: &CheckArguments, connectors: &dyn Connectors) -> Result<()> {
+    if arguments.connect {
+        let server = ServerArguments::named(arguments.server.clone(), arguments.context.clone());
+        return connections::check(
+            &arguments.definition,
+            server.as_ref(),
+            arguments.output.unwrap_or(Output::Text),
+            connectors,
+        );
+    }
     let plan = arguments.definition.plan(connectors)?;
     plan.check()?;
     let other = arguments.definition.other_in_flink()?;

@@ -103,6 +103,15 @@ fn escape_strings(value: &mut Value) {
 }
 
 impl ServerArguments {
+    /// The server at an `address`, or that of a `context`; none without either.
+    pub fn named(address: Option<String>, context: Option<String>) -> Option<Self> {
+        (address.is_some() || context.is_some()).then_some(ServerArguments {
+            server: address,
+            context,
+            output: Output::Text,
+        })
+    }
+
     /// The address that `--server` gives, or the environment if no option names a server.
     fn given_address(&self) -> Option<String> {
         let inherited =

@@ -12,6 +12,7 @@ use clap::Args;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_server::cluster::record::Autoscale;
+use highwater_server::definition::connections::Connections;
 use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::submission::{StartOptions, Submission};
@@ -245,6 +246,11 @@ pub fn diff(
     let query: Vec<_> = query.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     let submission = Submission { first_start, ..prepare(client, definition)?.0 };
     client.send_with(Method::POST, &["pipelines", name, "diff"], &query, &submission)
+}
+
+/// Asks the server to try what `definition` needs of other systems.
+pub fn try_connections(client: &Client, definition: &Definition) -> Result<Connections> {
+    client.post_without_timeout(&["connections"], &prepare(client, definition)?.0)
 }
 
 /// Uploads the Python project of a definition, and returns its submission without options.

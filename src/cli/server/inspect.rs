@@ -1,4 +1,4 @@
-//! The hidden commands `inspect`, `load-python`, `compare`, `preview` and `retained-logs`, which a server runs on definitions. They print their result as JSON.
+//! The hidden commands `inspect`, `load-python`, `try-connections`, `compare`, `preview` and `retained-logs`, which a server runs on definitions. They print their result as JSON.
 
 use crate::cli::local::definition::{Definition, Planned};
 use crate::cli::local::plan_format::Format;
@@ -15,6 +15,7 @@ use highwater_core::{access, bundle};
 use highwater_functions::python::preload;
 use highwater_plan::{Choices, Connectors, Plan};
 use highwater_server::child::{BROKER_ENV, watch_supervisor};
+use highwater_server::definition::connections::try_all;
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
@@ -156,6 +157,12 @@ pub fn load_python(arguments: &Arguments, connectors: &dyn Connectors) -> Result
     arguments.definition.check_requirements(&planned.plan)?;
     preload::load_all()?;
     print_json(&())
+}
+
+/// Tries what a definition needs of other systems, and prints the findings.
+pub fn try_connections(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let plan = arguments.planned(Purpose::Check, &StartFrom::Latest, connectors)?.plan;
+    print_json(&try_all(&plan, &Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 }))
 }
 
 /// Compares a definition with the state that it would restore, and prints the result.

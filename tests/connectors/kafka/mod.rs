@@ -1,5 +1,6 @@
 //! The Kafka connector against brokers: its sources and sinks driven by hand, without the runtime.
 
+mod acls;
 mod damage;
 mod fetching;
 mod live;

@@ -529,6 +529,12 @@ fn a_mirror_writes_an_event_for_each_kind_of_change() {
 
 #[test]
 #[ignore = "needs MySQL"]
+fn a_check_of_connections_changes_nothing_and_disturbs_no_run() {
+    with_database(|database| database.check_probes_beside_a_run("SHOW TABLES"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
 fn a_table_joins_a_mirror_at_a_commit() {
     let transfer = "UPDATE late_a a, late_b b SET a.x = a.x - 1, b.x = b.x + 1 WHERE b.id = $id";
     with_database(|database| database.check_late_table(transfer));

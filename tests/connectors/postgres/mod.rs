@@ -18,6 +18,7 @@ mod mirror_names;
 mod obstacles;
 mod outages;
 mod pipeline;
+mod probes;
 mod publish;
 mod recipes;
 mod round_trip;

@@ -9,6 +9,7 @@
 //! | `sql run` | it is run once on one worker, and the `text` block below is its output; `sql run failing` must end with exit code 3 |
 //! | `sql from FILE`, `json from FILE`, `csv from FILE` | an excerpt of that file of the repository; a line `…` stands for omitted lines |
 //! | `sql part` | all parts of a page are one pipeline |
+//! | `sql managed` | `tools/clouds` runs it against the stand-in for its service |
 //! | `sql refused` | it is refused, and the `text` block below is what is said |
 //! | `sql test NAME.sql` | tests of a pipeline: what they assert holds; `sql test failing …` does not, `sql test wrong …` cannot be read |
 //! | `yaml NAME.yaml`, `yaml refused` | the same for operator graphs |
@@ -96,7 +97,7 @@ fn check_block(block: &Block, output: &[&str], folder: &Path) -> Result<(), Stri
     let text = &block.text;
     let write = |file: &str| fs::write(folder.join(file), text).map_err(|error| format!("{file}: {error}"));
     match Vec::from_iter(block.info.iter().map(String::as_str)).as_slice() {
-        ["text" | "mermaid"] | ["sql", "part"] | ["sql", "postgres", _] => Ok(()),
+        ["text" | "mermaid"] | ["sql", "part" | "managed"] | ["sql", "postgres", _] => Ok(()),
         ["console", "cluster" | "wheel" | "postgres"] => Ok(()),
         [_, "from", file] | ["rust", file] => check_excerpt(text, file),
         ["rust"] => check_excerpt(text, "examples/embedding.rs"),

@@ -13,6 +13,7 @@ use highwater_connector::delay::Delay;
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::parts::Parts;
 use highwater_connector::pause::Pause;
+use highwater_connector::probe::Probe;
 use highwater_connector::{
     Changes, Context, OptionSpec, Options, Preset, Secret, ShardName, Sink, Stager, Table, Takes,
 };
@@ -202,6 +203,11 @@ impl Destination for HttpTable {
 
     fn acknowledgements(&self) -> u64 {
         self.endpoint.acknowledgements.load(Ordering::Relaxed)
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        let Endpoint { address, authorities, .. } = self.endpoint.as_ref();
+        super::probe::probe(&address.url, &address.parts, authorities, probe);
     }
 }
 

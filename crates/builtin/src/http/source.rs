@@ -11,6 +11,7 @@ use super::{AUTHORIZATION, Segment, URL, segments};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::{OnError, Origin, RecordDecoder, Refused};
 use highwater_connector::formats::FORMAT;
+use highwater_connector::probe::Probe;
 use highwater_connector::{
     Acknowledgement, Context, OptionSpec, Options, Polled, Preset, Secret, Source, Split, SplitStart, Table, Takes,
 };
@@ -125,17 +126,20 @@ impl Webhook {
                 "a preview cannot receive webhooks: it would acknowledge rows that are not stored",
             ));
         }
+        Listener::start(self.address, self.endpoint()?, context.clock.as_ref())
+    }
+
+    fn endpoint(&self) -> Result<Endpoint> {
         let authorization = self.authorization.as_ref().map(Secret::reveal).transpose()?;
         if authorization.as_ref().is_some_and(|header| header.is_empty() || header.ends_with(' ')) {
             return Err(Error::invalid("the token in 'http.authorization' is empty").external());
         }
-        let endpoint = Endpoint {
+        Ok(Endpoint {
             path: self.path.clone(),
             authorization: authorization.map(|header| blake3::hash(header.as_bytes())),
             tls: self.identity.as_ref().map(|(certificate, key)| tls(certificate, key)).transpose()?,
             body_bytes_max: self.body_bytes_max,
-        };
-        Listener::start(self.address, endpoint, context.clock.as_ref())
+        })
     }
 }
 
@@ -180,6 +184,14 @@ impl Source for Webhook {
             }))
         };
         splits.iter().map(open).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        probe.address = Some(format!("{}{}", self.address, self.path));
+        if self.authorization.is_some() || self.identity.is_some() {
+            probe.require("read its token and its certificate", self.endpoint());
+        }
+        probe.unknown("listen at its port", "trying that would take the port from the pipeline");
     }
 }
 

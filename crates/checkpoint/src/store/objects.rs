@@ -7,7 +7,9 @@ use super::memory::too_large;
 use super::{Backend, BackendError, Entry};
 use bytes::Bytes;
 use futures_executor::block_on;
+use highwater_connector::cloud::{announce, buckets};
 use highwater_connector::refusals::Refusal;
+use highwater_connector::{aws, google};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -71,19 +73,19 @@ pub fn bucket(scheme: &str, bucket: &str, prefix: &str) -> Result<Objects> {
     // the crate has one limit for all requests, and ours go by their sizes
     let (timeout, time) = (ClientConfigKey::Timeout, "1day");
     let built: Result<Arc<dyn ObjectStore>, object_store::Error> = match scheme {
-        "s3" => AmazonS3Builder::from_env()
+        "s3" => s3_builder()?
             .with_bucket_name(bucket)
             .with_retry(retry)
             .with_config(AmazonS3ConfigKey::Client(timeout), time)
             .build()
             .map(|store| Arc::new(store) as _),
-        "gs" => GoogleCloudStorageBuilder::from_env()
+        "gs" => google_builder()
             .with_bucket_name(bucket)
             .with_retry(retry)
             .with_config(GoogleConfigKey::Client(timeout), time)
             .build()
             .map(|store| Arc::new(store) as _),
-        _ => MicrosoftAzureBuilder::from_env()
+        _ => azure_builder()
             .with_container_name(bucket)
             .with_retry(retry)
             .with_config(AzureConfigKey::Client(timeout), time)
@@ -100,6 +102,42 @@ pub fn bucket(scheme: &str, bucket: &str, prefix: &str) -> Result<Objects> {
     })?;
     let base = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
     Ok(Objects { store, base, connections: Some(connections()?), request_timeout: REQUEST_TIMEOUT, directory: None })
+}
+
+fn aws_identity() -> aws::Identity {
+    aws::Identity::of_process(AmazonS3Builder::from_env().get_config_value(&AmazonS3ConfigKey::Region))
+}
+
+fn s3_builder() -> Result<AmazonS3Builder> {
+    let identity = aws_identity();
+    Ok(AmazonS3Builder::from_env().with_region(identity.region()).with_credentials(buckets::for_s3(identity)?))
+}
+
+fn google_builder() -> GoogleCloudStorageBuilder {
+    let (builder, identity) = (GoogleCloudStorageBuilder::from_env(), google::Identity::of_process());
+    if builder.get_config_value(&GoogleConfigKey::BearerToken).is_some() {
+        return builder;
+    }
+    if identity.is_needed_by_buckets() {
+        return builder.with_credentials(buckets::for_google(identity));
+    }
+    announce("google", &identity.name());
+    builder
+}
+
+fn azure_builder() -> MicrosoftAzureBuilder {
+    let builder = MicrosoftAzureBuilder::from_env();
+    announce("azure", &buckets::azure_identity(&builder));
+    builder
+}
+
+/// The identity with which buckets of `scheme` are reached, in words; none if it cannot be found.
+pub fn identity(scheme: &str) -> Option<String> {
+    match scheme {
+        "s3" => Some(aws_identity().keys().ok()?.name),
+        "gs" => Some(google::Identity::of_process().name()),
+        _ => Some(buckets::azure_identity(&MicrosoftAzureBuilder::from_env())),
+    }
 }
 
 /// The thread on which the connections of all buckets live.

@@ -5,6 +5,7 @@ use crate::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::database::{PASSWORD, USERNAME};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use highwater_connector::certificates::is_about_certificate;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::background_runtime;
@@ -40,6 +41,12 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
+    /// Notes the address and the user in `probe`.
+    pub(super) fn describe_in(&self, probe: &mut Probe) {
+        probe.address = Some(format!("{}/{}.{}", self.hosts, self.keyspace, self.table));
+        probe.identity = self.login.as_ref().map(|(user, _)| format!("user {user}"));
+    }
+
     pub(super) fn read(options: &Options) -> Result<Self> {
         let hosts = options.required(&HOSTS)?.to_owned();
         if hosts.contains(['/', '@', ';']) || hosts.split(',').any(|host| host.trim().is_empty()) {

@@ -9,6 +9,7 @@ use crate::database::lookup::{Find, Found, LookupSpec, lookup_key};
 use arrow::array::{ArrayRef, new_empty_array};
 use bytes::Bytes;
 use highwater_connector::key_text::describe_key;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Lookup, Table};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -29,7 +30,12 @@ pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     let spec = LookupSpec::read(table, columns, &lookup_key(table, &LOOKUP_KEY)?, KEYS_MAX)?;
     let cluster = Cluster::read(&table.options)?;
     let table = Arc::new(LookupTable { cluster, spec: Arc::clone(&spec), session: Mutex::default() });
-    Ok(spec.lookup(move || Ok(RowFinder { table: Arc::clone(&table), session: None })))
+    let tried = Arc::clone(&table);
+    let probe = move |probe: &mut Probe| {
+        tried.cluster.describe_in(probe);
+        probe.require("log in", tried.cluster.connect(tried.spec.timeout));
+    };
+    Ok(spec.lookup(move || Ok(RowFinder { table: Arc::clone(&table), session: None }), Box::new(probe)))
 }
 
 struct LookupTable {

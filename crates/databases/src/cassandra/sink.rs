@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_connector::chunks::{deletions, newest};
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::key_text::describe_key;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
@@ -54,6 +55,13 @@ impl Destination for SinkTable {
 
     fn writer(self: Arc<Self>, _: Option<&ShardName>, context: &Context) -> Result<Box<dyn Writer>> {
         Ok(Box::new(RowWriter::new(&self, context.clock.as_ref()).map_err(|error| self.cluster.locate(error))?))
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.cluster.describe_in(probe);
+        if probe.require("log in, and find the table with its columns", self.connect()).is_some() {
+            probe.needs_write("write it");
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use highwater_connector::lookup_options::{RETRIES, TIMEOUT, lookup_limits};
+use highwater_connector::probe::Probe;
 use highwater_connector::retry::{Failure, RetryPolicy};
 use highwater_connector::{Asker, Asking, Context, Lookup, OptionSpec, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
@@ -58,9 +59,13 @@ impl LookupSpec {
         }))
     }
 
-    /// The lookup whose threads each get a client from `open`.
-    pub fn lookup<F: Find>(self: Arc<Self>, open: impl Fn() -> Result<F> + Send + Sync + 'static) -> Arc<dyn Lookup> {
-        Arc::new(DatabaseLookup { spec: self, open: Box::new(move || Ok(Box::new(open()?))) })
+    /// The lookup whose threads each get a client from `open`. `probe` is its [`Lookup::probe`].
+    pub fn lookup<F: Find>(
+        self: Arc<Self>,
+        open: impl Fn() -> Result<F> + Send + Sync + 'static,
+        probe: Prober,
+    ) -> Arc<dyn Lookup> {
+        Arc::new(DatabaseLookup { spec: self, open: Box::new(move || Ok(Box::new(open()?))), probe })
     }
 
     /// One batch for each of `keys`.
@@ -93,7 +98,11 @@ pub fn lookup_key(table: &Table, option: &OptionSpec) -> Result<Vec<usize>> {
     }
 }
 
+/// See [`Lookup::probe`].
+pub type Prober = Box<dyn Fn(&mut Probe) + Send + Sync>;
+
 struct DatabaseLookup {
+    probe: Prober,
     spec: Arc<LookupSpec>,
     open: Box<dyn Fn() -> Result<Box<dyn Find>> + Send + Sync>,
 }
@@ -114,6 +123,10 @@ impl Lookup for DatabaseLookup {
     fn open(&self, context: &Context) -> Result<Box<dyn Asker>> {
         let (spec, clock) = (Arc::clone(&self.spec), Arc::clone(&context.clock));
         Ok(Box::new(DatabaseClient { spec, client: (self.open)()?, clock }))
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        (self.probe)(probe);
     }
 }
 

@@ -8,6 +8,7 @@ use super::alter::Alterer;
 use super::at_start;
 use super::connection::{Connect, Definition, Target};
 use super::folded_keys::FoldedKeys;
+use super::login::is_of_connection;
 use super::publish::DatabasePublisher;
 use super::records::{Origin, Records};
 use super::tables::Tables;
@@ -19,6 +20,7 @@ use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
 use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard, SingleShard};
+use highwater_connector::probe::Probe;
 use highwater_connector::request_size::RequestSize;
 use highwater_connector::schema_change::Evolution;
 use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
@@ -29,14 +31,19 @@ use highwater_core::time::Clock;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// Asks whether a table exists and has rows. It creates nothing.
-pub type HasRows = Box<dyn Fn() -> Result<bool> + Send + Sync>;
+/// Asks the server about a table, over a connection of its own. It creates nothing.
+pub trait Inspector: Send + Sync {
+    /// True if the table exists and has rows.
+    fn has_rows(&self) -> Result<bool>;
+    /// See [`Sink::probe`].
+    fn probe(&self, definition: &Definition, probe: &mut Probe);
+}
 
 /// A table that is written in transactions.
 pub struct TableSink {
     connector: &'static str,
     connect: Connect,
-    has_rows: HasRows,
+    inspector: Box<dyn Inspector>,
     definition: Arc<Definition>,
     /// The address and the credentials, with unresolved secrets.
     group: String,
@@ -53,7 +60,7 @@ impl TableSink {
         name: &str,
         progress: Option<&str>,
         connect: Connect,
-        has_rows: HasRows,
+        inspector: Box<dyn Inspector>,
         alterer: Option<Alterer>,
     ) -> Self {
         // a deletion has the old row, regardless of the columns' nullability
@@ -75,11 +82,11 @@ impl TableSink {
             is_resumed: false.into(),
             awaits_key: false.into(),
         };
-        let login = table.options.all().filter(|(name, _)| ["url", "username", "password"].contains(name));
+        let login = table.options.all().filter(|(name, _)| is_of_connection(name));
         TableSink {
             connector,
             connect,
-            has_rows,
+            inspector,
             definition: Arc::new(definition),
             group: Vec::from_iter(login.map(|(name, option)| format!("{name}={}", option.text))).join("\0"),
             tables: OnceLock::new(),
@@ -150,7 +157,11 @@ impl Sink for TableSink {
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
-        (self.has_rows)()
+        self.inspector.has_rows()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.inspector.probe(&self.definition, probe);
     }
 }
 

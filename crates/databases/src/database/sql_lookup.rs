@@ -2,10 +2,12 @@
 //!
 //! Format `json` reads it. So a value is the same whether it is read or looked up, and one that does not fit its column is an error.
 
+use super::lookup::Prober;
 use super::lookup::{Find, Found, LookupSpec, lookup_key};
 use super::mapping::Mapping;
-use arrow::array::{ArrayRef, BinaryBuilder, BooleanArray};
+use arrow::array::{ArrayRef, BinaryBuilder, BooleanArray, new_empty_array};
 use arrow::compute::nullif;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Lookup, OptionSpec, Table};
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -23,6 +25,10 @@ pub trait Query: 'static {
     fn fetch(&mut self, keys: &[ArrayRef], found: &mut FoundRows) -> Result<()>;
     /// Fails with [`ErrorKind::Data`] if the server cannot convert one of `keys` to the types of its columns.
     fn check_keys(&mut self, keys: &[ArrayRef]) -> Result<()>;
+    /// Fails if the user may not read the table, unless connecting would have failed then. `no_keys` are empty columns.
+    fn check_rights(&mut self, _no_keys: &[ArrayRef]) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// The rows that were found, as JSON.
@@ -49,10 +55,12 @@ impl FoundRows<'_> {
 }
 
 /// Validates the options of `table`, whose key `key_option` may name. The rows that are found have `columns` and the key columns.
+/// `describe` notes the address and the identity.
 pub fn new<Q: Query>(
     table: &Table,
     columns: &[usize],
     (key_option, keys_max): (&OptionSpec, usize),
+    describe: Prober,
     connect: impl Fn(&Arc<LookupSpec>) -> Result<Q> + Send + Sync + 'static,
 ) -> Result<Arc<dyn Lookup>> {
     if let Some(column) = columns.iter().find(|column| table.metadata.contains_key(*column)) {
@@ -64,12 +72,24 @@ pub fn new<Q: Query>(
     // fails now if rows cannot have these columns
     decoder(&spec)?;
     let connect = Arc::new(connect);
-    Ok(Arc::clone(&spec).lookup(move || {
+    let (tried_spec, try_connect) = (Arc::clone(&spec), Arc::clone(&connect));
+    let probe = move |probe: &mut Probe| {
+        if let Some(mut query) = probe.require("log in, and find the table with its columns", try_connect(&tried_spec))
+        {
+            let no_keys =
+                tried_spec.key.iter().map(|column| new_empty_array(tried_spec.schema.field(*column).data_type()));
+            probe.require("read it", query.check_rights(&Vec::from_iter(no_keys)));
+        }
+        describe(probe);
+    };
+    let lookup = Arc::clone(&spec);
+    let open = move || {
         let name = |column: &usize| DeclaredField::of(spec.schema.field(*column)).name;
         let labels = spec.values.iter().map(|column| format!("{}:", serde_json::Value::from(name(column)))).collect();
         let (own_spec, connect) = (Arc::clone(&spec), Arc::clone(&connect));
         Ok(Finder { connect: Box::new(move || connect(&own_spec)), query: None, labels, decoder: decoder(&spec)? })
-    }))
+    };
+    Ok(lookup.lookup(open, Box::new(probe)))
 }
 
 fn decoder(spec: &LookupSpec) -> Result<Box<dyn Decode>> {

@@ -23,15 +23,22 @@ const KEYS_MAX: usize = 128;
 pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     let name = table.options.required(&TABLE_NAME)?.to_owned();
     let server = Server::read(&table.options)?;
-    sql_lookup::new(table, columns, (&LOOKUP_KEY, KEYS_MAX), move |spec| {
-        let mut session = Session::open(&server, &name, spec.timeout)?;
-        let mapping = for_lookup(&mut session, &name, &spec.schema, &spec.key);
-        let mapping = mapping.map_err(|error| error.within(&session.place))?;
-        let columns = spec.values.iter().map(|column| format!(", {}", quoted(&mapping.columns[*column].name)));
-        let select =
-            format!("{} FROM {} WHERE {}", columns.collect::<String>(), quoted(&name), key_condition(&mapping));
-        Ok(TableQuery { session, mapping, select, spec: Arc::clone(spec) })
-    })
+    let described = server.clone();
+    sql_lookup::new(
+        table,
+        columns,
+        (&LOOKUP_KEY, KEYS_MAX),
+        Box::new(move |probe| described.describe_in(probe)),
+        move |spec| {
+            let mut session = Session::open(&server, &name, spec.timeout)?;
+            let mapping = for_lookup(&mut session, &name, &spec.schema, &spec.key);
+            let mapping = mapping.map_err(|error| error.within(&session.place))?;
+            let columns = spec.values.iter().map(|column| format!(", {}", quoted(&mapping.columns[*column].name)));
+            let select =
+                format!("{} FROM {} WHERE {}", columns.collect::<String>(), quoted(&name), key_condition(&mapping));
+            Ok(TableQuery { session, mapping, select, spec: Arc::clone(spec) })
+        },
+    )
 }
 
 struct TableQuery {

@@ -3,8 +3,10 @@
 use super::jdbc::{JdbcParameters, ssl_mode};
 use super::{PASSWORD, URL, USERNAME};
 use crate::cdc::START_OVER;
+use crate::database::login::{self, TokenLogin};
 use crate::database::tls::{Mode, Tls, read_pem};
 use highwater_connector::certificates::is_about_certificate;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
@@ -25,12 +27,16 @@ const PACKET_BYTES_MAX: usize = 1 << 30;
 const SETTINGS: &str = "\
 SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', net_write_timeout = 86400, lock_wait_timeout = 10, autocommit = 1";
 
+/// The parameters with which the server's certificate is verified.
+const VERIFYING: &str = "ssl-mode=VERIFY_IDENTITY and ssl-ca";
+
 /// Connection settings of a database. References to secrets are resolved for each connection.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Server {
     url: Secret,
     username: Option<String>,
     password: Option<Secret>,
+    login: Option<TokenLogin>,
 }
 
 struct Address {
@@ -50,7 +56,19 @@ impl Server {
             }
         }
         let password = options.unresolved(&PASSWORD).map(Secret::new);
-        Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password })
+        let login = TokenLogin::read(options, || url.reveal().unwrap_or_default())?;
+        let server = Server { url, username: options.text(&USERNAME).map(str::to_owned), password, login };
+        if server.login.is_some() && !server.url.is_reference() && server.address()?.mode() < Mode::VerifyCa {
+            return Err(options.value_error(&URL, login::unverified(VERIFYING)));
+        }
+        Ok(server)
+    }
+
+    /// Notes the address and the user in `probe`.
+    pub(super) fn describe_in(&self, probe: &mut Probe) {
+        let Ok(Address { options, .. }) = self.address() else { return };
+        probe.address = self.display().ok();
+        probe.identity = login::describe(self.username.as_deref().or(options.get_user()), self.login.as_ref());
     }
 
     fn address(&self) -> Result<Address> {
@@ -81,12 +99,20 @@ impl Server {
 
     /// Connects. The server may stay silent for `timeout`.
     pub(super) fn connect_with_timeout(&self, timeout: Duration) -> Result<Conn> {
-        let Address { options, tls } = self.address()?;
-        let mode = tls.mode.unwrap_or(if tls.authorities.is_some() { Mode::VerifyCa } else { Mode::Prefer });
+        let address = self.address()?;
+        let mode = address.mode();
+        let Address { options, tls } = address;
         let tls = ssl_options(mode, tls.authorities)?;
-        let password = self.password.as_ref().map(Secret::reveal).transpose()?;
+        let user = self.username.as_deref().or(options.get_user());
+        let password = match &self.login {
+            Some(_) if mode < Mode::VerifyCa => return Err(login::unverified(VERIFYING)),
+            Some(login) => Some(login.token(&options.get_ip_or_hostname(), options.get_tcp_port(), user)?),
+            None => self.password.as_ref().map(Secret::reveal).transpose()?,
+        };
         let builder = OptsBuilder::from_opts(options.clone())
-            .user(self.username.as_deref().or(options.get_user()))
+            .user(user)
+            // servers ask for tokens in clear text, also for one that another program has put into the password's file
+            .enable_cleartext_plugin(mode >= Mode::VerifyCa)
             .pass(password.as_deref().or(options.get_pass()))
             .prefer_socket(false)
             .tcp_connect_timeout(Some(CONNECT_TIMEOUT))
@@ -98,7 +124,12 @@ impl Server {
             Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if mode == Mode::Prefer => Conn::new(builder),
             connected => connected,
         }
-        .map_err(error_of)
+        .map_err(|error| match (&self.login, &error) {
+            (Some(login), mysql::Error::MySqlError(refusal)) if refusal.code == 1045 => {
+                error_of(error).help(login.help())
+            }
+            _ => error_of(error),
+        })
     }
 
     /// Connects, and waits for a server that is about to start.
@@ -108,6 +139,10 @@ impl Server {
 }
 
 impl Address {
+    fn mode(&self) -> Mode {
+        self.tls.mode.unwrap_or(if self.tls.authorities.is_some() { Mode::VerifyCa } else { Mode::Prefer })
+    }
+
     fn parse(url: &str) -> Result<Self> {
         let url = url.strip_prefix("jdbc:").unwrap_or(url);
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
@@ -178,6 +213,10 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         mysql::Error::DriverError(DriverError::TlsNotSupported) => {
             return Error::invalid("the server does not support TLS").external().help("look at ssl-mode in 'url'");
         }
+        mysql::Error::DriverError(DriverError::CleartextPluginDisabled) => return asks_for_clear_text(),
+        mysql::Error::DriverError(DriverError::UnknownAuthPlugin(name)) if name == "mysql_clear_password" => {
+            return asks_for_clear_text();
+        }
         mysql::Error::TlsError(error) if is_about_certificate(&error) => {
             return Error::invalid(error.to_string()).external().help("look at ssl-mode and ssl-ca in 'url'");
         }
@@ -201,4 +240,8 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         _ if refusal.state.starts_with("42") => invalid,
         _ => Error::unavailable(refusal.message),
     }
+}
+
+fn asks_for_clear_text() -> Error {
+    login::unverified(VERIFYING).about("the server asks for the password in clear text")
 }

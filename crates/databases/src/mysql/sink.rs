@@ -15,8 +15,9 @@ use crate::database::connection::{
 use crate::database::creation::Creation;
 use crate::database::mapping::{Mapping, Storage};
 use crate::database::rounding::second_digits;
-use crate::database::sink::{HasRows, TableSink};
+use crate::database::sink::{Inspector, TableSink};
 use highwater_connector::Table;
+use highwater_connector::probe::Probe;
 use highwater_core::error::{Error, Result};
 use mysql::Value;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ const TEXT_ROWS_MAX: usize = 128;
 /// Maximum number of tables whose privileges are checked at the start, which takes a round trip for each.
 const CHECKED_TABLES_MAX: usize = 16;
 
-const NO_SUCH_TABLE: u16 = 1146;
+pub(super) const NO_SUCH_TABLE: u16 = 1146;
 
 /// Codes of errors about a transaction that is too large: for Galera, the cache of the binary log, InnoDB's locks, or Group Replication.
 const TOO_LARGE: [u16; 6] = [1180, 1197, 1206, 1534, 3100, 3231];
@@ -52,7 +53,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let name = options.required(&TABLE_NAME)?.to_owned();
     let alterer = alter::alterer(table)?;
     alterer.iter().try_for_each(|alterer| ddl::check_names(&name, &alterer.wanted))?;
-    let has_rows = has_rows(Arc::clone(&server), name.clone());
+    let inspector = Box::new(TableInspector { server: Arc::clone(&server), name: name.clone() });
     let connect = move || {
         let mut session = Session::open(&server, &name, STATEMENT_TIMEOUT + CANCEL_TIMEOUT)?;
         let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
@@ -67,17 +68,26 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         Ok(Box::new(connection) as Box<dyn Connection>)
     };
     let progress = options.text(&PROGRESS_TABLE);
-    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), has_rows, alterer))
+    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), inspector, alterer))
 }
 
-fn has_rows(server: Arc<Server>, name: String) -> HasRows {
-    Box::new(move || {
-        let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
-        match session.query::<i64>(&format!("SELECT 1 FROM {} LIMIT 1", quoted(&name)), ()) {
+struct TableInspector {
+    server: Arc<Server>,
+    name: String,
+}
+
+impl Inspector for TableInspector {
+    fn probe(&self, definition: &Definition, probe: &mut Probe) {
+        super::probe::sink(&self.server, definition, probe);
+    }
+
+    fn has_rows(&self) -> Result<bool> {
+        let mut session = Session::open(&self.server, &self.name, RESPONSE_TIMEOUT)?;
+        match session.query::<i64>(&format!("SELECT 1 FROM {} LIMIT 1", quoted(&self.name)), ()) {
             Err(error) if code(&error) == Some(NO_SUCH_TABLE) => Ok(false),
             rows => Ok(!rows.map_err(|error| error.within(&session.place))?.is_empty()),
         }
-    })
+    }
 }
 
 /// A statement for any number of rows.
@@ -181,12 +191,18 @@ struct SinkConnection {
     limits_lock_waits: bool,
 }
 
+/// Prepares the statements that write `target`, for which the server checks the privileges.
+pub(super) fn check_privileges(session: &mut Session, target: &Target) -> Result<()> {
+    session.prepare(&Statement::upsert(target).with_parameters(1))?;
+    if !target.mapping.key.is_empty() {
+        session.prepare(&Statement::deletion(target).with_parameters(1))?;
+    }
+    Ok(())
+}
+
 impl SinkConnection {
     fn check_privileges(&mut self, target: Target) -> Result<Target> {
-        self.session.prepare(&Statement::upsert(&target).with_parameters(1))?;
-        if !target.mapping.key.is_empty() {
-            self.session.prepare(&Statement::deletion(&target).with_parameters(1))?;
-        }
+        check_privileges(&mut self.session, &target)?;
         Ok(target)
     }
 

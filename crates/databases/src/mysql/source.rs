@@ -15,6 +15,7 @@ use crate::cdc::{
 };
 use arrow::datatypes::SchemaRef;
 use highwater_connector::log::{Log, LogProgress, LogTable, RowIndex, TableScan};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Context, Gives, Phase, Source, Split, SplitStart, Table};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
@@ -433,5 +434,9 @@ impl Source for MysqlSource {
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let changes = Arc::default();
         splits.iter().map(|split| self.open_split(split, &changes, context)).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        super::probe::source(&self.table, self.follows, probe);
     }
 }

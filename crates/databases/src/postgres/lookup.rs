@@ -24,12 +24,21 @@ const KEYS_MAX: usize = 500;
 pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     let name = TableName::read(&table.options, &TABLE_NAME)?;
     let server = Server::read(&table.options)?;
-    sql_lookup::new(table, columns, (&LOOKUP_KEY, KEYS_MAX), move |spec| Session::open(&server, &name, spec))
+    let described = server.clone();
+    sql_lookup::new(
+        table,
+        columns,
+        (&LOOKUP_KEY, KEYS_MAX),
+        Box::new(move |probe| described.describe_in(probe)),
+        move |spec| Session::open(&server, &name, spec),
+    )
 }
 
 /// A connection, and the queries for the table. Their parameters are an array for each column of the key.
 struct Session {
     client: Client,
+    /// The name of the table in SQL.
+    table: String,
     mapping: Mapping,
     /// Returns numbers of keys, from 1, each with the texts of a row that it has.
     rows: Statement,
@@ -60,7 +69,7 @@ impl Session {
             Ok((mapping, rows, keys, conversions))
         };
         let (mapping, rows, keys, conversions) = prepared().map_err(|error: Error| error.within(client.place()))?;
-        Ok(Session { client, mapping, rows, keys, conversions })
+        Ok(Session { client, table: name.sql(), mapping, rows, keys, conversions })
     }
 
     fn query(&self, statement: &Statement, keys: &[ArrayRef]) -> Result<Vec<Row>> {
@@ -104,5 +113,12 @@ impl Query for Session {
 
     fn check_keys(&mut self, keys: &[ArrayRef]) -> Result<()> {
         self.query(&self.keys, keys).map(drop)
+    }
+
+    /// The server checks privileges only when a statement runs.
+    fn check_rights(&mut self, no_keys: &[ArrayRef]) -> Result<()> {
+        self.query(&self.rows, no_keys)
+            .map(drop)
+            .map_err(|error| error.help(format!("GRANT SELECT ON {} TO the role", self.table)))
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn find_for_table(client: &Client, relation: &Relation, retracts: boo
     Ok(client.query(&query, &[&relation.oid, &MADE_FOR, &retracts])?.first().map(|row| row.get(0)))
 }
 
-fn create_statement(name: &str, relations: &[&Relation], retracts: bool) -> String {
+pub(super) fn create_statement(name: &str, relations: &[&Relation], retracts: bool) -> String {
     let mut options = format!("publish = '{}'", if retracts { "insert, update, delete, truncate" } else { "insert" });
     if relations.iter().any(|relation| relation.kind == "p") {
         options.push_str(", publish_via_partition_root = true");

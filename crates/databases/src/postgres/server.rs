@@ -3,9 +3,11 @@
 use super::jdbc::JdbcParameters;
 use super::{PASSWORD, URL, USERNAME};
 use crate::database::connection::CANCEL_TIMEOUT;
+use crate::database::login::{self, TokenLogin};
 use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::{Serializer, parse};
 use highwater_connector::certificates::is_about_certificate;
+use highwater_connector::probe::Probe;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -13,6 +15,7 @@ use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use native_tls::{Certificate, Identity, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::future::Future;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -52,6 +55,7 @@ pub(super) struct Server {
     url: Secret,
     username: Option<String>,
     password: Option<Secret>,
+    login: Option<TokenLogin>,
 }
 
 impl Server {
@@ -69,14 +73,20 @@ impl Server {
                 return Err(error.help("write 'password' = '${env:PGPASSWORD}'"));
             }
         }
-        Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD) })
+        let login = TokenLogin::read(options, || url.reveal().unwrap_or_default())?;
+        let server =
+            Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD), login };
+        if server.login.is_some() && !server.url.is_reference() {
+            server.address()?.host_for_token().map_err(|error| options.value_error(&URL, error))?;
+        }
+        Ok(server)
     }
 
     /// The server at `location`, as [`Address::location`] writes it, for a role without a password. Nothing else is taken
     /// from the text, so that one from a checkpoint store cannot refer to a secret or a file.
     pub(super) fn at_location(location: &str, username: Option<String>) -> Result<Self> {
         let url = Secret::new(Address::parse(location)?.location());
-        Ok(Server { url, username, password: None })
+        Ok(Server { url, username, password: None, login: None })
     }
 
     /// Connects. `subject` names the table in messages.
@@ -98,7 +108,19 @@ impl Server {
         if let Some(password) = &self.password {
             address.config.password(password.reveal()?);
         }
+        address.login.clone_from(&self.login);
         Ok(address)
+    }
+
+    /// Notes the address and the role in `probe`, and names the role in the advice that it has so far.
+    pub(super) fn describe_in(&self, probe: &mut Probe) {
+        let Ok(address) = self.address() else { return };
+        probe.address = Some(address.display());
+        probe.identity = login::describe(address.config.get_user(), self.login.as_ref());
+        let Some(role) = address.config.get_user().map(super::target::quoted) else { return };
+        for fix in probe.checks.iter_mut().filter_map(|check| check.fix.as_mut()) {
+            *fix = fix.replace("TO the role", &format!("TO {role}")).replace("ROLE …", &format!("ROLE {role}"));
+        }
     }
 
     /// A connection for short queries, which all callers in the process share as long as one of them keeps it.
@@ -127,6 +149,7 @@ pub(super) struct Address {
     pub(super) config: Config,
     /// `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
     tls: Tls,
+    login: Option<TokenLogin>,
 }
 
 impl Address {
@@ -180,7 +203,40 @@ impl Address {
         if config.get_application_name().is_none() {
             config.application_name(jdbc.application_name.as_deref().unwrap_or("highwater"));
         }
-        Ok(Address { config, tls: Tls { mode, authorities: authority, identity: certificate.zip(key) } })
+        Ok(Address { config, tls: Tls { mode, authorities: authority, identity: certificate.zip(key) }, login: None })
+    }
+
+    /// The settings of a new connection. An address may be kept for hours, so a token is made only now.
+    pub(super) fn for_connection(&self) -> Result<Cow<'_, Config>> {
+        let Some(login) = &self.login else { return Ok(Cow::Borrowed(&self.config)) };
+        let (host, port) = self.host_for_token()?;
+        let mut config = self.config.clone();
+        config.password(login.token(host, port, self.config.get_user())?);
+        Ok(Cow::Owned(config))
+    }
+
+    /// The one host and port to which a token may be sent.
+    fn host_for_token(&self) -> Result<(&str, u16)> {
+        let [Host::Tcp(host)] = self.config.get_hosts() else {
+            return Err(Error::invalid("a login with a token needs one host").help("name the endpoint of the cluster"));
+        };
+        if !self.is_verified() {
+            return Err(login::unverified("sslmode=verify-full and sslrootcert"));
+        }
+        Ok((host, self.config.get_ports().first().copied().unwrap_or(5432)))
+    }
+
+    /// Gives the refusal of a token its own advice.
+    pub(super) fn advise(&self, error: Error) -> Error {
+        match &self.login {
+            Some(login) if error.advice() == Some(PASSWORD_HELP) => error.help(login.help()),
+            _ => error,
+        }
+    }
+
+    fn is_verified(&self) -> bool {
+        self.tls.mode >= Some(Mode::VerifyCa)
+            || (self.tls.mode == Some(Mode::Require) && self.tls.authorities.is_some())
     }
 
     /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
@@ -203,7 +259,7 @@ impl Address {
         let mut builder = TlsConnector::builder();
         let Tls { mode, authorities, identity } = &self.tls;
         let mode = mode.unwrap_or(Mode::Prefer);
-        let verified = mode >= Mode::VerifyCa || (mode == Mode::Require && authorities.is_some());
+        let verified = self.is_verified();
         builder.danger_accept_invalid_certs(!verified).disable_built_in_roots(!verified);
         builder.danger_accept_invalid_hostnames(mode != Mode::VerifyFull);
         if let Some(path) = authorities.as_deref().filter(|path| *path != "system") {
@@ -312,9 +368,10 @@ impl Client {
         let tls = MakeTlsConnector::new(address.tls()?);
         let runtime = local_runtime()?;
         let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
-        let connected = runtime.block_on(async { timeout(limit, address.config.connect(tls)).await });
+        let config = address.for_connection()?;
+        let connected = runtime.block_on(async { timeout(limit, config.connect(tls)).await });
         let (client, connection) = match connected {
-            Ok(connected) => connected.map_err(error_of)?,
+            Ok(connected) => connected.map_err(|error| address.advise(error_of(error)))?,
             Err(_) => return Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
         };
         // a connection error is returned by the pending call
@@ -447,6 +504,8 @@ fn error_of(error: tokio_postgres::Error) -> Error {
     converted.caused_by(error)
 }
 
+const PASSWORD_HELP: &str = "look at 'username' and 'password', and at the server's pg_hba.conf";
+
 /// Advice for a connection whose encryption is not as `url` demands.
 pub(super) const TLS_HELP: &str = "look at sslmode and sslrootcert in 'url'";
 
@@ -499,9 +558,7 @@ pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>,
     let error = Error::new(kind, text);
     let error = if EXTERNAL_CODES.contains(code) { error.external() } else { error };
     match *code {
-        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            error.help("look at 'username' and 'password', and at the server's pg_hba.conf")
-        }
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => error.help(PASSWORD_HELP),
         SqlState::INVALID_CATALOG_NAME => error.help("the last part of 'url' is the name of the database"),
         SqlState::READ_ONLY_SQL_TRANSACTION => {
             error.help("it is a standby: name all hosts in 'url', and add target_session_attrs=read-write")

@@ -11,8 +11,9 @@ use crate::database::connection::watch::{Activity, Lock};
 use crate::database::connection::{
     Change, Connection, Definition, MarkerRow, STATEMENT_TIMEOUT, Target, Violation, Write,
 };
-use crate::database::sink::{HasRows, TableSink};
+use crate::database::sink::{Inspector, TableSink};
 use highwater_connector::Table;
+use highwater_connector::probe::Probe;
 use highwater_core::error::{Error, Result};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     progress.map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
     let alterer = alter::alterer(table)?;
     alterer.iter().try_for_each(|alterer| ddl::check_names(&name, &alterer.wanted))?;
-    let has_rows = has_rows(server.clone(), name.clone());
+    let inspector = Box::new(TableInspector { server: server.clone(), name: name.clone() });
     let connect = move || {
         let address = server.address()?;
         let mut client = server.connect(&name.display())?;
@@ -50,13 +51,23 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         options.required(&TABLE_NAME)?,
         progress,
         Arc::new(connect),
-        has_rows,
+        inspector,
         alterer,
     ))
 }
 
-fn has_rows(server: Server, name: TableName) -> HasRows {
-    Box::new(move || {
+struct TableInspector {
+    server: Server,
+    name: TableName,
+}
+
+impl Inspector for TableInspector {
+    fn probe(&self, definition: &Definition, probe: &mut Probe) {
+        super::probe::sink(&self.server, &self.name, definition, probe);
+    }
+
+    fn has_rows(&self) -> Result<bool> {
+        let TableInspector { server, name } = self;
         let client = server.connect(&name.display())?;
         // a policy that hides rows is then an error
         client.run("SET row_security TO off")?;
@@ -64,7 +75,7 @@ fn has_rows(server: Server, name: TableName) -> HasRows {
             Err(error) if has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(false),
             rows => Ok(!rows.map_err(|error| error.within(client.place()))?.is_empty()),
         }
-    })
+    }
 }
 
 struct SinkConnection {

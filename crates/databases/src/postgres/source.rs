@@ -30,6 +30,7 @@ use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME}
 use crate::cdc::{self, END, FeedSplit, Layout, Membership, SNAPSHOT, fill, scan_in_turn};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::log::{Log, LogTable, TableScan};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
 use highwater_core::access;
 use highwater_core::error::poison::lock;
@@ -607,5 +608,9 @@ impl Source for PostgresSource {
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         splits.iter().map(|split| self.open_split(split, context)).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        super::probe::source(&self.table, !self.skips_earlier_rows(), self.startup != Startup::Snapshot, probe);
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn type_of(data_type: &DataType, _key_columns: usize) -> String {
 
 /// The name of a table, perhaps with that of its schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct TableName(Vec<String>);
+pub(super) struct TableName(pub(super) Vec<String>);
 
 impl TableName {
     /// Reads the name in `option`, which is required.

@@ -92,7 +92,7 @@ impl Wire {
     }
 
     fn connect_host(address: &Address, number: usize, replication: bool) -> Result<Wire> {
-        let config = &address.config;
+        let config = &*address.for_connection()?;
         let socket = dial(config, number).map_err(broken)?;
         let (stream, end_point) = encrypt(socket.try_clone().map_err(broken)?, address, &config.get_hosts()[number])?;
         let mut wire = Wire {
@@ -113,7 +113,7 @@ impl Wire {
         ];
         let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
         wire.send(|out| frontend::startup_message(parameters, out))?;
-        wire.authenticate(config, end_point)?;
+        wire.authenticate(config, end_point).map_err(|error| address.advise(error))?;
         wire.results::<0>()?;
         // before PostgreSQL 14.2 a connection for replication takes one statement at a time
         [TEXT_SETTINGS, SETTINGS]

@@ -6,6 +6,7 @@ use super::NODES;
 use crate::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::database::{PASSWORD, USERNAME};
 use highwater_connector::certificates::is_about_certificate;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use openssl::ssl::SslConnector;
@@ -39,6 +40,13 @@ impl Servers {
         }
         let (username, password) = (options.text(&USERNAME).map(str::to_owned), options.unresolved(&PASSWORD));
         Ok(Servers { nodes, username, password: password.map(Secret::new), tls: Tls::read(options)? })
+    }
+
+    /// Notes the address and the user in `probe`.
+    pub(super) fn describe_in(&self, probe: &mut Probe) {
+        let nodes = self.resolve(CONNECT_TIMEOUT).map(|(nodes, _)| nodes).unwrap_or_default();
+        probe.address = Some(Vec::from_iter(nodes.iter().map(|node| format!("{}:{}", node.host, node.port))).join(","));
+        probe.identity = self.username.as_ref().map(|user| format!("user {user}"));
     }
 
     /// The nodes that the table names, and the login for any node. The first address has the user and the database for all.

@@ -8,6 +8,7 @@ use super::layout::Layout;
 use crate::database::lookup::{Find, Found, LookupSpec};
 use arrow::array::BinaryBuilder;
 use arrow::datatypes::DataType;
+use highwater_connector::probe::Probe;
 use highwater_connector::{Lookup, Table};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
@@ -32,7 +33,13 @@ pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
         Arc::new(LookupTable { servers: Servers::read(&table.options)?, layout, wanted, timeout: spec.timeout });
     // fails now if the format does not support these columns
     table.decoder()?;
-    Ok(spec.lookup(move || Ok(KeyFinder { decoder: table.decoder()?, table: Arc::clone(&table), client: None })))
+    let tried = Arc::clone(&table);
+    let open = move || Ok(KeyFinder { decoder: table.decoder()?, table: Arc::clone(&table), client: None });
+    let probe = move |probe: &mut Probe| {
+        tried.servers.describe_in(probe);
+        probe.require("log in", Client::connect(&tried.servers, tried.timeout, false));
+    };
+    Ok(spec.lookup(open, Box::new(probe)))
 }
 
 /// The definition of the table, shared by the threads that query it.

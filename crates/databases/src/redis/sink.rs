@@ -9,6 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, UInt8Ar
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt8Type};
 use highwater_connector::chunks::{deletions, last_of_each};
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -80,6 +81,13 @@ impl Destination for RedisTable {
             }
         }
         Ok(Box::new(KeyWriter { client, replicas: self.replicas }))
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.servers.describe_in(probe);
+        if probe.require("log in", Client::connect(&self.servers, RESPONSE_TIMEOUT, true)).is_some() {
+            probe.needs_write("write its keys");
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use crate::lake::evolution::DeclaredTable;
 use crate::lake::removal::delete_table;
 use crate::lake::sink::{LakeSink, upsert_key};
 use crate::lake::{TableFormat, TableLayout, TableLog};
+use highwater_connector::probe::Probe;
 use highwater_connector::schema_change::SchemaChange;
 use highwater_connector::{Sink, Table};
 use highwater_core::error::Result;
@@ -93,5 +94,9 @@ impl TableFormat for DeltaFormat {
             );
         }
         Ok(Box::new(log))
+    }
+
+    fn describe_in(&self, probe: &mut Probe) {
+        self.declaration.location.describe_in(probe);
     }
 }

@@ -21,6 +21,7 @@ use crate::storage::budget::Budgets;
 use arrow::datatypes::{Schema, SchemaRef};
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::{Snapshot, Version};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Context, Gives, Options, RowOrder, Source, Split, SplitStart, Table};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
@@ -386,5 +387,10 @@ impl Source for DeltaSource {
 
     fn reopen(&self, splits: &[SplitStart], _ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         splits.iter().map(|start| self.open_split(start, false, context)).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.scan.location.describe_in(probe);
+        probe.require("read its log", self.splits(probe.context));
     }
 }

@@ -11,6 +11,7 @@ use crate::storage::download::{CHUNK_BYTES, Download};
 use crate::storage::{Location, Object};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::{Origin, Refused};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Context, Gives, Polled, RowOrder, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
 use highwater_format::json::framing::is_line_delimited;
@@ -240,6 +241,11 @@ impl Source for ObjectSource {
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let shared = Shared::new(context);
         splits.iter().map(|start| self.open_split(start, &shared)).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.location.describe_in(probe);
+        probe.require("list its files", self.splits(probe.context));
     }
 }
 

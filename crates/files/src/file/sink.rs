@@ -21,6 +21,7 @@ use super::partition::Partition;
 use super::{PATH, check_access, check_changelog_columns, format_of, is_at_least_once, partition_of, place_of};
 use append::{log_appending, rename_to_free_name};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::probe::{Probe, check_directory};
 use highwater_connector::{
     Changes, Context, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging,
     Table, Takes,
@@ -347,6 +348,12 @@ impl Sink for FileSink {
         let stays =
             |part: &Found| has_markers || self.appends || part.directory.matches('/').count() != self.partition.depth();
         Ok(find_parts(&self.path, None)?.iter().any(stays))
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        probe.address = Some(self.path.display().to_string());
+        let directory = if self.single() { self.path.parent().unwrap_or(&self.path) } else { &self.path };
+        probe.require("write in its directory", check_directory(directory));
     }
 }
 

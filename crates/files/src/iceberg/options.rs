@@ -5,6 +5,7 @@ use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
 use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, upsert_option};
 use crate::storage;
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
+use highwater_connector::options::joined;
 use highwater_connector::{OptionSpec, Preset, Takes};
 
 pub(super) const CATALOG_TYPE: OptionSpec = OptionSpec::both(
@@ -293,4 +294,4 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
 
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] =
-    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);
+    &joined::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(&[OWN_OPTIONS, storage::options::OPTIONS]);

@@ -30,6 +30,7 @@ use crate::lake::{
 };
 use crate::storage::unique_token;
 use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
+use highwater_connector::probe::Probe;
 use highwater_connector::schema_change::SchemaChange;
 use highwater_connector::{OptionText, Options, Sink};
 use highwater_core::error::{Error, Result};
@@ -194,6 +195,10 @@ impl TableFormat for IcebergFormat {
         };
         log.warn_of_differences();
         Ok(Box::new(log))
+    }
+
+    fn describe_in(&self, probe: &mut Probe) {
+        self.address.describe_in(probe);
     }
 }
 

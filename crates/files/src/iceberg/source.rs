@@ -15,6 +15,7 @@ use crate::lake::pruning::Pruning;
 use crate::lake::split::{DataFileSplit, ReadFile};
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{self as arrow_types, Fields, SchemaRef};
+use highwater_connector::probe::Probe;
 use highwater_connector::{Context, Gives, Options, RowOrder, Source, Split, SplitStart};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::Result;
@@ -223,5 +224,10 @@ impl Source for IcebergSource {
 
     fn reopen(&self, splits: &[SplitStart], _ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         splits.iter().map(|start| self.open_split(start, false, context)).collect()
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.scan.address.describe_in(probe);
+        probe.require("load the table and its manifests", self.splits(probe.context));
     }
 }

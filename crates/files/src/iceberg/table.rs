@@ -9,6 +9,7 @@ use crate::storage::{Object, Storage, canonical_url, retry_pause};
 use crate::threads::map_on_threads;
 use bytes::Bytes;
 use highwater_connector::Options;
+use highwater_connector::probe::Probe;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::ops::Range;
@@ -56,6 +57,13 @@ impl Address {
     /// The catalog, the namespace and the name, with slashes between them.
     pub fn path(&self) -> String {
         format!("{}/{}/{}", self.catalog.describe(), self.name.namespace.join("."), self.name.name)
+    }
+
+    /// Notes the address in `probe`, and the identity unless a catalog has to name the table's store first.
+    pub fn describe_in(&self, probe: &mut Probe) {
+        probe.address = Some(self.describe());
+        let stores = &self.stores.lock().unwrap_or_else(PoisonError::into_inner).0;
+        probe.identity = stores.identity_at(self.catalog.describe().trim_matches('"'));
     }
 
     /// The table in words.

@@ -15,6 +15,7 @@ use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, SchemaRef};
 use highwater_connector::commits::{Committer, ShardWriter, SharedCommits, maintenance_interval};
+use highwater_connector::probe::Probe;
 use highwater_connector::replacement::begins_replacement;
 use highwater_connector::schema_change::{Evolution, SchemaChange};
 use highwater_connector::{
@@ -174,6 +175,16 @@ impl<T: TableFormat> Sink for LakeSink<T> {
 
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.table.has_files(&context.clock)
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.table.describe_in(probe);
+        if probe
+            .require("look the table up, and fit its columns", self.table.expected_layout(&probe.context.clock))
+            .is_some()
+        {
+            probe.needs_write("write files and commit");
+        }
     }
 }
 

@@ -8,10 +8,10 @@ use super::customer_key::{self, CustomerKeyClients};
 use super::keys::ListingEncoder;
 use super::options::*;
 use super::time_limits::TimeLimits;
-use highwater_connector::aws::CredentialSource;
 use highwater_connector::certificates::parse_bundle;
+use highwater_connector::cloud::{announce, buckets, check_instance_permission};
 use highwater_connector::refusals::Refusal;
-use highwater_connector::{OptionSpec, Options, Secret};
+use highwater_connector::{OptionSpec, Options, Secret, aws, google};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -22,9 +22,6 @@ use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A server lends the identity of its machine to definitions if it lets them read this variable, which need not be set.
-const INSTANCE_PERMISSION: &str = "HIGHWATER_INSTANCE_CREDENTIALS";
 
 /// The kind of a store, with the parts of the URL that its client needs.
 #[derive(Clone)]
@@ -53,29 +50,18 @@ struct Cloud {
     hint: &'static str,
 }
 
-const S3: Cloud = Cloud {
-    general: &[
-        Setting("endpoint", Some(&S3_ENDPOINT), &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
-        Setting("region", Some(&S3_REGION), &["AWS_REGION", "AWS_DEFAULT_REGION"]),
-        Setting("sse_kms_key_id", Some(&S3_SSE_KMS_KEY), &[]),
-        Setting("sse_customer_key_base64", Some(&S3_SSE_CUSTOMER_KEY), &[]),
-    ],
-    credentials: &[
-        Setting("access_key_id", Some(&S3_ACCESS_KEY), &["AWS_ACCESS_KEY_ID"]),
-        Setting("secret_access_key", Some(&S3_SECRET_KEY), &["AWS_SECRET_ACCESS_KEY"]),
-        Setting("session_token", Some(&S3_SESSION_TOKEN), &["AWS_SESSION_TOKEN"]),
-        Setting("web_identity_token_file", None, &["AWS_WEB_IDENTITY_TOKEN_FILE"]),
-        Setting("role_arn", None, &["AWS_ROLE_ARN"]),
-    ],
-    logins: &[&["access_key_id", "secret_access_key"], &["web_identity_token_file", "role_arn"]],
-    instance: &[
-        Setting("metadata_endpoint", None, &["AWS_EC2_METADATA_SERVICE_ENDPOINT"]),
-        Setting("container_credentials_relative_uri", None, &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]),
-        Setting("container_credentials_full_uri", None, &["AWS_CONTAINER_CREDENTIALS_FULL_URI"]),
-        Setting("container_authorization_token_file", None, &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]),
-    ],
-    hint: "set 's3.access-key' and 's3.secret-key', or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-};
+/// The settings of S3, without its credentials: [`aws::Identity`] finds those.
+const S3: &[Setting] = &[
+    Setting("endpoint", Some(&S3_ENDPOINT), &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
+    Setting("region", Some(&S3_REGION), &["AWS_REGION", "AWS_DEFAULT_REGION"]),
+    Setting("sse_kms_key_id", Some(&S3_SSE_KMS_KEY), &[]),
+    Setting("sse_customer_key_base64", Some(&S3_SSE_CUSTOMER_KEY), &[]),
+];
+
+const S3_HELP: &str = "set 's3.access-key' and 's3.secret-key', or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or 's3.profile'; \
+    or 'storage.credentials' = 'instance' or 'anonymous'";
+const S3_HELP_ON_SERVER: &str = "set 's3.access-key' and 's3.secret-key'; or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or a profile in ~/.aws, \
+    which the server must allow with `--env` or `--secrets`; or 'storage.credentials' = 'instance' or 'anonymous'";
 
 const GOOGLE: Cloud = Cloud {
     general: &[Setting("base_url", Some(&GS_ENDPOINT), &["GOOGLE_BASE_URL"])],
@@ -102,6 +88,7 @@ const AZURE: Cloud = Cloud {
         Setting("tenant_id", None, &["AZURE_TENANT_ID"]),
         Setting("client_secret", None, &["AZURE_CLIENT_SECRET"]),
         Setting("federated_token_file", None, &["AZURE_FEDERATED_TOKEN_FILE"]),
+        Setting("authority_host", None, &["AZURE_AUTHORITY_HOST"]),
     ],
     logins: &[
         &["account_key"],
@@ -166,7 +153,14 @@ impl ClientSettings {
     }
 
     fn s3(&self, bucket: &str, http: ClientOptions) -> Result<AmazonS3> {
-        let mut config = self.config(&S3)?;
+        let mut config = self.general(S3)?;
+        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(http);
+        if self.is_anonymous()? {
+            builder = builder.with_skip_signature(true);
+        } else {
+            let identity = self.aws_identity()?;
+            builder = builder.with_region(identity.region()).with_credentials(buckets::for_s3(identity)?);
+        }
         if self.option(&S3_PATH_STYLE)?.as_deref() == Some("false") {
             config.insert("virtual_hosted_style_request", "true".into());
             if let Some(endpoint) = config.get_mut("endpoint") {
@@ -181,37 +175,65 @@ impl ClientSettings {
             _ => None,
         };
         config.extend(encryption.map(|name| ("server_side_encryption", name.to_owned())));
-        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(http);
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
         builder.with_http_connector(ListingEncoder).with_retry(retry()).build().map_err(invalid)
     }
 
-    /// A client of S3 that is only asked for its credentials, which come from `source`.
-    pub fn for_credentials(source: CredentialSource, region: &str) -> Result<AmazonS3> {
-        let mode = if source == CredentialSource::Instance { "instance" } else { "keys" };
-        let given = [(CREDENTIALS.name, mode), (S3_REGION.name, region)];
-        let given = given.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
-        ClientSettings { service: Service::Local, given }.credentials_client()
+    /// The identity in AWS.
+    pub fn aws_identity(&self) -> Result<aws::Identity> {
+        let is_instance = self.is_instance()?;
+        // a catalog may hand out keys to a table that has asked for others
+        let key = |option: &OptionSpec| self.given.get(option.name).filter(|_| !is_instance).cloned();
+        let choice = aws::Choice {
+            is_instance,
+            access_key: key(&S3_ACCESS_KEY),
+            secret_key: key(&S3_SECRET_KEY),
+            session_token: key(&S3_SESSION_TOKEN),
+            profile: self.option(&S3_PROFILE)?,
+            role: self.option(&S3_ROLE_ARN)?.map(|arn| aws::Role { arn, ..aws::Role::default() }),
+            authorities: self.given.get(CA_CERTIFICATE.name).cloned(),
+        };
+        let help = if access::is_on_server() { S3_HELP_ON_SERVER } else { S3_HELP };
+        aws::Identity::for_buckets(choice, self.general(S3)?.remove("region"), help)
     }
 
-    /// A client of S3 that is only asked for its credentials.
-    pub fn credentials_client(&self) -> Result<AmazonS3> {
-        let mut builder = AmazonS3Builder::new().with_bucket_name("none").with_client_options(self.http()?);
-        for (key, value) in self.config(&S3)? {
-            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+    fn google_identity(&self) -> Result<google::Identity> {
+        let given = |option: &OptionSpec| self.given.get(option.name).cloned();
+        Ok(google::Identity::new(given(&GS_KEY), self.is_instance()?, given(&CA_CERTIFICATE)))
+    }
+
+    /// The identity with which the store is reached, in words; none if it has none, or if it cannot be found.
+    pub fn identity(&self) -> Option<String> {
+        match &self.service {
+            Service::Local => None,
+            Service::Hdfs { .. } => self.option(&HDFS_USER).ok()?.map(|user| format!("user {user}")),
+            _ if self.is_anonymous().ok()? => Some("anonymous".to_owned()),
+            Service::S3 { .. } => Some(self.aws_identity().ok()?.keys().ok()?.name),
+            Service::Google { .. } => Some(self.google_identity().ok()?.name()),
+            Service::Azure { .. } => Some(buckets::azure_identity(&azure_builder(self.config(&AZURE).ok()?).ok()?)),
         }
-        builder.with_retry(retry()).build().map_err(invalid)
     }
 
     fn google(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
-        let mut config = self.config(&GOOGLE)?;
+        let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_client_options(self.http()?);
+        let identity = self.google_identity()?;
+        let has_identity = !self.is_anonymous()? && !self.given.contains_key(GS_TOKEN.name);
+        let mut config;
+        if has_identity && identity.is_needed_by_buckets() {
+            config = self.general(GOOGLE.general)?;
+            builder = builder.with_credentials(buckets::for_google(identity));
+        } else {
+            config = self.config(&GOOGLE)?;
+            if has_identity {
+                announce("google", &identity.name());
+            }
+        }
         if config.contains_key("skip_signature") {
             // Without a token the client reads the credentials of gcloud in the home directory.
             config.insert("bearer_token", String::new());
         }
-        let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_client_options(self.http()?);
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
@@ -229,9 +251,9 @@ impl ClientSettings {
         if !config.contains_key("account_name") {
             return Err(Error::invalid("the storage account is not named").help("set 'azure.account-name'"));
         }
-        let mut builder = MicrosoftAzureBuilder::new().with_container_name(container).with_client_options(self.http()?);
-        for (key, value) in config {
-            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+        let builder = azure_builder(config)?.with_container_name(container).with_client_options(self.http()?);
+        if !self.is_anonymous()? {
+            announce("azure", &buckets::azure_identity(&builder));
         }
         Ok(Arc::new(builder.with_http_connector(TimeLimits).with_retry(retry()).build().map_err(invalid)?))
     }
@@ -276,19 +298,31 @@ impl ClientSettings {
         Err(hdfs_not_built())
     }
 
+    fn is_anonymous(&self) -> Result<bool> {
+        Ok(self.option(&CREDENTIALS)?.as_deref() == Some("anonymous"))
+    }
+
+    fn is_instance(&self) -> Result<bool> {
+        Ok(self.option(&CREDENTIALS)?.as_deref() == Some("instance"))
+    }
+
+    /// The values of `settings`, from options or else from variables.
+    fn general(&self, settings: &[Setting]) -> Result<Config> {
+        let mut config = variables(settings, is_allowed);
+        config.extend(self.options(settings)?);
+        all_checked(config)
+    }
+
     fn config(&self, cloud: &Cloud) -> Result<Config> {
-        let mut config = variables(cloud.general, is_allowed);
-        config.extend(self.options(cloud.general)?);
-        config.extend(match self.option(&CREDENTIALS)?.as_deref() {
-            Some("anonymous") => Config::from([("skip_signature", "true".into())]),
-            Some("instance") if is_allowed(INSTANCE_PERMISSION) => variables(cloud.instance, |_| true),
-            Some("instance") => {
-                return Err(Error::invalid("the server does not let pipelines use the credentials of its machine")
-                    .help(format!("start it with `--env {INSTANCE_PERMISSION}`")));
-            }
-            _ => self.keys(cloud)?,
-        });
-        config.into_iter().map(|(key, value)| Ok((key, checked(key, value)?))).collect()
+        let credentials = if self.is_anonymous()? {
+            Config::from([("skip_signature", "true".into())])
+        } else if self.is_instance()? {
+            check_instance_permission()?;
+            variables(cloud.instance, |_| true)
+        } else {
+            self.keys(cloud)?
+        };
+        Ok(self.general(cloud.general)?.into_iter().chain(all_checked(credentials)?).collect())
     }
 
     /// A complete set of credentials. Options and variables are not mixed: they may belong to different identities.
@@ -360,6 +394,17 @@ fn is_allowed(variable: &str) -> bool {
 fn variables(settings: &[Setting], allowed: fn(&str) -> bool) -> Config {
     let value = |name: &&str| std::env::var(name).ok().filter(|value| allowed(name) && !value.is_empty());
     settings.iter().filter_map(|Setting(key, _, names)| Some((*key, names.iter().find_map(value)?))).collect()
+}
+
+fn azure_builder(config: Config) -> Result<MicrosoftAzureBuilder> {
+    let add = |builder: MicrosoftAzureBuilder, (key, value): (&str, String)| {
+        Ok(builder.with_config(key.parse().map_err(invalid)?, value))
+    };
+    config.into_iter().try_fold(MicrosoftAzureBuilder::new(), add)
+}
+
+fn all_checked(config: Config) -> Result<Config> {
+    config.into_iter().map(|(key, value)| Ok((key, checked(key, value)?))).collect()
 }
 
 /// Refuses a value that cannot be in a URL or a header, on which the clients panic.

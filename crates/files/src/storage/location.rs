@@ -2,6 +2,7 @@
 
 use super::Storage;
 use super::clients::{ClientSettings, Service};
+use highwater_connector::probe::Probe;
 use highwater_connector::{OptionSpec, Options};
 use highwater_core::error::{Error, Result};
 use std::sync::{Arc, OnceLock};
@@ -37,6 +38,12 @@ impl Location {
             "" => String::new(),
             key => format!("{key}/"),
         }
+    }
+
+    /// Notes the address and the identity in `probe`.
+    pub fn describe_in(&self, probe: &mut Probe) {
+        probe.address = Some(format!("{}{}", self.origin, self.key));
+        probe.identity = self.settings.identity();
     }
 
     /// The client, which the first call makes.

@@ -6,7 +6,7 @@ pub(super) const CREDENTIALS: OptionSpec = OptionSpec::both(
     "storage.credentials",
     Takes::Choice(&["keys", "instance", "anonymous"]),
     Preset::Is("keys"),
-    "how to authenticate to a bucket: with keys from options or environment variables, through the cloud's metadata service, or anonymously",
+    "how to authenticate to a bucket: with keys from options, variables or profiles, through the cloud's metadata service, or anonymously",
 );
 
 pub(super) const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
@@ -58,6 +58,16 @@ pub(super) const S3_SESSION_TOKEN: OptionSpec = OptionSpec::both(
     "the token of a temporary access key for S3",
 );
 
+pub(super) const S3_PROFILE: OptionSpec = OptionSpec::both(
+    "s3.profile",
+    Takes::Text,
+    Preset::None("`AWS_PROFILE`, after the other variables"),
+    "the profile in `~/.aws` that has the credentials for S3",
+);
+
+pub(super) const S3_ROLE_ARN: OptionSpec =
+    OptionSpec::both("s3.role-arn", Takes::Text, Preset::None(""), "a role to assume with the credentials for S3");
+
 pub(super) const S3_SSE_TYPE: OptionSpec = OptionSpec::both(
     "s3.sse.type",
     Takes::Choice(&["none", "sse-s3", "sse-kms", "dsse-kms", "sse-c"]),
@@ -86,7 +96,7 @@ pub(super) const GS_KEY: OptionSpec = OptionSpec::both(
     "gs.service-account-key",
     Takes::Secret,
     Preset::None("`GOOGLE_APPLICATION_CREDENTIALS`"),
-    "the JSON key of a Google service account: `${file:key.json}`",
+    "the JSON of a Google service account's key, or of a federation: `${file:key.json}`",
 );
 
 /// No option of tables: a catalog hands it out.
@@ -144,6 +154,8 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &S3_ACCESS_KEY,
     &S3_SECRET_KEY,
     &S3_SESSION_TOKEN,
+    &S3_PROFILE,
+    &S3_ROLE_ARN,
     &S3_SSE_TYPE,
     &S3_SSE_KMS_KEY,
     &S3_SSE_CUSTOMER_KEY,
@@ -156,12 +168,3 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &HDFS_USER,
     &HDFS_PROPERTIES,
 ];
-
-/// A connector's `own` options, followed by [`OPTIONS`]. `N` is their total number.
-pub const fn appended_to<const N: usize>(own: &[&'static OptionSpec]) -> [&'static OptionSpec; N] {
-    let mut all = [&CREDENTIALS; N];
-    let (first, second) = all.split_at_mut(own.len());
-    first.copy_from_slice(own);
-    second.copy_from_slice(OPTIONS);
-    all
-}

@@ -1,9 +1,9 @@
 //! The stores of a table whose files a catalog names by URL, with the credentials that the catalog hands out.
 
-use super::aws::Signer;
 use super::clients::{ClientSettings, Service, check_encryption, given_options};
 use super::options::*;
 use super::{Storage, location};
+use highwater_connector::aws;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::Result;
 use std::collections::{BTreeMap, HashMap};
@@ -48,7 +48,7 @@ impl Stores {
 
     /// True if the table's options have credentials, so that those of a catalog are not used.
     pub fn has_credentials(&self) -> bool {
-        [&CREDENTIALS, &S3_ACCESS_KEY, &GS_KEY, &AZURE_KEY, &AZURE_SAS]
+        [&CREDENTIALS, &S3_ACCESS_KEY, &S3_PROFILE, &S3_ROLE_ARN, &GS_KEY, &AZURE_KEY, &AZURE_SAS]
             .iter()
             .any(|spec| self.given.contains_key(spec.name))
     }
@@ -87,9 +87,14 @@ impl Stores {
         Ok((client, key))
     }
 
-    /// A signer with the credentials of S3 that the table's options or the variables give.
-    pub fn signer(&self) -> Result<Signer> {
-        ClientSettings::new(Service::Local, self.given.clone()).credentials_client().map(Signer)
+    /// The identity for the store of `url` in words, if that is the URL of a store.
+    pub fn identity_at(&self, url: &str) -> Option<String> {
+        ClientSettings::new(super::location::parse(url).ok()?.0, self.given.clone()).identity()
+    }
+
+    /// The identity in AWS that the table's options or the process give.
+    pub fn aws_identity(&self) -> Result<aws::Identity> {
+        ClientSettings::new(Service::Local, self.given.clone()).aws_identity()
     }
 }
 

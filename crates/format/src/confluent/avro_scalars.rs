@@ -86,6 +86,10 @@ impl SchemaRegistry for ScalarRegistry {
         self.inner.id_of_guid(guid)
     }
 
+    fn is_glue(&self) -> bool {
+        self.inner.is_glue()
+    }
+
     fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32> {
         let text = self.given.as_ref().unwrap_or(&schema.text).clone();
         self.inner.id_of(subject, &RegisteredSchema { text, ..schema.clone() })

@@ -1,14 +1,15 @@
 //! Reads what a record of `debezium-json` says about its change: when it was made, and in which table.
 
-use crate::BadRecord;
 use crate::json::by_name::{ValuesByName, non_null};
 use crate::json::columns::{ColumnReader, Context, Encoding};
 use crate::json::scan::Scanner;
 use crate::json::{explain, object};
 use crate::schemas::without_schema_id;
+use crate::{BadRecord, glue};
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use highwater_core::error::{Error, Result};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Reads one field of each record into a column.
@@ -38,6 +39,10 @@ impl MetadataReader {
 
     /// The metadata of each record; NULL if it lacks the field, or has no value.
     pub fn read(&self, records: &BinaryArray) -> Result<ArrayRef, BadRecord> {
+        let is_compressed = |record| matches!(glue::decompressed(record), Cow::Owned(_));
+        let inflate = || records.iter().map(|record| record.map(glue::decompressed)).collect::<BinaryArray>();
+        let inflated = records.iter().flatten().any(is_compressed).then(inflate);
+        let records = inflated.as_ref().unwrap_or(records);
         let find = |(index, record)| match record {
             Some(record) => self.find(record).map_err(|reason| BadRecord { index, reason }),
             None => Ok(None),

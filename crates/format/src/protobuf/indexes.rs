@@ -3,6 +3,7 @@
 //! Confluent's registry and Java clients count the messages that the schema's text declares. A descriptor has more: the compiler adds an
 //! entry type for each `map<…>` field.
 
+use prost_reflect::prost::encoding::encode_varint;
 use prost_reflect::{FileDescriptor, MessageDescriptor};
 use regex::Regex;
 use std::sync::LazyLock;
@@ -34,8 +35,19 @@ impl Numbering {
         })
     }
 
+    /// The bytes by which a record names its type `message`: the number of indexes and each of them, as zigzag varints.
+    pub(super) fn place(self, message: &MessageDescriptor) -> Vec<u8> {
+        let indexes = self.indexes(message);
+        if indexes == [0] {
+            return vec![0];
+        }
+        let mut bytes = Vec::new();
+        [indexes.len()].iter().chain(&indexes).for_each(|number| encode_varint((*number as u64) << 1, &mut bytes));
+        bytes
+    }
+
     /// The indexes of `message`, outermost first.
-    pub(super) fn indexes(self, message: &MessageDescriptor) -> Vec<usize> {
+    fn indexes(self, message: &MessageDescriptor) -> Vec<usize> {
         let is_other = |other: &MessageDescriptor| other != message;
         let Some(parent) = message.parent_message() else {
             return vec![message.parent_file().messages().take_while(is_other).count()];

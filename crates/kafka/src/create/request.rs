@@ -16,6 +16,8 @@ pub(super) struct NewTopic<'a> {
     pub partitions: i32,
     pub replication: i32,
     pub settings: Vec<(&'a str, &'a str)>,
+    /// True if the broker only says whether it would create the topic.
+    pub is_validation: bool,
 }
 
 /// A broker's reason not to create a topic.
@@ -49,6 +51,7 @@ impl NewTopic<'_> {
             let options = sys::rd_kafka_AdminOptions_new(rk, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS);
             sys::rd_kafka_AdminOptions_set_request_timeout(options, millis, ptr::null_mut(), 0);
             sys::rd_kafka_AdminOptions_set_operation_timeout(options, millis, ptr::null_mut(), 0);
+            sys::rd_kafka_AdminOptions_set_validate_only(options, self.is_validation.into(), ptr::null_mut(), 0);
             sys::rd_kafka_CreateTopics(rk, &raw mut topic, 1, options, queue);
             sys::rd_kafka_NewTopic_destroy(topic);
             sys::rd_kafka_AdminOptions_destroy(options);
@@ -71,8 +74,15 @@ unsafe fn refusal_in(event: *mut sys::rd_kafka_event_t) -> KafkaResult<Option<Re
     // SAFETY: the event is alive, and with it all that it gives. The array is read within its count, and no null pointer is followed.
     unsafe {
         let code = Code::from(sys::rd_kafka_event_error(event));
-        if code != Code::NoError {
-            return Err(KafkaError::AdminOp(code));
+        match code {
+            Code::NoError => {}
+            Code::UnsupportedFeature => {
+                return Ok(Some(Refusal {
+                    code,
+                    message: Some("the cluster does not take this request from clients".to_owned()),
+                }));
+            }
+            code => return Err(KafkaError::AdminOp(code)),
         }
         let mut count = 0;
         let result = sys::rd_kafka_event_CreateTopics_result(event);

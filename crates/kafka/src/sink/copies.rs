@@ -18,6 +18,7 @@ use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
 use rdkafka::{Message, Offset, TopicPartitionList};
 use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::debug;
 
@@ -52,7 +53,7 @@ pub(super) struct OtherCopies {
 
 /// A read of the partition that has not reached its end.
 struct Read {
-    consumer: BaseConsumer<ClientMonitor>,
+    consumer: Arc<BaseConsumer<ClientMonitor>>,
     deadline: Duration,
     has_found: bool,
 }

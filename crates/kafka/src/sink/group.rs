@@ -29,9 +29,14 @@ pub(super) fn pinned<'a>(table: &str, pins: &'a Pins) -> Option<&'a str> {
 /// The name from which the transactional id and the progress topic of `shard` are derived.
 pub(super) fn owner(group: Option<&str>, shard: &ShardName) -> ShardName {
     match group {
-        Some(group) => ShardName { table: format!("group.{group}"), shard: 0, ..shard.clone() },
+        Some(group) => ShardName { table: owner_name(group), shard: 0, ..shard.clone() },
         None => shard.clone(),
     }
+}
+
+/// The name that takes the place of a table's in those of `group`.
+pub(super) fn owner_name(group: &str) -> String {
+    format!("group.{group}")
 }
 
 fn pin_name(table: &str) -> String {

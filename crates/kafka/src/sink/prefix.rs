@@ -23,7 +23,13 @@ pub(super) fn pin(sink: &KafkaSink, run: &SinkRun, pins: &mut Pins, context: &Co
             // a progress topic that the ACLs forbid must not be pinned
             let topic = sink.progress_topic(shard, pins);
             let markers = Progress { topic: &topic, connection: sink.connection(), context };
-            let (_, producer) = sink.producers().create(context, &[], None)?;
+            let (_, producer) = sink.producers().create(context, &[("debug", "feature")], None)?;
+            // nor must a cluster without transactions get one
+            let brokers = sink.connection().address(context);
+            with_cluster(&producer, |cluster| {
+                cluster.request(&brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
+                cluster.monitor.check_transactions()
+            })?;
             let prepared = with_cluster(&producer, |cluster| markers.prepare(cluster, 0));
             prepared.map_err(|error| error.within(format!("progress topic \"{topic}\"")))?;
             Names::new(&sink.id_prefix, 0)

@@ -3,14 +3,15 @@
 use super::delays::Delays;
 use super::loans::{Loans, MARKER, waiting_events};
 use crate::brokers::Brokers;
-use crate::client::{ClientMonitor, ClusterClient, not_created};
+use crate::client::{ClientMonitor, ClusterClient};
 use crate::config::Connection;
 use crate::limits::is_about_records;
+use crate::renewal::Monitored;
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::time::Clock;
 use rdkafka::ClientConfig;
-use rdkafka::client::{ClientContext, OAuthToken};
+use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Message};
@@ -115,7 +116,7 @@ impl Producers {
         context: &Context,
         more: &[(&str, &str)],
         batch_bytes: Option<usize>,
-    ) -> Result<(ClientConfig, BaseProducer<Deliveries>)> {
+    ) -> Result<(ClientConfig, Arc<BaseProducer<Deliveries>>)> {
         let defaults = [
             ("enable.idempotence", "true"),
             ("acks", "all"),
@@ -135,7 +136,7 @@ impl Producers {
             reset_linger(&mut config);
         }
         let deliveries = Deliveries {
-            monitor: self.connection.monitor(context),
+            monitor: self.connection.monitor(&config, context),
             batch_bytes,
             is_transactional,
             loans: Loans::default(),
@@ -144,7 +145,7 @@ impl Producers {
             delays: Arc::clone(&self.delays),
             clock: Arc::clone(&context.clock),
         };
-        let producer = config.create_with_context(deliveries).map_err(not_created)?;
+        let producer = self.connection.open(&config, deliveries, context)?;
         Ok((config, producer))
     }
 }
@@ -215,16 +216,17 @@ impl AsRef<Loans> for Deliveries {
     }
 }
 
-impl ClientContext for Deliveries {
-    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
-
-    fn generate_oauth_token(
-        &self,
-        config: Option<&str>,
-    ) -> std::result::Result<OAuthToken, Box<dyn std::error::Error>> {
-        self.monitor.generate_oauth_token(config)
+impl Monitored for BaseProducer<Deliveries> {
+    fn monitor(&self) -> &ClientMonitor {
+        &self.context().monitor
     }
 
+    fn native(&self) -> *mut rdkafka_sys::rd_kafka_t {
+        self.client().native_ptr()
+    }
+}
+
+impl ClientContext for Deliveries {
     fn error(&self, error: KafkaError, reason: &str) {
         self.monitor.error(error, reason);
     }
@@ -238,6 +240,7 @@ impl ClientContext for Deliveries {
         if let Some((broker, pause)) = brokers.throttle() {
             self.delays.note_throttle(broker, pause, self.clock.monotonic());
         }
+        self.monitor.note_logins(&brokers);
         // a publisher reads its statistics too late to judge its connections by them
         if !self.is_transactional {
             self.monitor.note_brokers(&brokers);

@@ -25,7 +25,7 @@ use super::names::transactional_id;
 use super::producer::{Deliveries, LINGER, Tuning, poll_events, property, with_cluster};
 use super::queue::SendQueue;
 use super::window::Window;
-use crate::client::{ClusterClient, EndRequests, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
+use crate::client::{ClusterClient, EndRequests, NO_TRANSACTIONS_HELP, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
 use crate::ids::{NO_ID, known_ids, topic_ids};
 use crate::limits::{is_about_records, is_too_large, limit_lowered, refusal};
 use crate::progress::{self, Marker, Progress};
@@ -87,7 +87,7 @@ pub(super) struct TopicPublisher {
     partition: i32,
     /// An offset that this partition is known to have reached, after the last marker.
     progress_end: i64,
-    producer: BaseProducer<Deliveries>,
+    producer: Arc<BaseProducer<Deliveries>>,
     /// The progress topic, and the topics of the tables that have only one.
     ids: TopicIds,
     /// The topics that records have named since the ids were last checked. Others of them may be deleted.
@@ -225,7 +225,7 @@ impl TopicPublisher {
         }
         self.is_poisoned = true;
         self.parts.clear();
-        // events since the last checkpoint: a token to renew, a lost connection
+        // events since the last checkpoint, such as a lost connection
         poll_events(&self.producer);
         self.check_topics()?;
         if let Err(error) = append(self).and_then(|()| self.open.take().map_or(Ok(()), |open| self.commit(open))) {
@@ -692,15 +692,15 @@ pub(super) fn transactional_producer(
     id: &str,
     batch_bytes: Option<usize>,
     context: &Context,
-) -> Result<(ClientConfig, BaseProducer<Deliveries>)> {
+) -> Result<(ClientConfig, Arc<BaseProducer<Deliveries>>)> {
     let mut defaults = vec![
         ("transactional.id", id),
         ("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS),
         ("retry.backoff.ms", "10"),
         // The end of a transaction is silently sent again when a connection closes, and only log lines show that.
         // Not those of "broker": while a broker is missing from the metadata they come in a busy loop, ahead of all
-        // delivery reports.
-        ("debug", "protocol"),
+        // delivery reports. Those of "feature" list the requests that a broker has.
+        ("debug", "protocol,feature"),
         // makes the offsets of watermarks include open transactions; for a producer librdkafka uses it for nothing else
         ("isolation.level", "read_uncommitted"),
     ];
@@ -725,6 +725,8 @@ pub(super) fn init(
 ) -> Result<()> {
     let start = context.clock.monotonic();
     loop {
+        // without transactions librdkafka would look for their coordinator forever
+        cluster.monitor.check_transactions()?;
         let left = INIT_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
         let result = producer.init_transactions(left.min(INIT_TRY));
         (cluster.poll_events)();
@@ -755,12 +757,14 @@ pub(super) fn init(
                     "raise transaction.max.timeout.ms of the brokers, or lower 'properties.transaction.timeout.ms' from {TRANSACTION_TIMEOUT_MS}"
                 ))
             }
+            Code::UnsupportedFeature | Code::UnsupportedVersion => refused(code).help(NO_TRANSACTIONS_HELP),
             Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch => {
                 Error::new(ErrorKind::Fenced, "another publisher of this shard started at the same time")
             }
             _ => {
                 let reason = cluster.monitor.reason().map(|reason| format!(": {reason}")).unwrap_or_default();
                 Error::unavailable(format!("the brokers did not initialize the transactional id{reason}"))
+                    .help("see that the brokers can keep their transaction log; if they have no transactions, set 'delivery' = 'at-least-once'")
             }
         };
         return Err(place(failure).caused_by(error));

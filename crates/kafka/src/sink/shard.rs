@@ -60,7 +60,7 @@ impl SharedProducer {
             *taken += 1;
             return Ok((producer, *taken - 1));
         }
-        let producer = Arc::new(producers.create(context, &[], destinations.batch_limit())?.1);
+        let producer = producers.create(context, &[], destinations.batch_limit())?.1;
         *newest = Arc::downgrade(&producer);
         *taken = 1;
         Ok((producer, 0))

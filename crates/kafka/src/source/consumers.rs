@@ -6,7 +6,6 @@
 //! librdkafka also sends the next fetch as soon as it has a response, so a slow stream would take a request for each of its producers'
 //! batches. The live consumer therefore asks the broker to gather records.
 
-use crate::client::not_created;
 use crate::config::Connection;
 use crate::consume::{Queue, waiting_events};
 use crate::offsets::READER_SETTINGS;
@@ -16,7 +15,6 @@ use highwater_core::error::{Error, Result};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
-use std::sync::Arc;
 use std::time::Duration;
 
 const WAIT: &str = "fetch.wait.max.ms";
@@ -89,7 +87,7 @@ pub(super) fn open(role: Role, connection: &Connection, context: &Context) -> Re
         // librdkafka then chooses it, and the user's limit need not exceed ours
         config.remove("fetch.max.bytes");
     }
-    Ok(Queue::new(Arc::new(config.create_with_context(connection.monitor(context)).map_err(not_created)?)))
+    Ok(Queue::new(connection.consumer(&config, context)?))
 }
 
 /// Sets for how long, and for how many bytes, a broker waits before it responds. `config` has these two only if the user has set them.

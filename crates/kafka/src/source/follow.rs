@@ -4,13 +4,14 @@
 //! it should be.
 
 use super::PartitionRange;
-use crate::client::{ClientMonitor, not_created};
+use crate::client::ClientMonitor;
 use crate::config::Connection;
 use highwater_connector::{Context, Follower, OptionSpec, Preset, SplitStart, Takes};
 use highwater_core::error::{Error, Result};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset, TopicPartitionList};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub const COMMIT: OptionSpec = OptionSpec::reading(
@@ -24,11 +25,19 @@ pub const COMMIT: OptionSpec = OptionSpec::reading(
 const NEW_GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Time for which a group that this user may not use is left alone. Each attempt takes seconds, which a stop would have to wait for.
+const DENIED_PAUSE: Duration = Duration::from_secs(300);
+
+const ACL_HELP: &str =
+    "let this user Read the group and the topic (ACLs at the broker), or set 'scan.commit-offsets' = 'false'";
+
 /// Commits offsets to one group.
 pub(super) struct GroupFollower {
     pub(super) connection: Connection,
     pub(super) group: String,
-    pub(super) consumer: Option<BaseConsumer<ClientMonitor>>,
+    pub(super) consumer: Option<Arc<BaseConsumer<ClientMonitor>>>,
+    /// The time at which the brokers have last denied the group.
+    pub(super) denied_at: Option<Duration>,
 }
 
 impl GroupFollower {
@@ -46,9 +55,9 @@ impl GroupFollower {
                     ("statistics.interval.ms", "0"),
                 ],
             )?;
-            self.consumer = Some(config.create_with_context(self.connection.monitor(context)).map_err(not_created)?);
+            self.consumer = Some(self.connection.consumer(&config, context)?);
         }
-        Ok(self.consumer.as_ref().expect("it was made if there was none"))
+        Ok(self.consumer.as_deref().expect("it was made if there was none"))
     }
 }
 
@@ -66,15 +75,22 @@ impl Follower for GroupFollower {
         }
         let group = format!("consumer group \"{}\"", self.group);
         let brokers = self.connection.address(context);
-        let consumer = self.consumer(context)?;
-        // the client may need a token before its first request
-        (0..32).for_each(|_| drop(consumer.poll(Duration::ZERO)));
+        let denied =
+            || Error::unavailable("offsets are not committed: this user may not use it").within(&group).help(ACL_HELP);
         let start = context.clock.monotonic();
+        if self.denied_at.is_some_and(|denied_at| start < denied_at + DENIED_PAUSE) {
+            return Err(denied());
+        }
+        let consumer = self.consumer(context)?;
         let error = loop {
             let committed = consumer.commit(&offsets, CommitMode::Sync);
             (0..32).for_each(|_| drop(consumer.poll(Duration::ZERO)));
             match committed {
                 Ok(()) => return Ok(()),
+                Err(_) if consumer.context().is_group_denied() => {
+                    (self.consumer, self.denied_at) = (None, Some(start));
+                    return Err(denied());
+                }
                 // retried at once: this may be the last checkpoint, so there may be no later commit
                 Err(error) if is_new(&error) && context.clock.monotonic() - start < NEW_GROUP_TIMEOUT => {
                     std::thread::sleep(RETRY_PAUSE);
@@ -84,12 +100,10 @@ impl Follower for GroupFollower {
         };
         let failure = Error::unavailable(format!("offsets are not committed: {error}")).within(brokers).within(group);
         Err(match error.rdkafka_error_code() {
-            Some(Code::GroupAuthorizationFailed | Code::TopicAuthorizationFailed) => {
-                failure.help("let this user Read the group and the topic (ACLs at the broker), or set 'scan.commit-offsets' = 'false'")
-            }
-            Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
-                failure.help("the group has members; give another 'properties.group.id', or set 'scan.commit-offsets' = 'false'")
-            }
+            Some(Code::GroupAuthorizationFailed | Code::TopicAuthorizationFailed) => failure.help(ACL_HELP),
+            Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => failure.help(
+                "the group has members; give another 'properties.group.id', or set 'scan.commit-offsets' = 'false'",
+            ),
             _ => {
                 // the client may have lost all brokers, and a new one begins at the bootstrap addresses
                 self.consumer = None;

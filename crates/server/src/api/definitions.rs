@@ -2,6 +2,7 @@
 
 use super::{Failure, Json, JsonRequest, Masking, Named, Parameters, Shared, SubmissionRequest, blocking, failure};
 use crate::cluster::record::Name;
+use crate::definition::connections::Connections;
 use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
@@ -39,6 +40,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
         .routes(routes!(check))
         .routes(routes!(vocabulary))
         .routes(routes!(dry_run))
+        .routes(routes!(connections))
         .routes(routes!(preview))
         .routes(routes!(diff))
         .routes(routes!(reconcile))
@@ -89,6 +91,21 @@ async fn dry_run(
 ) -> Result<Json<DryRun>, Failure> {
     let name = query?.name.as_deref().map(Name::new).transpose()?;
     planning(move || server.dry_run(name, &request.body)).await.map(Json)
+}
+
+/// Try what a submission needs of other systems, without changing anything
+///
+/// For each table and the checkpoint store: its address, the identity, and each permission or feature.
+#[utoipa::path(post, path = "/connections", params(DryRunQuery), request_body = Submission, responses(
+    (status = 200, description = "The findings, also if something is missing", body = Connections),
+    (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
+async fn connections(
+    State(server): Shared,
+    query: Parameters<DryRunQuery>,
+    request: SubmissionRequest,
+) -> Result<Json<Connections>, Failure> {
+    let name = query?.name.as_deref().map(Name::new).transpose()?;
+    planning(move || server.check_connections(name, &request.body)).await.map(Json)
 }
 
 /// Run a definition on its live input for some seconds, without writing anything

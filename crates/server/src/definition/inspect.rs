@@ -1,5 +1,6 @@
 //! Plans and previews definitions in a child process, so that a panic or a huge plan ends that process and not the server.
 
+use super::connections::Connections;
 use super::files::SentFiles;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
@@ -27,6 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The time for loading the Python of a definition, which may read large models.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The time for trying all tables of a definition, whose servers may not answer.
+const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A definition with everything that its plan depends on.
 #[derive(Clone)]
@@ -217,6 +221,13 @@ impl Server {
         let arguments = ["preview", "--default-store", &self.places.store, "--seconds", &seconds, "--rows", &rows];
         let timeout = TIMEOUT + Duration::from_secs(limits.seconds);
         self.ask_child(draft, &Job { broker: broker.as_deref(), timeout, ..Job::planning(&arguments) })
+    }
+
+    /// Tries what `draft`, whose settings name pipeline and store, needs of other systems.
+    pub(crate) fn try_connections(&self, draft: &Draft) -> Result<Connections> {
+        let arguments = ["try-connections", "--default-store", &self.places.store];
+        let job = Job { timeout: CONNECTIONS_TIMEOUT, ..Job::planning(&arguments) };
+        Ok(Connections { node: Some(self.me().node.name.to_string()), ..self.ask_child(draft, &job)? })
     }
 
     /// Runs `job` on `draft`, and returns the JSON that it prints, or its error.

@@ -127,8 +127,10 @@ fn a_login_for_msk_that_cannot_work_is_refused_when_it_is_planned() {
             "cannot be used with the IAM login",
         ),
         (
-            format!("{iam}, 'properties.sasl.jaas.config' = 'IAMLoginModule required awsRoleArn=r;'"),
-            "awsRoleArn is not supported",
+            format!(
+                "{iam}, 'aws.role-arn' = 'r', 'properties.sasl.jaas.config' = 'IAMLoginModule required awsRoleArn=r;'"
+            ),
+            "the role is given twice",
         ),
         ("'properties.sasl.login.callback.handler.class' = 'my.Handler'".to_owned(), "handler.class' is not supported"),
         ("'aws.region' = 'x'".to_owned(), "'aws.region' has no effect"),
@@ -186,7 +188,6 @@ fn client_credentials_are_read_from_the_properties_of_librdkafka_and_of_java() {
     let refused = log_in(&native.replace("s3cret", "hunter2"));
     assert!(refused.contains("401 Unauthorized with invalid_client") && !refused.contains("hunter2"), "{refused}");
     assert_contains(&log_in("'properties.sasl.oauthbearer.client.id' = 'shop'"), "id or secret is missing");
-    assert_contains(&log_in(&java.replace("scope=", "extension_pool=")), "extensions are not supported");
 }
 
 #[test]

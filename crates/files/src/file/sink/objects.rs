@@ -13,6 +13,7 @@ use crate::file::find::part_number;
 use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard};
 use crate::storage::{Location, Storage, unique_token};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::probe::Probe;
 use highwater_connector::{
     Changes, Context, DELIVERY, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
 };
@@ -124,6 +125,14 @@ impl Sink for ObjectSink {
         // the files of other writers are replaced or refused when the sink is opened
         let stay = self.each_epoch || self.files.appends || objects.iter().any(|object| object.key.contains(MARKERS));
         Ok(stay && objects.iter().any(|object| is_part(&object.key)))
+    }
+
+    fn probe(&self, probe: &mut Probe) {
+        self.location.describe_in(probe);
+        let listed = self.location.connect().and_then(|storage| storage.list(&self.location.key, None));
+        if probe.require("list its files", listed).is_some() {
+            probe.needs_write("create, rename and delete files");
+        }
     }
 }
 

@@ -4,7 +4,6 @@ use crate::iceberg::options::{
     AUDIENCE, AUTH_TYPE, CA_CERTIFICATE, CREDENTIAL, HEADER, OAUTH_URI, PASSWORD, RESOURCE, SCOPE, SIGNING_NAME,
     SIGNING_REGION, SIGV4, TOKEN, USERNAME,
 };
-use crate::storage::aws::Signer;
 use crate::storage::block_on;
 use crate::storage::stores::Stores;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -61,7 +60,6 @@ enum Login {
     },
     Signature {
         stores: Stores,
-        signer: OnceLock<Signer>,
         service: String,
         region: String,
     },
@@ -119,7 +117,7 @@ impl Login {
                     };
                     let service = word(&SIGNING_NAME)?;
                     let region = word(&SIGNING_REGION)?;
-                    ("sigv4", Login::Signature { stores: stores.clone(), signer: OnceLock::new(), service, region })
+                    ("sigv4", Login::Signature { stores: stores.clone(), service, region })
                 }
                 _ => {
                     return Err(Error::invalid("the options describe several ways to authenticate to the catalog").help(
@@ -221,12 +219,8 @@ impl Client {
                     None => token.insert(self.fetch_token(credential, url, parameters, clock)?).0.clone(),
                 }
             }
-            Login::Signature { stores, signer, service, region } => {
-                let signer = match signer.get() {
-                    Some(signer) => signer,
-                    None => stores.signer().map(|made| signer.get_or_init(|| made))?,
-                };
-                return signer.sign(request, service, region);
+            Login::Signature { stores, service, region } => {
+                return stores.aws_identity()?.sign(request, service, region);
             }
         };
         request.headers_mut().insert(AUTHORIZATION, secret_header(&format!("Bearer {token}"), "token")?);

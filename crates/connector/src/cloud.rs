@@ -1,0 +1,36 @@
+//! What the identities of all clouds have in common: the rights with which they are looked up, and their renewal.
+//!
+//! [`aws`](crate::aws) and [`google`](crate::google) decide where credentials come from, and in which order. The protocols are those of
+//! the reqsign crates, which reach variables, files and services only through a [`Host`]. So the access policy of a server holds for them.
+
+pub mod buckets;
+mod cache;
+mod host;
+
+pub(crate) use cache::{Caches, Issued};
+pub(crate) use host::Host;
+
+use highwater_core::access;
+use highwater_core::error::poison::lock;
+use highwater_core::error::{Error, Result};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+/// A server lends the identity of its machine to definitions if it lets them read this variable, which need not be set.
+const INSTANCE_PERMISSION: &str = "HIGHWATER_INSTANCE_CREDENTIALS";
+
+/// Refuses a table that asks for the credentials of the machine, unless the server allows that.
+pub fn check_instance_permission() -> Result<()> {
+    access::check_variable(INSTANCE_PERMISSION).map_err(|_| {
+        Error::invalid("the server does not let pipelines use the credentials of its machine")
+            .help(format!("start it with `--env {INSTANCE_PERMISSION}`"))
+    })
+}
+
+/// Logs that this process uses `identity` in `cloud`, unless it has done so before.
+pub fn announce(cloud: &str, identity: &str) {
+    static ANNOUNCED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if lock(&ANNOUNCED).insert(format!("{cloud} {identity}")) {
+        tracing::info!("{cloud}: the identity in use is {identity}");
+    }
+}

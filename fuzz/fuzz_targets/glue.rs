@@ -1,0 +1,4 @@
+//! Feeds target `glue` of `highwater_fuzzing`.
+#![no_main]
+
+highwater_fuzz::feed!("glue");
