@@ -76,6 +76,9 @@ jobs:
       - run: sudo python3 tools/trust/main.py archive/highwater
       - run: python3 -m venv wheel && wheel/bin/pip install --no-deps dist/*manylinux*_${{ matrix.machine }}.whl
       - run: sudo python3 tools/trust/main.py wheel/bin/highwater
+      - run: sudo apt-get update && sudo apt-get install -y kcat
+      - run: python3 tools/clouds/main.py archive/highwater
+      - run: python3 tools/clouds/main.py wheel/bin/highwater test_services.Services
 
   release:
     needs: [archive, wheel-linux, wheel-macos, trust]

@@ -73,6 +73,7 @@ NEEDS: dict[str, tuple[Callable[[], bool], str]] = {
     "Nessie": (lambda: has("mvn", "micromamba"), f"{INSTALL} maven, and put micromamba on PATH"),
     "network namespaces": (can_make_namespaces, f"{INSTALL} iproute2, and run as root with CAP_SYS_ADMIN and CAP_NET_ADMIN"),
     "OpenSearch": JRE,
+    "OpenSSL": (lambda: has("openssl"), f"{INSTALL} openssl"),
     "PostgreSQL": (lambda: has("initdb"), f"{INSTALL} postgresql"),
     "PostgreSQL 18": (
         lambda: postgres_version() >= 18,

@@ -3,6 +3,7 @@
 mod arguments;
 mod authorities;
 mod bench;
+mod clouds;
 mod extensions;
 mod memory;
 mod memory_budget;
