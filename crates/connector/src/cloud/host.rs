@@ -15,6 +15,7 @@ use openssl::sign::Signer;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, Env, FileRead, HttpSend, ProvideCredential};
 use reqwest::{Certificate, Method, Proxy, redirect};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -125,6 +126,7 @@ impl Host {
         }
         let unanswered =
             |error: reqwest::Error| Failure::Transient(format!("{place}: {}", describe(&error.without_url())), None);
+        let is_of_role = request.uri().path().contains("/iam/security-credentials/");
         let client = self.client(request.uri().scheme_str() == Some("https"))?;
         let mut response = client.execute(request.try_into()?).await.map_err(unanswered)?;
         let status = response.status();
@@ -138,11 +140,18 @@ impl Host {
         {
             body.extend_from_slice(&more);
         }
-        let mut whole = http::Response::new(Bytes::from(body));
+        let mut whole = http::Response::new(Bytes::from(if is_of_role { with_code(body) } else { body }));
         *whole.status_mut() = status;
         whole.headers_mut().clone_from(response.headers());
         Ok(whole)
     }
+}
+
+/// The library refuses the keys of a machine's role without the field `Code`, which imitations of the metadata service may leave out.
+fn with_code(body: Vec<u8>) -> Vec<u8> {
+    let Ok(Value::Object(mut fields)) = serde_json::from_slice(&body) else { return body };
+    fields.entry("Code").or_insert_with(|| "Success".into());
+    Value::Object(fields).to_string().into_bytes()
 }
 
 /// The library's error with its causes, because its own message often says only which step has failed.
