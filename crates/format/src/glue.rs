@@ -6,7 +6,7 @@
 //! A value of Protobuf begins with a varint: the rank of its type among all types of the schema, in the order of their full names.
 
 use crate::protobuf::places_by_name;
-use crate::schemas::{Guid, Language, Registry, frame, split_schema_id};
+use crate::schemas::{Guid, Language, Registry, frame, glue_header, split_glue_header, split_schema_id};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::BinaryArray;
 use flate2::read::ZlibDecoder;
@@ -17,10 +17,6 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::io::Read;
 
-const VERSION: u8 = 3;
-const PLAIN: u8 = 0;
-const ZLIB: u8 = 5;
-
 /// The most bytes that one value, and that all values of a batch, may have once they are decompressed.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 const BATCH_BYTES_MAX: usize = 1 << 30;
@@ -28,28 +24,12 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 /// Stands for a record that cannot be translated. No format takes it.
 const REFUSED: &[u8] = &[0xff];
 
-/// The schema of `record`, whether it is compressed, and its value. None if it is not in this format.
-fn split(record: &[u8]) -> Option<(Guid, bool, &[u8])> {
-    let [VERSION, compression @ (PLAIN | ZLIB), rest @ ..] = record else { return None };
-    let (guid, value) = rest.split_first_chunk()?;
-    Some((Guid(u128::from_be_bytes(*guid)), *compression == ZLIB, value))
-}
-
-/// The value of `record`, if that is in this format and not compressed.
-pub(crate) fn plain_value(record: &[u8]) -> Option<&[u8]> {
-    split(record).filter(|(_, is_compressed, _)| !is_compressed).map(|(.., value)| value)
-}
-
 /// `record` with its value decompressed. One that is in another format, or damaged, stays as it is.
 pub fn decompressed(record: &[u8]) -> Cow<'_, [u8]> {
-    let inflated = split(record)
+    let inflated = split_glue_header(record)
         .filter(|(_, is_compressed, _)| *is_compressed)
         .and_then(|(guid, _, value)| Some((guid, inflate(value).ok()?)));
-    inflated.map_or(Cow::Borrowed(record), |(guid, value)| Cow::Owned([header(guid), value].concat()))
-}
-
-fn header(guid: Guid) -> Vec<u8> {
-    [&[VERSION, PLAIN][..], &guid.0.to_be_bytes()].concat()
+    inflated.map_or(Cow::Borrowed(record), |(guid, value)| Cow::Owned([glue_header(guid), value].concat()))
 }
 
 fn inflate(value: &[u8]) -> Result<Vec<u8>, String> {
@@ -91,7 +71,7 @@ impl Translator {
 
     /// Fetches the schema of `record`, unless it is known.
     pub fn prepare(&mut self, record: &[u8]) -> Result<()> {
-        let Some((guid, ..)) = split(record).filter(|(guid, ..)| !self.schemas.contains_key(guid)) else {
+        let Some((guid, ..)) = split_glue_header(record).filter(|(guid, ..)| !self.schemas.contains_key(guid)) else {
             return Ok(());
         };
         let id = self.registry.schemas.id_of_guid(guid);
@@ -106,7 +86,7 @@ impl Translator {
 
     /// `record`, which was [prepared](Translator::prepare), with a schema id.
     pub fn translate(&self, record: &[u8]) -> Result<Vec<u8>, String> {
-        let (guid, is_compressed, value) = split(record)
+        let (guid, is_compressed, value) = split_glue_header(record)
             .ok_or("the record does not begin with the header of Glue's registry (the byte 3, and 17 more)")?;
         let known = self.schemas.get(&guid).ok_or_else(|| format!("schema {guid} is not known"))?;
         let Known { id, places } = known.as_ref().map_err(Clone::clone)?;
@@ -142,7 +122,9 @@ impl Decode for GlueDecoder {
         let mut shown = HashSet::new();
         let mut examples = Vec::new();
         for record in records.iter().flatten() {
-            let Some((guid, ..)) = split(record).filter(|(guid, ..)| !shown.contains(guid)) else { continue };
+            let Some((guid, ..)) = split_glue_header(record).filter(|(guid, ..)| !shown.contains(guid)) else {
+                continue;
+            };
             self.translator.prepare(record)?;
             if let Ok(example) = self.translator.translate(record) {
                 examples.push(example);
@@ -168,7 +150,8 @@ impl Decode for GlueDecoder {
             records.iter().enumerate().map(|(index, record)| Some(translate(index, record?))).collect();
         self.inner.decode(&translated).map_err(|bad| {
             // the id means nothing outside this process
-            let names = split(records.value(bad.index)).zip(split_schema_id(translated.value(bad.index)).ok());
+            let names =
+                split_glue_header(records.value(bad.index)).zip(split_schema_id(translated.value(bad.index)).ok());
             let with_guid = names.map(|((guid, ..), (id, _))| bad.reason.replace(&id.to_string(), &guid.to_string()));
             BadRecord { index: bad.index, reason: refusals.remove(&bad.index).or(with_guid).unwrap_or(bad.reason) }
         })
@@ -195,7 +178,7 @@ impl GlueEncoder {
     fn prefixes_of(&self, record: &[u8]) -> Result<(Vec<u8>, Vec<u8>)> {
         let (id, value) = split_schema_id(record).map_err(Error::internal)?;
         let guid = self.registry.schemas.guid_of(id).ok_or_else(|| Error::internal("a schema has no UUID"))?;
-        let mut own = header(guid);
+        let mut own = glue_header(guid);
         let Some(places) = Known::of(id, &self.registry)?.places else { return Ok((frame(id).to_vec(), own)) };
         let rank = places.iter().position(|place| value.starts_with(place));
         let rank = rank.ok_or_else(|| Error::internal("the registered schema lacks the table's message"))?;

@@ -5,7 +5,6 @@
 //! place of the zero byte and the id.
 
 use crate::conversion::scalar::format_uuid;
-use crate::glue;
 use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::collections::HashMap;
@@ -74,7 +73,7 @@ pub trait SchemaRegistry: Send + Sync {
     /// # Errors
     /// If the schema is not registered and may not be, or is incompatible with earlier ones of the subject.
     fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32>;
-    /// True if messages have [the wire format of AWS Glue](crate::glue), which names each schema by a GUID.
+    /// True if messages have the wire format of AWS Glue, which names each schema by a GUID.
     fn is_glue(&self) -> bool {
         false
     }
@@ -184,8 +183,26 @@ pub fn split_guid(message: &[u8]) -> Option<(Guid, &[u8])> {
 pub fn without_schema_id(message: &[u8]) -> &[u8] {
     match message {
         [MAGIC, _, _, _, _, rest @ ..] => rest,
-        _ => split_guid(message).map(|(_, rest)| rest).or_else(|| glue::plain_value(message)).unwrap_or(message),
+        _ if let Some((_, false, value)) = split_glue_header(message) => value,
+        _ => split_guid(message).map_or(message, |(_, rest)| rest),
     }
+}
+
+/// The first byte of a message in Glue's wire format, and the two that may follow it.
+const GLUE_MAGIC: u8 = 3;
+const GLUE_PLAIN: u8 = 0;
+const GLUE_ZLIB: u8 = 5;
+
+/// The schema of `message`, whether it is compressed, and its value. None if it is not in Glue's wire format.
+pub(crate) fn split_glue_header(message: &[u8]) -> Option<(Guid, bool, &[u8])> {
+    let [GLUE_MAGIC, compression @ (GLUE_PLAIN | GLUE_ZLIB), rest @ ..] = message else { return None };
+    let (guid, value) = rest.split_first_chunk()?;
+    Some((Guid(u128::from_be_bytes(*guid)), *compression == GLUE_ZLIB, value))
+}
+
+/// The prefix of an uncompressed message in Glue's wire format.
+pub(crate) fn glue_header(guid: Guid) -> Vec<u8> {
+    [&[GLUE_MAGIC, GLUE_PLAIN][..], &guid.0.to_be_bytes()].concat()
 }
 
 /// The prefix of a message with this schema id.

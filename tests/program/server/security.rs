@@ -61,7 +61,7 @@ fn every_route_needs_its_role() {
             }
         }
     }
-    let changes = "announce_project audit check define delete diff drain dry_run preview read_file reconcile remove_savepoint remove_state repair restart save start stop submit upload_chunk";
+    let changes = "announce_project audit check connections define delete diff drain dry_run preview read_file reconcile remove_savepoint remove_state repair restart save start stop submit upload_chunk";
     assert_eq!(refused.map(|names| names.join(" ")), [changes, "audit drain", ""]);
     assert_eq!(
         ["/", "/metrics", "/nothing", "/livez", "/readyz"].map(|path| curl(&machine, path, &[]).0),

@@ -2,10 +2,9 @@
 
 use super::catalog::{LogFiles, Relation, SourceTable, quoted};
 use super::server::{RESPONSE_TIMEOUT, Server, query};
-use super::session::{Session, code};
-use super::sink::{NO_SUCH_TABLE, check_privileges};
+use super::session::{NO_SUCH_TABLE, Session, code};
 use super::target::for_sinks;
-use crate::database::connection::{Definition, PROGRESS};
+use crate::database::connection::{Definition, PROGRESS, Target};
 use highwater_connector::Delivery;
 use highwater_connector::probe::Probe;
 use highwater_core::error::{Error, Result};
@@ -22,7 +21,13 @@ fn check_creation(session: &mut Session, name: &str) -> Result<()> {
     prepared.map_err(|error| error.help("create the table, or GRANT CREATE on the database to the user"))
 }
 
-pub(super) fn sink(server: &Server, definition: &Definition, probe: &mut Probe) {
+/// Tries a table that is written. `check_privileges` prepares the statements of the sink.
+pub(super) fn sink(
+    server: &Server,
+    definition: &Definition,
+    check_privileges: fn(&mut Session, &Target) -> Result<()>,
+    probe: &mut Probe,
+) {
     server.describe_in(probe);
     let name = &definition.name;
     let Some(mut session) = probe.require("log in", Session::open(server, name, RESPONSE_TIMEOUT)) else { return };

@@ -16,8 +16,9 @@ pub(super) const SETTINGS: [&str; 2] = [
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
 ];
 
-/// Codes of errors: a lock was not granted in time; a subquery has several rows.
+/// Codes of errors: a lock was not granted in time; a table does not exist; a subquery has several rows.
 pub(super) const LOCK_WAIT_TIMEOUT: u16 = 1205;
+pub(super) const NO_SUCH_TABLE: u16 = 1146;
 pub(super) const SEVERAL_ROWS: u16 = 1242;
 
 /// Codes of errors about a text that the character set of a column does not have.

@@ -5,7 +5,7 @@
 use super::catalog::quoted;
 use super::parameters::parameters;
 use super::server::{RESPONSE_TIMEOUT, Server};
-use super::session::{LOCK_WAIT_TIMEOUT, SEVERAL_ROWS, Session, code};
+use super::session::{LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, SEVERAL_ROWS, Session, code};
 use super::target::{NOTICES_DELETIONS, column_names, comments, for_sinks};
 use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
 use crate::database::connection::watch::{Activity, Lock};
@@ -37,8 +37,6 @@ const TEXT_ROWS_MAX: usize = 128;
 
 /// Maximum number of tables whose privileges are checked at the start, which takes a round trip for each.
 const CHECKED_TABLES_MAX: usize = 16;
-
-pub(super) const NO_SUCH_TABLE: u16 = 1146;
 
 /// Codes of errors about a transaction that is too large: for Galera, the cache of the binary log, InnoDB's locks, or Group Replication.
 const TOO_LARGE: [u16; 6] = [1180, 1197, 1206, 1534, 3100, 3231];
@@ -78,7 +76,7 @@ struct TableInspector {
 
 impl Inspector for TableInspector {
     fn probe(&self, definition: &Definition, probe: &mut Probe) {
-        super::probe::sink(&self.server, definition, probe);
+        super::probe::sink(&self.server, definition, check_privileges, probe);
     }
 
     fn has_rows(&self) -> Result<bool> {
@@ -192,7 +190,7 @@ struct SinkConnection {
 }
 
 /// Prepares the statements that write `target`, for which the server checks the privileges.
-pub(super) fn check_privileges(session: &mut Session, target: &Target) -> Result<()> {
+fn check_privileges(session: &mut Session, target: &Target) -> Result<()> {
     session.prepare(&Statement::upsert(target).with_parameters(1))?;
     if !target.mapping.key.is_empty() {
         session.prepare(&Statement::deletion(target).with_parameters(1))?;

@@ -29,7 +29,7 @@ pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
         table,
         columns,
         (&LOOKUP_KEY, KEYS_MAX),
-        Box::new(move |probe| described.describe_in(probe)),
+        Box::new(move |probe| super::probe::conclude(&described, probe)),
         move |spec| Session::open(&server, &name, spec),
     )
 }

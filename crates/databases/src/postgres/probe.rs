@@ -12,6 +12,15 @@ use highwater_core::error::{Error, Result};
 /// Schema `$1`, or else the one in which new tables are created.
 const SCHEMA: &str = "SELECT coalesce($1::text, current_schema())";
 
+/// Notes the address and the role in `probe`, and names the role in its advice.
+pub(super) fn conclude(server: &Server, probe: &mut Probe) {
+    server.describe_in(probe);
+    let Some(role) = server.address().ok().and_then(|address| address.config.get_user().map(quoted)) else { return };
+    for fix in probe.checks.iter_mut().filter_map(|check| check.fix.as_mut()) {
+        *fix = fix.replace("TO the role", &format!("TO {role}")).replace("ROLE …", &format!("ROLE {role}"));
+    }
+}
+
 fn log_in(server: &Server, name: &TableName, probe: &mut Probe) -> Option<Client> {
     let client = probe.require("log in", server.connect(&name.display()))?;
     let query = "SELECT NOT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = $1::text";
@@ -52,7 +61,7 @@ fn check_creation(client: &Client, name: &TableName) -> Result<()> {
 
 pub(super) fn sink(server: &Server, name: &TableName, definition: &Definition, probe: &mut Probe) {
     try_sink(server, name, definition, probe);
-    server.describe_in(probe);
+    conclude(server, probe);
 }
 
 fn try_sink(server: &Server, name: &TableName, definition: &Definition, probe: &mut Probe) {
@@ -109,7 +118,7 @@ fn check_progress(client: &Client, name: &TableName, definition: &Definition) ->
 /// Tries a table that is read: its rows if it has a `snapshot`, and its `changes`.
 pub(super) fn source(table: &SourceTable, snapshot: bool, changes: bool, probe: &mut Probe) {
     try_source(table, snapshot, changes, probe);
-    table.server.describe_in(probe);
+    conclude(&table.server, probe);
 }
 
 fn try_source(table: &SourceTable, snapshot: bool, changes: bool, probe: &mut Probe) {

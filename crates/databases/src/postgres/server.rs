@@ -112,15 +112,11 @@ impl Server {
         Ok(address)
     }
 
-    /// Notes the address and the role in `probe`, and names the role in the advice that it has so far.
+    /// Notes the address and the role in `probe`.
     pub(super) fn describe_in(&self, probe: &mut Probe) {
         let Ok(address) = self.address() else { return };
         probe.address = Some(address.display());
         probe.identity = login::describe(address.config.get_user(), self.login.as_ref());
-        let Some(role) = address.config.get_user().map(super::target::quoted) else { return };
-        for fix in probe.checks.iter_mut().filter_map(|check| check.fix.as_mut()) {
-            *fix = fix.replace("TO the role", &format!("TO {role}")).replace("ROLE …", &format!("ROLE {role}"));
-        }
     }
 
     /// A connection for short queries, which all callers in the process share as long as one of them keeps it.
