@@ -1,6 +1,6 @@
 //! Tries the permissions and features that a table needs of its cluster, without a change.
 
-use crate::client::{ClientMonitor, ClusterClient, RESPONSE_TIMEOUT, refused};
+use crate::client::{ClientMonitor, ClusterClient, REQUEST_TIMEOUT, RESPONSE_TIMEOUT, refused};
 use crate::config::Connection;
 use crate::create::Creation;
 use crate::ids::{Description, describe_topics};
@@ -23,6 +23,9 @@ const TOPICS_MAX: usize = 20;
 const GROUP: &str = "highwater-check";
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The number of times that a fetch is tried, each for [`REQUEST_TIMEOUT`].
+const FETCH_ATTEMPTS: usize = 8;
 
 /// A cluster that has accepted the login.
 pub(crate) struct Cluster<'a> {
@@ -196,25 +199,37 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Fetches from the end of the topic's first partition.
+    /// Fetches from the end of the topic's first partition. A client whose login was put off forgets its leaders, so each attempt asks anew.
     fn may_fetch(&self, topic: &str, probe: &Probe) -> Result<bool> {
-        let failed = |error: KafkaError| Error::unavailable(error.to_string());
-        let mut assignment = TopicPartitionList::new();
-        assignment.add_partition_offset(topic, 0, Offset::End).map_err(failed)?;
-        self.consumer.assign(&assignment).map_err(failed)?;
-        let clock = &probe.context.clock;
-        let deadline = clock.monotonic() + RESPONSE_TIMEOUT;
-        let mut result = Err(Error::unavailable("the leader of its first partition gave no answer"));
-        while clock.monotonic() < deadline {
-            result = match self.consumer.poll(POLL_TIMEOUT) {
-                Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(true),
-                Some(Err(error)) if error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed) => Ok(false),
-                Some(Err(_)) | None => continue,
-            };
-            break;
+        for _ in 0..FETCH_ATTEMPTS {
+            self.with_client(|client| {
+                client.request(&self.brokers, probe.context, |wait| client.client.fetch_metadata(Some(topic), wait))
+            })?;
+            let answer = self.fetch_once(topic, probe).map_err(|error| Error::unavailable(error.to_string()))?;
+            if let Some(is_allowed) = answer {
+                return Ok(is_allowed);
+            }
         }
-        self.consumer.unassign().map_err(failed)?;
-        result
+        Err(Error::unavailable("the leader of its first partition gave no answer"))
+    }
+
+    /// Whether the fetch is allowed; none if no broker has answered in time.
+    fn fetch_once(&self, topic: &str, probe: &Probe) -> KafkaResult<Option<bool>> {
+        let mut assignment = TopicPartitionList::new();
+        assignment.add_partition_offset(topic, 0, Offset::End)?;
+        self.consumer.assign(&assignment)?;
+        let clock = &probe.context.clock;
+        let deadline = clock.monotonic() + REQUEST_TIMEOUT;
+        let mut answer = None;
+        while answer.is_none() && clock.monotonic() < deadline {
+            answer = match self.consumer.poll(POLL_TIMEOUT) {
+                Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Some(true),
+                Some(Err(error)) if error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed) => Some(false),
+                Some(Err(_)) | None => None,
+            };
+        }
+        self.consumer.unassign()?;
+        Ok(answer)
     }
 }
 
