@@ -115,7 +115,7 @@ pub struct Keys {
     pub name: String,
 }
 
-/// The way to the keys with which a table or the checkpoint store signs.
+/// The credential provider chain of a table or of the checkpoint store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The id of a key, its secret, and the token of a temporary one.
@@ -199,7 +199,7 @@ impl Identity {
         Ok(Identity { given, profile: choice.profile, role: choice.role, region: region.to_owned(), host, help })
     }
 
-    /// The identity of a table in S3. Without a `region` it has that of its profile, if its keys are from there.
+    /// The identity of a table in S3. `region` defaults to that of the profile which supplies the keys, and otherwise to us-east-1.
     pub fn for_buckets(choice: Choice, region: Option<String>, help: &'static str) -> Result<Self> {
         Ok(Identity::new(choice, S3_REGION, help)?.in_region(region))
     }
@@ -240,7 +240,7 @@ impl Identity {
         (self.given.is_none() && self.profile.is_none() && self.role.is_none()).then_some(source)
     }
 
-    /// The keys, if they are given in options and no service is needed for them. References are resolved anew.
+    /// The static keys in the table's options, unless a role is assumed with them. Each call resolves `${env:…}` and `${file:…}` again.
     ///
     /// # Errors
     /// If there is no place that could have keys.
@@ -282,7 +282,7 @@ fn announced(issued: Issued<(AwsCredentials, Place)>) -> Keys {
     keys_of(issued)
 }
 
-/// The region that the variables or the `profile` name; by default that of `AWS_PROFILE`.
+/// The region in the environment, or else that of `profile`, which defaults to `AWS_PROFILE`.
 fn default_region(profile: Option<&str>) -> Option<String> {
     let host = Host::default();
     let in_profile = || Some(places::load_profile(&host, profile).ok()?.region()?.to_owned());

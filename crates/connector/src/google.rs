@@ -41,7 +41,7 @@ const HELP: &str = "set 'google.service-account-key', or GOOGLE_APPLICATION_CRED
 /// The tokens of each identity and scope, and whether the machine has given them.
 static CACHES: Caches<(Identity, &'static str), (Token, bool)> = Caches::new();
 
-/// The way to the tokens of a table or of the checkpoint store.
+/// The source of access tokens for a table or for the checkpoint store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     given: Option<Secret>,
@@ -138,8 +138,8 @@ impl Identity {
         Ok(folder.and_then(|folder| read(folder.join("application_default_credentials.json").to_str()?, true).ok()))
     }
 
-    /// True if the client of a bucket needs [this identity's tokens](crate::cloud::buckets::for_google). It reads keys, and asks the
-    /// machine, by itself.
+    /// True if `object_store` needs [our credential provider](crate::cloud::buckets::for_google): for a federation, an impersonation or
+    /// gcloud's login. It handles service account keys and the metadata server by itself.
     pub fn is_needed_by_buckets(&self) -> bool {
         let is_needed = |file: File| file.is_exchanged() || (file.is_of_gcloud && !self.host.has_instance);
         self.file().ok().flatten().is_some_and(is_needed)

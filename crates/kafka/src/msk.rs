@@ -35,7 +35,7 @@ impl IamLogin {
         properties: &mut BTreeMap<String, Secret>,
         has_token: bool,
     ) -> Result<Option<IamLogin>> {
-        // then the region is that of the registry
+        // With another source of tokens, 'aws.region' is meant for Glue's registry, and must not select the IAM login.
         let is_for_glue = has_token && options.all().any(|(name, _)| name.ends_with("schema.registry.glue"));
         let has_region = options.is_given(&REGION) && !is_for_glue;
         let mut is_named = has_region;
@@ -89,7 +89,7 @@ impl IamLogin {
     }
 }
 
-/// Adds the options of Amazon's login module to `choice`. Those that only tune the Java client are ignored.
+/// Applies the JAAS options of `IAMLoginModule`, such as `awsRoleArn`, to `choice`. Those that only tune the Java client are ignored.
 fn apply_jaas(choice: &mut Choice, mut given: BTreeMap<String, String>) -> Result<()> {
     let mut take = |name: &str| given.remove(name);
     let (profile, arn) = (take("awsProfileName"), take("awsRoleArn"));

@@ -199,7 +199,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Fetches from the end of the topic's first partition. A client whose login was put off forgets its leaders, so each attempt asks anew.
+    /// Fetches from the end of the topic's first partition. A throttled login makes librdkafka rebootstrap, so each attempt refreshes metadata.
     fn may_fetch(&self, topic: &str, probe: &Probe) -> Result<bool> {
         for _ in 0..FETCH_ATTEMPTS {
             self.with_client(|client| {

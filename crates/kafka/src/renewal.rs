@@ -23,7 +23,7 @@ use tracing::warn;
 const PAUSE: Duration = Duration::from_millis(250);
 const RETRY_MILLIS: i64 = 1000;
 
-/// The clients with tokens, by the identity of their tables. An identity has a thread for as long as it has an entry.
+/// The OAUTHBEARER clients, by the digest of their connection options. Each entry has one refresh thread, which removes it when it ends.
 static CLIENTS: Mutex<BTreeMap<[u8; 32], Vec<Renewal>>> = Mutex::new(BTreeMap::new());
 
 /// A consumer or a producer.

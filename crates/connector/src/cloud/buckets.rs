@@ -1,4 +1,4 @@
-//! Lends identities to the clients of buckets, which are asynchronous.
+//! Adapts identities to the asynchronous credential providers of `object_store`.
 
 use crate::{aws, google};
 use async_trait::async_trait;

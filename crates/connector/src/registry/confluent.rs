@@ -206,7 +206,7 @@ impl Confluent {
 
     /// Fetches the name and text of each schema that `schema`, a response of the registry, refers to, directly or indirectly.
     ///
-    /// A reference without a context is looked up in the context of the schema that has it. `context` is the context of `schema`.
+    /// An unqualified subject is resolved in the schema context of the schema that refers to it. `context` is that of `schema`.
     fn references(&self, schema: &Value, context: &str, timeout: Duration) -> Result<Vec<(String, String)>> {
         let mut found: Vec<(String, String)> = Vec::new();
         let listed = |schema: &Value, context: &str| -> Vec<(Value, String)> {
