@@ -27,6 +27,11 @@ pub fn check_instance_permission() -> Result<()> {
     })
 }
 
+/// The message of `error` with its advice, for a library whose errors have no field for that.
+fn with_advice(error: &Error) -> String {
+    error.advice().map_or_else(|| error.to_string(), |help| format!("{error} ({help})"))
+}
+
 /// Logs that this process uses `identity` in `cloud`, unless it has done so before.
 pub fn announce(cloud: &str, identity: &str) {
     static ANNOUNCED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());

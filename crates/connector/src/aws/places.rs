@@ -211,7 +211,7 @@ impl Identity {
             (None, Some("Environment")) => self.ask(&Place::Variables)?,
             (None, Some("Ec2InstanceMetadata" | "EcsContainer")) if !self.host.has_instance => {
                 return Err(wrong("asks a metadata service")
-                    .help("name the profile in the table's options, and set 'aws.credentials' or 'storage.credentials' to 'instance'"));
+                    .help("set 'aws.profile' and 'aws.credentials' = 'instance', or for a bucket 's3.profile' and 'storage.credentials' = 'instance'"));
             }
             (None, Some("Ec2InstanceMetadata")) => self.ask(&Place::Instance)?,
             (None, Some("EcsContainer")) => self.ask(&Place::Container)?,

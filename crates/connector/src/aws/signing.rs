@@ -53,21 +53,17 @@ pub fn presign(
     let query = pairs.join("&");
     pairs.sort();
 
-    let request = format!("GET\n/\n{}\nhost:{host}\n\nhost\n{}", pairs.join("&"), hex(&sha256(b"")));
-    let text = format!("{ALGORITHM}\n{time}\n{}\n{}", scope.join("/"), hex(&sha256(request.as_bytes())));
+    let request = format!("GET\n/\n{}\nhost:{host}\n\nhost\n{}", pairs.join("&"), hex::encode(sha256(b"")));
+    let text = format!("{ALGORITHM}\n{time}\n{}\n{}", scope.join("/"), hex::encode(sha256(request.as_bytes())));
     let secret = format!("AWS4{}", credentials.secret_key).into_bytes();
     let signature = scope.into_iter().chain([text.as_str()]).try_fold(secret, |key, part| hmac(&key, part));
     let signature = signature.map_err(|error| Error::invalid(format!("the token cannot be signed: {error}")))?;
-    Ok(format!("{host}/?{query}&X-Amz-Signature={}", hex(&signature)))
+    Ok(format!("{host}/?{query}&X-Amz-Signature={}", hex::encode(signature)))
 }
 
 fn hmac(key: &[u8], text: &str) -> Result<Vec<u8>, ErrorStack> {
     let key = PKey::hmac(key)?;
     Signer::new(MessageDigest::sha256(), &key)?.sign_oneshot_to_vec(text.as_bytes())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Percent-encodes all but the unreserved characters of RFC 3986.

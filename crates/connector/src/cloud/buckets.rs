@@ -48,9 +48,9 @@ async fn in_background<T: Send + 'static>(
 ) -> object_store::Result<T> {
     let fetched =
         tokio::task::spawn_blocking(fetch).await.unwrap_or_else(|error| Err(Error::internal(error.to_string())));
-    fetched.map_err(|error| {
-        let text = error.advice().map_or_else(|| error.to_string(), |help| format!("{error} ({help})"));
-        object_store::Error::Generic { store: "credentials", source: text.into() }
+    fetched.map_err(|error| object_store::Error::Generic {
+        store: "credentials",
+        source: super::with_advice(&error).into(),
     })
 }
 

@@ -163,9 +163,9 @@ fn failure_of(error: LibraryError) -> Failure {
     if error.is_retryable() { Failure::Transient(text, None) } else { Error::invalid(text).external().into() }
 }
 
-/// `error` for the library, which has no place for advice.
+/// `error` as one of reqsign's.
 fn refusal(error: &Error) -> LibraryError {
-    LibraryError::config_invalid(error.advice().map_or_else(|| error.to_string(), |help| format!("{error} ({help})")))
+    LibraryError::config_invalid(super::with_advice(error))
 }
 
 impl Env for Host {
