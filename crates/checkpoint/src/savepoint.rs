@@ -14,7 +14,7 @@ use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 const AUTOMATIC_PREFIX: &str = "before-change-";
 const AUTOMATIC_MAX: usize = 3;
 
-/// A savepoint counts as recent until the log has this many later records, most of which are checkpoints.
+/// A change counts as recent until the log has this many later records, most of which are checkpoints.
 const RECENT_RECORDS: u64 = 100;
 
 /// Copies the checkpoint of `epoch` into the savepoint `name`, and returns the path or URL by which it can be opened anywhere.
@@ -178,11 +178,18 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
 pub fn follows_recent_change(log: &Log, epoch: Epoch) -> bool {
     let newest = log.records().last().map_or(0, |(number, _)| *number);
     let mut earlier = log.savepoints().filter(|(_, name, saved, _)| is_automatic(name, *saved) && *saved < epoch);
-    let plans = log.records().iter().filter_map(|(_, record)| match record {
-        Record::Start { fingerprint, .. } => Some(fingerprint),
+    earlier.any(|(number, ..)| newest - number <= RECENT_RECORDS) || recent_change_of_plan(log).is_some()
+}
+
+/// The numbers of the two `Start` records between which the plan has last changed, if that was recently. A sweep keeps them.
+pub(crate) fn recent_change_of_plan(log: &Log) -> Option<[u64; 2]> {
+    let (newest, _) = log.records().last()?;
+    let starts = Vec::from_iter(log.records().iter().filter_map(|(number, record)| match record {
+        Record::Start { fingerprint, .. } => Some((*number, fingerprint)),
         _ => None,
-    });
-    earlier.any(|(number, ..)| newest - number <= RECENT_RECORDS) || BTreeSet::from_iter(plans).len() > 1
+    }));
+    let [(before, _), (after, _)] = starts.array_windows().rfind(|[(_, old), (_, new)]| old != new)?;
+    (newest - after <= RECENT_RECORDS).then_some([*before, *after])
 }
 
 /// The work that [`save_before_change`] may have left, in this generation or an earlier one.

@@ -16,7 +16,7 @@ use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
 use crate::probation;
-use crate::savepoint::pinned_objects;
+use crate::savepoint::{pinned_objects, recent_change_of_plan};
 use crate::starts;
 use crate::store::{Entry, Store, map_concurrently};
 use crate::{markers, skipped};
@@ -307,8 +307,9 @@ fn boundary(log: &Log, oldest: Option<u64>) -> Option<Boundary> {
         .find(|(_, record)| matches!(record, Record::Start { .. }))
         .map(|(number, _)| *number);
     let savepoints: BTreeSet<u64> = log.savepoints().map(|(number, ..)| number).collect();
+    let starts = Vec::from_iter(recent_change_of_plan(log).into_iter().flatten().chain(newest_start));
     let is_retained = |number: u64, record: &Record| {
-        matches!(record, Record::SkipRow { .. }) || savepoints.contains(&number) || Some(number) == newest_start
+        matches!(record, Record::SkipRow { .. }) || savepoints.contains(&number) || starts.contains(&number)
     };
     let kept =
         log.journal().with_checksums().filter(|(known, record, _)| *known <= number && is_retained(*known, record));

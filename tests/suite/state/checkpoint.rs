@@ -7,7 +7,7 @@ use highwater::batch::Batch;
 use highwater::checkpoint::log::{Log, Record};
 use highwater::checkpoint::manifest::{Manifest, SinkState, SourceState, SplitState, StepState, VERSION};
 use highwater::checkpoint::object::{self, ObjectRef, Section};
-use highwater::checkpoint::savepoint::{open_savepoint, remove, save};
+use highwater::checkpoint::savepoint::{follows_recent_change, open_savepoint, remove, save};
 use highwater::checkpoint::starts::StartRecord;
 use highwater::checkpoint::store::{Created, Fault, Faults, Operation, Store};
 use highwater::checkpoint::sweep::sweep;
@@ -573,6 +573,23 @@ fn a_sweep_keeps_what_is_needed_and_nothing_else() {
     // appending goes on where it was
     assert_eq!(log.append(2, skip(1)).unwrap(), 9);
     all_readable(&store);
+}
+
+#[test]
+fn a_change_of_the_plan_is_known_after_sweeps_and_restarts_for_as_long_as_it_is_recent() {
+    let store = Store::in_memory("orders");
+    let mut log = Log::read(&store).unwrap();
+    let mut epoch = 0;
+    let mut run = |fingerprint, checkpoints| {
+        log.start(1, fingerprint, "0").unwrap();
+        for _ in 0..checkpoints {
+            epoch += 1;
+            checkpoint(&store, &mut log, epoch, &mut Vec::new()).unwrap();
+        }
+        sweep(&store, &mut log, 2, &[], 0, HOUR).unwrap();
+        follows_recent_change(&Log::read(&store).unwrap(), epoch)
+    };
+    assert_eq!([run("aa", 9), run("bb", 5), run("bb", 5), run("bb", 100)], [false, true, true, false]);
 }
 
 /// Commits checkpoint 1 and, ten hours later, checkpoint 2, which needs nothing of the first.
