@@ -4,15 +4,26 @@
 //! the blocks whose preceding marker starts in it. Blocks have a checksum only with snappy. A block that cannot be decoded to its last byte
 //! is refused.
 
-use crate::avro_columns::{RowDecoder, Schemas};
-use crate::avro_input::Input;
-use crate::avro_schema::Types;
+pub(crate) mod columns;
+pub(crate) mod derived;
+pub mod inference;
+pub(crate) mod input;
+pub mod messages;
+pub(crate) mod names;
+pub(crate) mod scalars;
+pub(crate) mod schema;
+pub(crate) mod units;
+pub(crate) mod values;
+
+use crate::avro::columns::{RowDecoder, Schemas};
+use crate::avro::input::Input;
+use crate::avro::schema::Types;
 use crate::column_mapping::{ColumnMapping, Missing, from_file, refuse_types, renamed};
 use crate::declared::{DeclaredField, with_names};
 use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
 use crate::panics::{Failure, guarded};
 use crate::precision::Precisions;
-use crate::variant_columns::{with_json_texts, with_variants_as};
+use crate::variant::columns::{with_json_texts, with_variants_as};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;

@@ -12,10 +12,11 @@
 //! A retraction must equal the row that was added, so `before` must be a whole row. If the table has a PRIMARY KEY the key's columns are
 //! enough, and `before` may be missing when a row is replaced: the newest row of a key counts.
 //!
-//! This file decodes and encodes JSON. What an event means is in the folder, which [`debezium_avro`](crate::debezium_avro) shares.
+//! This file decodes and encodes JSON. What an event means is in the folder, which [`avro`] shares.
 //!
 //! Writing: `op` is `c` or `d`, or `u` for a row that replaces the one with its PRIMARY KEY.
 
+pub mod avro;
 pub(crate) mod connect;
 pub mod event_encoder;
 pub(crate) mod events;

@@ -16,10 +16,10 @@ pub(crate) use decoder::InferredDecoder;
 pub use json::changed_row;
 pub use kind::Kind;
 
-use crate::avro_messages::self_contained;
+use crate::avro::messages::self_contained;
 use crate::schemas::{Language, RegisteredSchema};
 use crate::unmatched::list;
-use crate::{BYTE_ORDER_MARK, Format, avro_inference, protobuf, warn_once};
+use crate::{BYTE_ORDER_MARK, Format, avro, protobuf, warn_once};
 use arrow::datatypes::Fields;
 use highwater_core::error::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ pub fn registered_columns(schema: &RegisteredSchema, body: &[u8]) -> Result<Fiel
     match schema.language {
         Language::Avro => {
             let text = self_contained(schema)?;
-            avro_inference::columns_of(&text, is_avro_change(&text), true)
+            avro::inference::columns_of(&text, is_avro_change(&text), true)
         }
         Language::Protobuf => protobuf::inference::registered_columns(schema, body),
         Language::Json | Language::Other => Err(Error::invalid("the schema is neither in Avro nor in Protobuf")),

@@ -19,6 +19,7 @@ pub mod framing;
 mod non_finite;
 pub(crate) mod padding;
 pub mod scan;
+pub(crate) mod schema;
 mod writer;
 
 use crate::column_mapping::with_field_names;

@@ -1,4 +1,4 @@
-//! Formats: they decode bytes into batches and encode batches as bytes. There is one file for each format. A bad record is returned as a
+//! Formats: they decode bytes into batches and encode batches as bytes. Each format has its own module. A bad record is returned as a
 //! value, [`BadRecord`].
 //!
 //! Records are a [`BinaryArray`] with one value for each record, null for a tombstone. A format handles many records at a time, because
@@ -10,25 +10,14 @@
 //! A [`Format`] is a set of checked settings. The decoders and encoders that it makes are bound to a schema and belong to one worker.
 
 pub mod avro;
-mod avro_columns;
-mod avro_derived;
-pub mod avro_inference;
-mod avro_input;
-pub mod avro_messages;
-mod avro_names;
-mod avro_schema;
-mod avro_units;
-mod avro_values;
+pub mod bad_records;
 pub mod change;
 pub mod column_mapping;
-mod confluent;
 mod conversion;
 pub mod csv;
 pub mod debezium;
-pub mod debezium_avro;
 pub mod declared;
 mod file_format;
-pub mod glue;
 pub mod inference;
 pub mod json;
 mod lines;
@@ -37,14 +26,11 @@ pub mod new_fields;
 mod objects;
 mod panics;
 pub mod parquet;
-pub mod ranges;
-pub mod raw;
-pub mod raw_number;
-
-pub mod bad_records;
 mod precision;
 mod printer;
 pub mod protobuf;
+pub mod ranges;
+pub mod raw;
 mod records;
 mod scalars;
 pub mod schemas;
@@ -53,7 +39,11 @@ pub mod text;
 mod time_types;
 mod unmatched;
 pub mod variant;
-mod variant_columns;
+
+// the paths that releases have made public
+pub use avro::{inference as avro_inference, messages as avro_messages};
+pub use debezium::avro as debezium_avro;
+pub use raw::number as raw_number;
 
 pub use column_mapping::Missing;
 pub use column_mapping::with_field_names;
@@ -65,24 +55,24 @@ pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
 pub use precision::Precisions;
 pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
-pub use variant_columns::{with_json_texts, with_variants_as};
+pub use variant::columns::{with_json_texts, with_variants_as};
 
 use arrow::array::{Array, BinaryArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
-use confluent::avro_scalars::with_scalars;
-use confluent::guids::GuidDecoder;
-use confluent::json_schema::{FramedDecoder, FramedEncoder};
+use avro::scalars::with_scalars;
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result, nearest};
-use schemas::Registry;
+use json::schema::{FramedDecoder, FramedEncoder};
+use schemas::guids::GuidDecoder;
+use schemas::{Registry, glue};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use unmatched::UnmatchedCheck;
-use variant_columns::{JsonTextDecoder, JsonTextEncoder, has_variants};
+use variant::columns::{JsonTextDecoder, JsonTextEncoder, has_variants};
 
 /// Decodes records into rows of a fixed schema.
 pub trait Decode: Send {
@@ -171,7 +161,7 @@ pub enum Format {
     /// One column, which has the whole record.
     Raw,
     /// One column of numbers or booleans, whose bytes are the whole record.
-    RawNumber(raw_number::Endianness),
+    RawNumber(raw::number::Endianness),
     /// One JSON object in each record.
     Json(json::Settings),
     /// Fields between delimiters.
@@ -179,9 +169,9 @@ pub enum Format {
     /// One change of a row in each record, in JSON.
     DebeziumJson(debezium::Settings),
     /// One change of a row in each record, in Avro.
-    DebeziumAvro(debezium_avro::Settings),
+    DebeziumAvro(debezium::avro::Settings),
     /// One Avro value in each record.
-    Avro(avro_messages::Settings),
+    Avro(avro::messages::Settings),
     /// One Protocol Buffers message in each record.
     Protobuf(protobuf::Settings),
 }
@@ -194,9 +184,9 @@ impl Format {
             "csv" => Ok(Format::Csv(csv::Settings::default())),
             "raw" | "text" => Ok(Format::Raw),
             "protobuf" => Ok(Format::Protobuf(protobuf::Settings::default())),
-            "avro" => Ok(Format::Avro(avro_messages::Settings::default())),
+            "avro" => Ok(Format::Avro(avro::messages::Settings::default())),
             "debezium-json" => Ok(Format::DebeziumJson(debezium::Settings::default())),
-            "debezium-avro" => Ok(Format::DebeziumAvro(debezium_avro::Settings::default())),
+            "debezium-avro" => Ok(Format::DebeziumAvro(debezium::avro::Settings::default())),
             _ => Err(Error::invalid(format!("unknown format '{name}'")).help(match nearest(name, NAMES) {
                 Some(near) => format!("did you mean '{near}'?"),
                 None => format!("the formats are {}", NAMES.join(", ")),
@@ -216,7 +206,7 @@ impl Format {
                 Format::DebeziumJson(debezium::Settings { key: key.to_vec(), ..settings })
             }
             Format::DebeziumAvro(settings) => {
-                Format::DebeziumAvro(debezium_avro::Settings { key: key.to_vec(), ..settings })
+                Format::DebeziumAvro(debezium::avro::Settings { key: key.to_vec(), ..settings })
             }
             other => other,
         }
@@ -238,7 +228,7 @@ impl Format {
     fn registry_mut(&mut self) -> Option<&mut Registry> {
         match self {
             Format::Json(json) | Format::DebeziumJson(debezium::Settings { json, .. }) => json.registry.as_mut(),
-            Format::Avro(avro) | Format::DebeziumAvro(debezium_avro::Settings { avro, .. }) => avro.registry.as_mut(),
+            Format::Avro(avro) | Format::DebeziumAvro(debezium::avro::Settings { avro, .. }) => avro.registry.as_mut(),
             Format::Protobuf(protobuf) => protobuf.registry.as_mut(),
             Format::Raw | Format::RawNumber(_) | Format::Csv(_) => None,
         }
@@ -278,17 +268,17 @@ impl Format {
     fn own_decoder(&self, schema: &SchemaRef, columns: &[usize]) -> Result<Box<dyn Decode>> {
         Ok(match self {
             Format::Raw => Box::new(raw::RawDecoder::new(schema, columns)?),
-            Format::RawNumber(order) => Box::new(raw_number::NumberDecoder::new(schema, columns, *order)?),
+            Format::RawNumber(order) => Box::new(raw::number::NumberDecoder::new(schema, columns, *order)?),
             Format::Json(settings) => Box::new(json::JsonDecoder::new(schema, columns, settings)?),
             Format::Csv(settings) => Box::new(csv::CsvDecoder::new(schema, columns, settings)?),
             Format::DebeziumJson(settings) => {
                 UnmatchedCheck::wrap(debezium::DebeziumDecoder::new(schema, columns, settings)?, self, schema)
             }
             Format::DebeziumAvro(settings) => {
-                UnmatchedCheck::wrap(debezium_avro::DebeziumAvroDecoder::new(schema, columns, settings)?, self, schema)
+                UnmatchedCheck::wrap(debezium::avro::DebeziumAvroDecoder::new(schema, columns, settings)?, self, schema)
             }
             Format::Avro(settings) => {
-                UnmatchedCheck::wrap(avro_messages::AvroDecoder::new(schema, columns, settings)?, self, schema)
+                UnmatchedCheck::wrap(avro::messages::AvroDecoder::new(schema, columns, settings)?, self, schema)
             }
             Format::Protobuf(settings) => {
                 UnmatchedCheck::wrap(protobuf::ProtobufDecoder::new(schema, columns, settings)?, self, schema)
@@ -322,17 +312,17 @@ impl Format {
         let schema = &declared::with_names(schema);
         let encoder: Box<dyn Encode> = match self {
             Format::Raw => Box::new(raw::RawEncoder::new(schema)?),
-            Format::RawNumber(order) => Box::new(raw_number::NumberEncoder(*order)),
+            Format::RawNumber(order) => Box::new(raw::number::NumberEncoder(*order)),
             Format::Json(settings) => Box::new(json::JsonEncoder::new(schema, settings)?),
             Format::Csv(settings) => Box::new(csv::CsvEncoder::new(schema, settings)?),
             Format::DebeziumJson(settings) => Box::new(debezium::DebeziumEncoder::new(schema, settings)?),
             Format::DebeziumAvro(settings) => {
-                let named = debezium_avro::envelope(schema);
+                let named = debezium::avro::envelope(schema);
                 let inner =
-                    avro_messages::AvroEncoder::new(&debezium_avro::envelope(declared), &named, &settings.avro)?;
+                    avro::messages::AvroEncoder::new(&debezium::avro::envelope(declared), &named, &settings.avro)?;
                 Box::new(debezium::DebeziumEncoder::with(Box::new(inner)))
             }
-            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(declared, schema, settings)?),
+            Format::Avro(settings) => Box::new(avro::messages::AvroEncoder::new(declared, schema, settings)?),
             Format::Protobuf(settings) => Box::new(protobuf::ProtobufEncoder::new(schema, settings)?),
         };
         let precisions = match self {

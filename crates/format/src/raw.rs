@@ -3,6 +3,8 @@
 //! A STRING column must be UTF-8, which is checked for many records at once. A BYTES column is taken unchanged. A record without a value is
 //! NULL.
 
+pub mod number;
+
 use crate::{BadRecord, CONVERT, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, RecordBatchOptions, StringArray};
 use arrow::datatypes::{DataType, Schema, SchemaRef};

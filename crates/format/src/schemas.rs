@@ -4,6 +4,9 @@
 //! the schemas by id. It is queried before records are decoded, so that decoding itself never waits. A byte 1 and a [`Guid`] may stand in
 //! place of the zero byte and the id.
 
+pub mod glue;
+pub(crate) mod guids;
+
 use crate::conversion::scalar::format_uuid;
 use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};

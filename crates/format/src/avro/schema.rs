@@ -1,4 +1,4 @@
-//! Parses an Avro schema into the types by which values are [read](crate::avro_columns) and [written](crate::avro_values).
+//! Parses an Avro schema into the types by which values are [read](crate::avro::columns) and [written](crate::avro::values).
 //!
 //! Types refer to each other by index, so a record may contain itself. A logical type that does not suit its underlying type
 //! is ignored, as the specification demands.

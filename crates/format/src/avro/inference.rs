@@ -1,6 +1,6 @@
 //! The columns that follow from an Avro schema: for each field, a type as which all its values are read.
 
-use crate::avro_schema::{Type, TypeId, Types};
+use crate::avro::schema::{Type, TypeId, Types};
 use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};

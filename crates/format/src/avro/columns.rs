@@ -4,10 +4,10 @@
 //! also a recursive one. A field is found by its name or by an alias. A reader schema adds its aliases, and its defaults for fields that
 //! the writer schema lacks.
 
-use crate::avro_input::{Corrupt, Input, NO_BRANCH, TOO_LARGE};
-use crate::avro_schema::{RecordField, Type, TypeId, Types};
-use crate::avro_units::UnitGuess;
-use crate::avro_values::encode_default;
+use crate::avro::input::{Corrupt, Input, NO_BRANCH, TOO_LARGE};
+use crate::avro::schema::{RecordField, Type, TypeId, Types};
+use crate::avro::units::UnitGuess;
+use crate::avro::values::encode_default;
 use crate::column_mapping::ColumnMapping;
 use crate::conversion::scalar::retype;
 use crate::conversion::{Direction, TYPE_NAME, UNION, UUID, find, with_metadata};

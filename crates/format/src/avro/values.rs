@@ -4,7 +4,7 @@
 //! [converted](crate::conversion::scalar) a column at a time, and one that would change is an error of its row, unless another branch of
 //! a union takes it.
 
-use crate::avro_schema::{RecordField, Type, TypeId, Types};
+use crate::avro::schema::{RecordField, Type, TypeId, Types};
 use crate::conversion::scalar::{ScalarConversion, parse_uuid, ticks};
 use crate::conversion::{display_value, match_names, path_of};
 use crate::declared::{DeclaredField, parts};

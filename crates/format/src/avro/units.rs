@@ -3,7 +3,7 @@
 //! Flink and this release write milliseconds. The releases up to f470350 wrote microseconds, and a record does not say which it has.
 //! A number is taken for one unit only if it is no likely time in the other; otherwise its record is bad.
 
-use crate::avro_input::Corrupt;
+use crate::avro::input::Corrupt;
 use crate::warn_once;
 use std::ops::{Range, RangeInclusive};
 

@@ -1,10 +1,10 @@
 //! `debezium-avro`: one change in each record, as Debezium writes it with an Avro converter. Its fields mean what they mean in
-//! [`debezium`](crate::debezium); values and schemas are those of [`avro_messages`].
+//! [`debezium`](crate::debezium); values and schemas are those of [`messages`].
 //!
 //! A value that only its `connect.name` makes a time or a number is decoded as it is stored, and then read as it would be in JSON. So both
 //! formats give the same rows.
 
-use crate::avro_messages::{self, AvroDecoder};
+use crate::avro::messages;
 use crate::conversion::find;
 use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
@@ -28,7 +28,7 @@ pub(crate) use events::envelope;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Settings {
     /// Schemas of the messages.
-    pub avro: avro_messages::Settings,
+    pub avro: messages::Settings,
     /// The columns of the PRIMARY KEY; empty if the table has none.
     pub key: Vec<usize>,
     /// True if `before` is known to be a whole row, so that it is not checked.
@@ -194,12 +194,7 @@ struct Version {
 
 impl Version {
     /// Makes the decoder for the schema `text`, which may use the types of `references`.
-    fn new(
-        text: &str,
-        references: &[(String, String)],
-        table: &Schema,
-        avro: &avro_messages::Settings,
-    ) -> Result<Self> {
+    fn new(text: &str, references: &[(String, String)], table: &Schema, avro: &messages::Settings) -> Result<Self> {
         let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap_or_default();
         let schema = parse(text);
         let row = Node::new(&schema).row().unwrap_or(Node::new(&Value::Null));
@@ -301,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_column_that_is_not_read_need_not_fit() {
-        let avro = avro_messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
+        let avro = messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
         let format = Format::DebeziumAvro(Settings { avro, ..Settings::default() });
         let unfit = Field::clone(schema().field(1)).with_data_type(DataType::Boolean);
         let table = Arc::new(Schema::new(vec![schema().field(0).clone(), unfit]));
@@ -311,7 +306,7 @@ mod tests {
 
     #[test]
     fn changes_are_read_as_debezium_writes_them() {
-        let avro = avro_messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
+        let avro = messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
         let read = |key: &[usize], records: &[&[u8]]| {
             let format = Format::DebeziumAvro(Settings { avro: avro.clone(), key: key.to_vec(), whole_rows: false });
             let records = BinaryArray::from_iter_values(records);
@@ -340,7 +335,7 @@ mod tests {
                 {{"name": "source", "type": {{"type": "record", "name": "Source", "fields": [],
                     "connect.name": "io.debezium.connector.{connector}.Source"}}}}]}}"#
             );
-            let avro = avro_messages::Settings { schema: Some(text), ..Default::default() };
+            let avro = messages::Settings { schema: Some(text), ..Default::default() };
             let columns = [("id", DataType::Int64), ("n", DataType::Int64), ("note", DataType::Utf8)];
             let table = Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()));
             // (7, 5, NULL) is added, and (7, 0, note) deleted

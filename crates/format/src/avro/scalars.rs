@@ -2,7 +2,7 @@
 //!
 //! A record of one field has the same bytes as that field. So the format gets such a record as the schema, and the registry the original.
 
-use crate::avro_messages::Settings;
+use crate::avro::messages::Settings;
 use crate::declared::DeclaredField;
 use crate::schemas::{Guid, Language, RegisteredSchema, SchemaRegistry};
 use arrow::datatypes::Schema;

@@ -6,11 +6,11 @@
 //!
 //! Writing: by `avro.schema`, or by the schema that follows from the columns.
 
-use crate::avro_columns::{RowDecoder, Schemas};
-use crate::avro_derived::{derive, derive_without_defaults};
-use crate::avro_names::with_references;
-use crate::avro_schema::Types;
-use crate::avro_values::RowEncoder;
+use crate::avro::columns::{RowDecoder, Schemas};
+use crate::avro::derived::{derive, derive_without_defaults};
+use crate::avro::names::with_references;
+use crate::avro::schema::Types;
+use crate::avro::values::RowEncoder;
 use crate::column_mapping::{FROM_RECORDS, renamed, with_advice};
 use crate::messages::decode_grouped;
 use crate::schemas::{FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaCache, frame, unsupported_schema};

@@ -2,7 +2,7 @@
 //!
 //! Some values take no bytes: `null`, and records of nothing else. A few bytes can claim any number of them, so they have a budget.
 
-use crate::avro_schema::{Type, TypeId, Types};
+use crate::avro::schema::{Type, TypeId, Types};
 
 /// Limit of nesting in a value that is skipped. A recursive type has none of its own.
 const DEPTH_MAX: usize = 1000;
